@@ -262,14 +262,14 @@ class CredibilityScheme(Scheme):
     threshold = 0.9999
 
     def required_quorum(self, record: Reliability, _draw: float) -> int:
-        member_credibility = credibility(record.checked, self.faulty_fraction)
+        member_credibility = credibility(record.confirmed_results, self.faulty_fraction)
         for quorum in (1, 2):
             if group_credibility([[member_credibility] * quorum])[0] >= self.threshold:
                 return quorum
         return self.quorum
 
     def is_banned(self, record: Reliability) -> bool:
-        return record.caught > 0
+        return record.invalid_results > 0
 
 
 class AuditedScheme(Scheme):
@@ -573,7 +573,7 @@ class Simulation:
             record, event, trust, self.now
         )
         if event.kind is ReputationEventKind.INVALID and reputation.is_trusted(record, trust):
-            self.open_audit(job, event.executor, record.checked)
+            self.open_audit(job, event.executor, record.confirmed_results)
 
     # audits
 
@@ -594,7 +594,7 @@ class Simulation:
         assert self.scheme.audits is not None
         before = self.audits[task_id]
         names = self.rng.sample(list(self.workers), len(self.workers))
-        available = [n for n in names if self.records[n].rests_until <= self.now]
+        available = [n for n in names if self.records[n].suspended_until <= self.now]
         after = self.audits[task_id] = start_audit_round(before, available, self.scheme.audits)
         for name in sorted(after.asked - before.asked):
             rerun = self.add_job(self.jobs[task_id].question, task_id)

@@ -62,7 +62,7 @@ def store_problem(store: Store, blobs: BlobStore, number: int) -> ProblemVersion
         created=store.now(),
         title=f"The problem of number {number}",
         statement=inline_content(b"Read two numbers and print the second.\n" * 20),
-        groups=(GroupSummary(points=CASES_PER_PROBLEM, number=CASES_PER_PROBLEM),),
+        groups=(GroupSummary(points=CASES_PER_PROBLEM, case_count=CASES_PER_PROBLEM),),
         tests=case_pack,
     )
     store.put_if_absent(version_key(name, 1), encode(version))

@@ -109,7 +109,7 @@ def test_pages_fit_a_phone_without_horizontal_scrolling(page: Page, stuck: Batch
             "/submit",
             "/tasks",
             "/batches",
-            "/dead",
+            "/dead-letters",
             "/executors",
             "/api/start",
             "/api/swagger",

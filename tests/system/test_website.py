@@ -39,7 +39,17 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
             "print(1)\nprint(3)", language="python", expected={"type": "lines", "text": "1\n2\n"}
         )
         raised = client.run("print(1 / 0)", language="python")
-    names = ("", "submit", "tasks", "batches", "problems", "courses", "dead", "executors", "pools")
+    names = (
+        "",
+        "submit",
+        "tasks",
+        "batches",
+        "problems",
+        "courses",
+        "dead-letters",
+        "executors",
+        "pools",
+    )
     tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
     failures = []
     for scheme in ("light", "dark"):

@@ -229,7 +229,7 @@ class NodeCertificateManager:
                 CertificateRequest(
                     role=peer.role,
                     name=peer.name,
-                    request=create_signing_request(key),
+                    csr=create_signing_request(key),
                     hosts=tuple(_certificate_hosts(self._settings))
                     if peer.role == JUDICATOR
                     else (),
@@ -239,13 +239,13 @@ class NodeCertificateManager:
         finally:
             judicators.close()
         files = {
-            **credentials.ca_files(response.authority),
+            **credentials.ca_files(response.ca_certificates),
             credentials.node_pem: key + response.certificate,
         }
-        if response.keys:
-            authority = CertificateAuthority(response.authority, response.keys)
+        if response.ca_keys:
+            authority = CertificateAuthority(response.ca_certificates, response.ca_keys)
             files[credentials.crl_pem] = authority.revocation_list({}, self._clock.now())
-            files[credentials.ca_key] = response.keys
+            files[credentials.ca_key] = response.ca_keys
         credentials.install(files)
         KnownNodes(judicators=tuple(addresses), etcd=response.etcd).save(credentials.directory)
 

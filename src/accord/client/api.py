@@ -185,15 +185,17 @@ class Client(CourseMethods):
         return Task.from_json(self._http.json("POST", path, json=encode_changes(changes)))
 
     def dead_letters(self) -> Sequence[Mapping[str, Any]]:
-        """Return the dead letters, grouped by cause: ``name``, ``number``, ``why`` and ``latest``."""
-        groups: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/dead", repeat=True)[
-            "items"
-        ]
+        """Return the groups of dead letters: ``name``, ``count``, ``failure_message`` and ``latest``."""
+        groups: Sequence[Mapping[str, Any]] = self._http.json(
+            "GET", "/api/v1/dead-letters", repeat=True
+        )["items"]
         return groups
 
     def replay(self, group: str, **changes: Any) -> list[str]:
         """Resubmit a group of dead letters, with ``changes`` as in ``retry``. Return the new task IDs."""
-        return self._replay_all(f"/api/v1/dead/{quote(group, safe='')}", encode_changes(changes))
+        return self._replay_all(
+            f"/api/v1/dead-letters/{quote(group, safe='')}", encode_changes(changes)
+        )
 
     def purge(self, task_id: str) -> None:
         """Permanently delete a task that is done."""
@@ -262,7 +264,7 @@ class Client(CourseMethods):
     def list(self, *, limit: int | None = None, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first, fetching pages as needed.
 
-        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``, ``dead``,
+        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``, ``dead_letter_group``,
         ``order``.
         """
         for item in listed(self._http, "/api/v1/tasks", limit, filters):
@@ -355,7 +357,7 @@ class Client(CourseMethods):
 
     def pin_pool_size(self, name: str, size: int | None) -> Mapping[str, Any]:
         """Pin a pool to a number of executors. None resumes autoscaling."""
-        path = f"/api/v1/pools/{quote(name, safe='')}/fixed"
+        path = f"/api/v1/pools/{quote(name, safe='')}/pinned-size"
         method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
         pool: Mapping[str, Any] = self._http.json(method, path, repeat=True)
         return pool

@@ -187,7 +187,7 @@ class BatchMethods:
             page = self._http.json("POST", f"{path}/replay", params={"until": until}, json=changes)
             ids += page["tasks"]
             until = page["until"]
-            if not page["left"]:
+            if not page["remaining"]:
                 return ids
 
     def purge_batch(self, batch_id: str) -> None:

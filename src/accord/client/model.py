@@ -343,7 +343,7 @@ class Executor(_ApiModel):
     languages: Mapping[str, str] = dataclasses.field(default_factory=dict)
     tags: Sequence[str] = ()
     isolation: str = ""
-    isolation_why: str = ""
+    isolation_reason: str = ""
     network: bool = False
     """True if tasks may use the network there."""
     credit: float = 0.0
@@ -373,7 +373,7 @@ class Judicator(_ApiModel):
     """The size of its data disk, in bytes."""
     disk_low: bool = False
     """True if less than a tenth of the disk is free."""
-    trouble: str = ""
+    error: str = ""
     """Why it does not respond, or empty."""
 
 
@@ -387,10 +387,10 @@ class Server(_ApiModel):
     """The name of its node."""
     address: str = ""
     state: str = ""
-    works: bool = False
-    votes: bool = False
+    healthy: bool = False
+    voting: bool = False
     """True if it counts for the majority."""
-    leads: bool = False
+    leader: bool = False
     version: str = ""
     lag: float | None = None
     """Replication lag behind the leader: seconds for MongoDB, log entries for etcd."""

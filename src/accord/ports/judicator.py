@@ -54,9 +54,9 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Its advertised ``host:port``; empty if it has none."""
     term: int | None = None
     """The leadership term, if it is the leader."""
-    offset: float = 0.0
+    clock_offset: float = 0.0
     """Seconds by which its machine's clock is ahead of the store's time."""
-    trouble: str = ""
+    error: str = ""
     """Why it could not be queried. The other fields then hold what other judicators know about it."""
     stalled: tuple[ExecutorName, ...] = ()
     """Up to 20 executors that are idle although tasks they could run are pending."""
@@ -76,11 +76,11 @@ class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     state: str
     """In etcd's or MongoDB's own terms: ``leader``, ``primary``, ``secondary``, ``unreachable`` and so on."""
-    works: bool
+    healthy: bool
     """True if it responds and participates in the cluster."""
-    votes: bool
+    voting: bool
     """True if it counts toward the majority."""
-    leads: bool
+    leader: bool
     version: str = ""
     lag: float | None = None
     """How far it is behind the leader: seconds for MongoDB, log entries for etcd. None if unknown."""
@@ -91,7 +91,7 @@ class ClusterStats(msgspec.Struct, frozen=True, kw_only=True):
 
     tasks: Mapping[str, int] = {}
     """The number of tasks by status."""
-    waiting: Mapping[str, int] = {}
+    pending: Mapping[str, int] = {}
     """The number of tasks ready to be sent, by their requirements."""
     executors: Mapping[str, int] = {}
     """The number of executors by state."""
@@ -412,12 +412,23 @@ class ExecutorAdminCalls(Protocol):
         """Return the credit of users and owners, as of a few seconds ago."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def steer(self, name: ExecutorName, verb: str) -> Executor:
-        """``drain``, ``quarantine`` or ``release`` an executor, or ``forget`` a lost one.
+    def drain_executor(self, name: ExecutorName) -> Executor:
+        """Stop sending new tasks to an executor. Raises NotFound, or Invalid if it is lost or quarantined."""
 
-        A released executor gets tasks of every class again, regardless of past failures. Raises NotFound,
-        or Invalid for another verb or one that the executor's state does not allow.
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def quarantine_executor(self, name: ExecutorName) -> Executor:
+        """Stop sending tasks to an executor until it is released, even if it restarts. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def release_executor(self, name: ExecutorName) -> Executor:
+        """Send an executor tasks of every class again, regardless of past failures.
+
+        Raises NotFound, or Invalid if it is lost and was not quarantined by an administrator.
         """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def forget_executor(self, name: ExecutorName) -> Executor:
+        """Delete a lost executor and its reputation. Raises NotFound, or Invalid if it is not lost."""
 
 
 @remote(KERNEL_SERVICE)

@@ -22,7 +22,7 @@ class CertificateRequest(msgspec.Struct, frozen=True, kw_only=True):
     role: str
     """``judicator``, ``executor`` or ``gateway``."""
     name: str
-    request: bytes
+    csr: bytes
     """A certificate signing request (PKCS #10, PEM). The private key never leaves the node."""
     hosts: tuple[str, ...] = ()
     """For a judicator: the host names and addresses at which others reach it."""
@@ -43,9 +43,9 @@ class NodeCredentials(msgspec.Struct, frozen=True, kw_only=True):
     """What a node receives when it joins or renews. Certificates and keys are PEM-encoded."""
 
     certificate: bytes
-    authority: bytes
+    ca_certificates: bytes
     """The certificates of the cluster's certificate authority (CA)."""
-    keys: bytes = b""
+    ca_keys: bytes = b""
     """The CA's private keys. Only a judicator gets them, so that it can admit other nodes."""
     etcd: tuple[str, ...] = ()
     """``host:port`` of etcd's members, for nodes that use etcd."""

@@ -172,8 +172,17 @@ class JudicatorStub(Judicator):
     def credit(self) -> Credit:
         return self._channel.call(ExecutorAdminCalls.credit)
 
-    def steer(self, name: ExecutorName, verb: str) -> Executor:
-        return self._channel.call(ExecutorAdminCalls.steer, name, verb)
+    def drain_executor(self, name: ExecutorName) -> Executor:
+        return self._channel.call(ExecutorAdminCalls.drain_executor, name)
+
+    def quarantine_executor(self, name: ExecutorName) -> Executor:
+        return self._channel.call(ExecutorAdminCalls.quarantine_executor, name)
+
+    def release_executor(self, name: ExecutorName) -> Executor:
+        return self._channel.call(ExecutorAdminCalls.release_executor, name)
+
+    def forget_executor(self, name: ExecutorName) -> Executor:
+        return self._channel.call(ExecutorAdminCalls.forget_executor, name)
 
     def cluster_stats(self) -> ClusterStats:
         return self._channel.call(StatisticsCalls.cluster_stats)

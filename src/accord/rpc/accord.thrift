@@ -78,9 +78,9 @@ struct JudicatorStatus {
   /** Of the leader: the number of its term. */
   6: optional i64 term
   /** Seconds by which the clock of its machine is ahead of the store's time. */
-  7: optional double offset
+  7: optional double clock_offset
   /** Why it could not be asked; the rest is then what others know of it. */
-  8: optional string trouble
+  8: optional string error
   /** Executors that are idle while work that they could do waits; at most 20 are named. */
   9: optional list<string> stalled
   /** Bytes that are free on the disk that holds its data, */
@@ -94,7 +94,7 @@ struct ClusterStats {
   /** By status. */
   1: optional map<string, i64> tasks
   /** Tasks that can be sent, by what they need. */
-  2: optional map<string, i64> waiting
+  2: optional map<string, i64> pending
   /** By state. */
   3: optional map<string, i64> executors
   /** Of the executors that are online. */
@@ -112,9 +112,9 @@ struct ServerStatus {
   3: required string address
   /** leader, primary, secondary, unreachable and so on. */
   4: required string state
-  5: required bool works
-  6: required bool votes
-  7: required bool leads
+  5: required bool healthy
+  6: required bool voting
+  7: required bool leader
   8: optional string version
   /** Behind the one that leads: of MongoDB in seconds, of etcd in entries of its log. */
   9: optional double lag
@@ -133,7 +133,7 @@ struct CertificateRequest {
   1: required string role
   2: required string name
   /** A signing request (PKCS #10, as PEM). */
-  3: required binary request
+  3: required binary csr
   /** Names and addresses by which others reach it, where it is a judicator. */
   4: optional list<string> hosts
   /** A join token; not set: the certificate by which it calls is to be renewed. */
@@ -144,9 +144,9 @@ struct CertificateRequest {
 struct NodeCredentials {
   1: required binary certificate
   /** The certificates of the cluster's authority. */
-  2: required binary authority
+  2: required binary ca_certificates
   /** The authority's keys, for a judicator. */
-  3: optional binary keys
+  3: optional binary ca_keys
   /** host:port of etcd's members, for a judicator or gateway. */
   4: optional list<string> etcd
 }
@@ -260,7 +260,7 @@ struct Chunk {
 /** How well an executor's box holds, and why no better. */
 struct Isolation {
   1: required string level
-  2: optional string why
+  2: optional string reason
   /** Self-tests by name: "held", or "not run: " and why. */
   3: optional map<string, string> checks
 }
@@ -294,8 +294,8 @@ struct ExecutorInfo {
 struct Standing {
   1: required string task_class
   2: optional i64 consecutive_valid
-  3: optional i64 checked
-  4: optional i64 caught
+  3: optional i64 confirmed_results
+  4: optional i64 invalid_results
   5: optional double error_rate
   /** Mean seconds from sending to the report. */
   6: optional double turnaround
@@ -305,7 +305,7 @@ struct Standing {
   /** Infrastructure failures in a row. */
   9: optional i64 failures
   10: optional double quarantined_until
-  11: optional double rests_until
+  11: optional double suspended_until
   12: optional bool trusted
   13: optional double credit
   /** Why it gets no work of the class, or but one task. */
@@ -325,13 +325,13 @@ struct Executor {
   3: optional double registered
   4: optional double last_report
   /** Quarantined by a person: it stays so when it comes back. */
-  5: optional bool held
+  5: optional bool manually_quarantined
   // 6 and 7 were used once
   8: optional list<Standing> standings
   /** Since when it is idle while work that it could do waits. */
   9: optional double stalled_since
   /** It was drained before it stopped. Lists leave it out. */
-  10: optional bool left
+  10: optional bool departed
 }
 
 /** One call of an executor. A push has neither wait nor vacancy; a poll names all it holds. */
@@ -524,8 +524,10 @@ service Judicator {
 
   Credit credit() throws (1: Fault fault)
 
-  /** `verb`: drain, quarantine, release or forget. */
-  Executor steer(1: string name, 2: string verb) throws (1: Fault fault)
+  Executor drain_executor(1: string name) throws (1: Fault fault)
+  Executor quarantine_executor(1: string name) throws (1: Fault fault)
+  Executor release_executor(1: string name) throws (1: Fault fault)
+  Executor forget_executor(1: string name) throws (1: Fault fault)
 
   list<JudicatorStatus> judicators() throws (1: Fault fault)
 

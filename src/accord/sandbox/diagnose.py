@@ -132,7 +132,7 @@ def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosi
 def _describe_self_test(isolation: Isolation) -> Iterator[Diagnosis]:
     if not isolation.checks:
         yield Diagnosis(
-            topic="box", ok=True, detail=isolation.why, remedy='Set sandbox.backend = "auto".'
+            topic="box", ok=True, detail=isolation.reason, remedy='Set sandbox.backend = "auto".'
         )
         return
     blocked = [name for name, result in isolation.checks.items() if result == "held"]

@@ -160,7 +160,7 @@ class LinuxSandboxProvider:
             checks = self._run_self_test()
         reason = "; ".join([*_BACKEND_CAVEATS.get(backend, ()), *notes])
         level = ISOLATION_LEVEL_BY_BACKEND.get(backend, self._accounting.level)
-        return Isolation(level=level, why=reason, checks=checks)
+        return Isolation(level=level, reason=reason, checks=checks)
 
     def _run_self_test(self) -> dict[str, str]:
         """Return the outcome of each attack; empty for the backend that does not isolate."""

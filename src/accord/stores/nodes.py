@@ -42,9 +42,9 @@ class IssuedCertificate(msgspec.Struct, frozen=True, kw_only=True):
     """A certificate issued to a node."""
 
     serial: str
-    until: float
+    expires_at: float
     """The time at which it expires, in seconds since the epoch."""
-    key: str
+    key_fingerprint: str
     """The fingerprint of its key."""
     token: JoinToken | None = None
     """The token with which the node joined."""
@@ -55,12 +55,12 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
 
     role: str
     name: str
-    given: tuple[IssuedCertificate, ...]
+    certificates: tuple[IssuedCertificate, ...]
 
     @property
     def owner(self) -> str:
         """The owner named by the node's join token, or an empty string."""
-        token = self.given[-1].token
+        token = self.certificates[-1].token
         return token.owner if token else ""
 
 
@@ -163,7 +163,11 @@ class NodeRecords:
 
     def _unexpired_certificates(self, entry: bytes | None) -> tuple[IssuedCertificate, ...]:
         now = self._clock.now()
-        return tuple(g for g in _decoder.decode(entry).given if g.until > now) if entry else ()
+        return (
+            tuple(g for g in _decoder.decode(entry).certificates if g.expires_at > now)
+            if entry
+            else ()
+        )
 
     def record_certificate(
         self,
@@ -202,8 +206,12 @@ class NodeRecords:
                     f"To revoke them all so that it can rejoin: accord node revoke {peer.name}"
                 )
             joined_with = token or (certificates[-1].token if certificates else None)
-            issued = IssuedCertificate(serial=serial, until=expires_at, key=key, token=joined_with)
-            node = CertifiedNode(role=peer.role, name=peer.name, given=(*certificates, issued))
+            issued = IssuedCertificate(
+                serial=serial, expires_at=expires_at, key_fingerprint=key, token=joined_with
+            )
+            node = CertifiedNode(
+                role=peer.role, name=peer.name, certificates=(*certificates, issued)
+            )
             if self._entries.compare_and_swap(
                 node_key, msgspec.json.encode(node), stored, expires_at
             ):
@@ -217,10 +225,12 @@ class NodeRecords:
         node_key = self._node_key(peer)
         tokens: set[JoinToken] = set()
         while (stored := self._entries.get(node_key)) is not None:
-            for issued in _decoder.decode(stored).given:
+            for issued in _decoder.decode(stored).certificates:
                 revocation_key = self._revoked_prefix + issued.serial
                 self._entries.put(
-                    revocation_key, str(now).encode(), issued.until + _CLOCK_SKEW_MARGIN_SECONDS
+                    revocation_key,
+                    str(now).encode(),
+                    issued.expires_at + _CLOCK_SKEW_MARGIN_SECONDS,
                 )
                 if issued.token and issued.token.reusable:
                     tokens.add(issued.token)
@@ -290,22 +300,22 @@ class CertificateIssuer(NodeCalls):
     def issue_certificate(self, request: CertificateRequest) -> NodeCredentials:
         now = self._clock.now()
         peer = node_identity.validate_peer(request.role, request.name)
-        key = request_key_fingerprint(request.request)
+        key = request_key_fingerprint(request.csr)
         renewal = request if isinstance(request, RenewalRequest) else None
         renewed_serial = renewal.serial if renewal else ""
         token = None if renewal else self._admit(peer, request.token, key, now)
         owner = renewal.owner if renewal else token.owner if token else ""
         peer = msgspec.structs.replace(peer, owner=owner)
         certificate = self._authority.issue(
-            peer, request.request, request.hosts, now, self._lifetime_seconds
+            peer, request.csr, request.hosts, now, self._lifetime_seconds
         )
         self._records.record_certificate(
             peer, certificate, key, token=token, renewed_serial=renewed_serial
         )
         return NodeCredentials(
             certificate=certificate,
-            authority=self._authority.certificates,
-            keys=self._authority.keys if peer.role == JUDICATOR else b"",
+            ca_certificates=self._authority.certificates,
+            ca_keys=self._authority.keys if peer.role == JUDICATOR else b"",
             etcd=() if peer.role == EXECUTOR else tuple(self._members()),
         )
 
@@ -329,7 +339,7 @@ class CertificateIssuer(NodeCalls):
 
 def _check_name_available(peer: Peer, certificates: Sequence[IssuedCertificate], key: str) -> None:
     """Raise NameTaken if all of the name's certificates belong to other keys."""
-    if certificates and all(issued.key != key for issued in certificates):
+    if certificates and all(issued.key_fingerprint != key for issued in certificates):
         raise NameTaken(
             f"There is already a node {peer.name} ({peer.role}) with a valid certificate. Give this node "
             "another name (--node-name). If the old one does not exist any more: accord node revoke "

@@ -243,7 +243,7 @@ def request_public_key(request: bytes) -> ec.EllipticCurvePublicKey:
     except (ValueError, InvalidSignature):
         is_valid = False
     if not is_valid or not isinstance(public_key, ec.EllipticCurvePublicKey):
-        raise Invalid("This is not a valid request for a certificate.", field="request")
+        raise Invalid("This is not a valid request for a certificate.", field="csr")
     return public_key
 
 

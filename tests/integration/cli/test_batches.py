@@ -155,12 +155,12 @@ def batch_response(request, existing=0):
 def test_paged_replay_keeps_the_cutoff_of_its_first_call(gateway):
     def answer(_request, number):
         return 200, json.dumps(
-            {"tasks": [f"t{number}"], "left": 2 - number, "until": "9.5"}
+            {"tasks": [f"t{number}"], "remaining": 2 - number, "until": "9.5"}
         ).encode()
 
     client, requests = gateway(answer)
     assert client.replay("a:b:c", limits={"wall": 5}) == ["t1", "t2"]
-    assert requests[1].path == "/api/v1/dead/a%3Ab%3Ac/replay?until=9.5"
+    assert requests[1].path == "/api/v1/dead-letters/a%3Ab%3Ac/replay?until=9.5"
     assert json.loads(requests[1].body) == {"limits": {"wall": 5}}
 
 

@@ -237,7 +237,7 @@ def test_add_with_keys_is_retried_on_another_judicator():
         ("cancel", [ID]),
         ("report", [a_report()]),
         ("write_blob", ["upload", 0, b"x"]),
-        ("steer", ["e1", "drain"]),
+        ("drain_executor", ["e1"]),
         ("create_batch", [msgspec.structs.replace(A_BATCH, key="k")]),
         ("extend_batch", [ID, 0, [a_new_task()], False]),
         ("extend_batch", [ID, -1, [], True]),

@@ -206,7 +206,7 @@ def test_client_without_certificate_may_only_request_one(served: TlsJudicator) -
         with pytest.raises(Forbidden, match="accord token create --node"):
             client.executors()
         with pytest.raises(Forbidden, match="needs a token to join"):
-            client.issue_certificate(CertificateRequest(role="executor", name="e1", request=b""))
+            client.issue_certificate(CertificateRequest(role="executor", name="e1", csr=b""))
         with pytest.raises(Unavailable):
             client.write_blob("u", 0, b"x" * (SMALL_FRAME_BYTES + 1))
         assert served.blobs.size(inline_content(b"x").digest) is None

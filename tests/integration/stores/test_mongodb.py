@@ -380,7 +380,7 @@ def test_unknown_fields_of_an_executor_and_its_reliability_survive(stores, repli
     ):
         newer = msgspec.to_builtins(value, builtin_types=(bytes,)) | {"mood": "good"}
         database[collection].insert_one(fields | {"document": encode(newer)})
-    changed = msgspec.structs.replace(record, checked=1)
+    changed = msgspec.structs.replace(record, confirmed_results=1)
     assert store.put_executor(executor(), executor())
     assert store.put_reliability([(changed, record)]) == [True]
     assert store.reliability() == [changed]

@@ -144,7 +144,7 @@ class JudicatorServer:
         try:
             client.issue_certificate(
                 CertificateRequest(
-                    role="executor", name=name, request=create_signing_request(generate_key())
+                    role="executor", name=name, csr=create_signing_request(generate_key())
                 )
             )
         finally:
@@ -418,7 +418,7 @@ def test_what_an_earlier_version_wrote_down_can_be_read(with_etcd: JudicatorServ
     entry = {
         "role": "executor",
         "name": "old",
-        "given": [{"serial": "0A", "until": 2**33, "key": "k"}],
+        "certificates": [{"serial": "0A", "expires_at": 2**33, "key_fingerprint": "k"}],
     }
     cluster.etcd.put(f"{prefix}executor/old", json.dumps(entry).encode())
     assert find_node(cluster.roll, "old") == peer

@@ -299,13 +299,13 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             summaries = [self._summary(id_) for id_ in self._tasks.ids]
         by_group: dict[str, list[TaskSummary]] = {}
         for summary in summaries:
-            if summary.dead is not None and user in (None, summary.user):
-                by_group.setdefault(summary.dead, []).append(summary)
+            if summary.dead_letter_group is not None and user in (None, summary.user):
+                by_group.setdefault(summary.dead_letter_group, []).append(summary)
         groups = [
-            DeadLetterGroup(name=n, number=len(members), latest=members[-1])
+            DeadLetterGroup(name=n, count=len(members), latest=members[-1])
             for n, members in by_group.items()
         ]
-        return sorted(groups, key=lambda group: (-group.number, group.name))[:limit]
+        return sorted(groups, key=lambda group: (-group.count, group.name))[:limit]
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         counts: Counter[Status] = Counter()
@@ -481,7 +481,9 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
 def _matches(summary: TaskSummary, query: TaskQuery) -> bool:
     return (
         query.user in (None, summary.user)
-        and (query.dead is None or summary.dead == query.dead)
+        and (
+            query.dead_letter_group is None or summary.dead_letter_group == query.dead_letter_group
+        )
         and (query.problem is None or summary.problem == query.problem)
         and (not query.status or summary.status in query.status)
         and all(summary.labels.get(k) == v for k, v in query.labels.items())

@@ -479,7 +479,7 @@ class _Listing:
         machine.take()
         assert judicator.cluster_stats() == ClusterStats(
             tasks={"running": 1, "pending": 2},
-            waiting={"any": 1, "rust": 1},
+            pending={"any": 1, "rust": 1},
             executors={"online": 1},
             slots=2,
         )
@@ -491,7 +491,7 @@ class _Listing:
         machine.finish(machine.take()[0])
         machine.take()
         runs = {run.task: run for run in judicator.activity(True).runs}
-        assert {task_id: run.kind for task_id, run in runs.items()} == {
+        assert {task_id: run.outcome for task_id, run in runs.items()} == {
             ended.id: RunOutcome.SUCCESS,
             running.id: RunOutcome.RUNNING,
         }
@@ -501,11 +501,11 @@ class _Listing:
         self, judicator: Judicator
     ) -> None:
         first, _ = judicator.add([a_task_request(), a_task_request()])
-        (entry,) = judicator.backlog().all
-        assert (entry.user, entry.number, entry.stuck) == (first.user, 2, True)
-        assert "There is no executor" in entry.why
+        (entry,) = judicator.backlog().groups
+        assert (entry.user, entry.count, entry.stuck) == (first.user, 2, True)
+        assert "There is no executor" in entry.explanation
         FakeExecutor(judicator).hello()
-        assert [row.stuck for row in judicator.backlog().all] == [False]
+        assert [row.stuck for row in judicator.backlog().groups] == [False]
 
     def test_retry_makes_a_new_task_of_the_same_content(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
@@ -622,11 +622,11 @@ class _Working:
         (task,) = judicator.add([a_task_request(retry={"internal_fail": RetryRule(attempts=0)})])
         fault = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="The disk is full.")
         machine.finish(machine.take()[0], end=fault)
-        (group,) = judicator.dead_letters("").all
-        assert (group.number, group.latest.id) == (1, task.id)
-        assert judicator.dead_letters("nobody").all == ()
+        (group,) = judicator.dead_letters("").groups
+        assert (group.count, group.latest.id) == (1, task.id)
+        assert judicator.dead_letters("nobody").groups == ()
         again = judicator.retry_task(task.id)
-        assert judicator.dead_letters("").all == ()
+        assert judicator.dead_letters("").groups == ()
         assert judicator.get(task.id).task.replayed_by == again.id
 
     def test_an_infrastructure_fault_makes_another_attempt(self, judicator: Judicator) -> None:
@@ -975,11 +975,11 @@ class _ExecutorAdministration:
         machine.hello()
         (first, _) = judicator.add([a_task_request(), a_task_request()])
         (assignment,) = machine.take()
-        assert judicator.steer(machine.info.name, "drain").state is ExecutorState.DRAINING
+        assert judicator.drain_executor(machine.info.name).state is ExecutorState.DRAINING
         assert machine.poll(vacant=5).assign == ()
         machine.finish(assignment)
         assert judicator.get(first.id).status is Status.SUCCESS
-        judicator.steer(machine.info.name, "release")
+        judicator.release_executor(machine.info.name)
         assert len(machine.poll(vacant=5).assign) == 1
 
     def test_an_executor_that_drains_itself_gets_no_work(self, judicator: Judicator) -> None:
@@ -997,10 +997,10 @@ class _ExecutorAdministration:
         machine = FakeExecutor(judicator)
         machine.hello()
         judicator.add([a_task_request()])
-        assert judicator.steer(machine.info.name, "quarantine").held
+        assert judicator.quarantine_executor(machine.info.name).manually_quarantined
         restarted = FakeExecutor(judicator, registration="s2")
         assert restarted.poll(vacant=1, hello=restarted.info).assign == ()
-        judicator.steer(machine.info.name, "release")
+        judicator.release_executor(machine.info.name)
         assert len(restarted.poll(vacant=1).assign) == 1
 
     def test_release_wakes_a_long_poll_with_work(
@@ -1008,11 +1008,11 @@ class _ExecutorAdministration:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.steer(machine.info.name, "quarantine")
+        judicator.quarantine_executor(machine.info.name)
         judicator.add([a_task_request()])
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
-        judicator.steer(machine.info.name, "release")
+        judicator.release_executor(machine.info.name)
         assert len(poll.result().assign) == 1
 
     def test_drain_stops_a_long_poll_from_claiming_work(
@@ -1022,14 +1022,14 @@ class _ExecutorAdministration:
         machine.hello()
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
-        judicator.steer(machine.info.name, "drain")
+        judicator.drain_executor(machine.info.name)
         judicator.add([a_task_request()])
         clock.wait_for_wait(LONG_POLL_SECONDS)
         clock.advance(LONG_POLL_SECONDS)
         assert poll.result().assign == ()
 
     def test_unconfigured_pool_cannot_be_pinned(self, judicator: Judicator) -> None:
-        assert PoolStub(judicator.channel).list_pools().all == ()
+        assert PoolStub(judicator.channel).list_pools().items == ()
         with pytest.raises(NotFound):
             PoolStub(judicator.channel).pin_pool_size("lab", 1)
 
@@ -1037,15 +1037,13 @@ class _ExecutorAdministration:
         machine = FakeExecutor(judicator)
         machine.hello()
         with pytest.raises(NotFound):
-            judicator.steer(ExecutorName("nobody"), "drain")
+            judicator.drain_executor(ExecutorName("nobody"))
         with pytest.raises(Invalid):
-            judicator.steer(machine.info.name, "fly")
-        with pytest.raises(Invalid):
-            judicator.steer(machine.info.name, "forget")
+            judicator.forget_executor(machine.info.name)
 
     def test_judicators_are_listed(self, judicator: Judicator) -> None:
         (member,) = judicator.judicators()
-        assert (member.name, member.trouble) == (judicator.ping().name, "")
+        assert (member.name, member.error) == (judicator.ping().name, "")
         assert list(judicator.servers()) == []
 
 
@@ -1090,7 +1088,7 @@ class _Reputation:
         )
         assert task_names([a.task for a in machine.poll(vacant=2).assign]) == ["c"]
         assert judicator.executors()[0].standings[0].note.startswith("quarantined for any until")
-        released = judicator.steer(machine.info.name, "release")
+        released = judicator.release_executor(machine.info.name)
         assert [s.note for s in released.standings] == ["", ""]
         assert task_names([a.task for a in machine.poll(vacant=1).assign]) == ["next"]
 
@@ -1142,7 +1140,7 @@ class _Reputation:
         (assignment,) = machine.take()
         clock.advance(1.5)
         machine.finish(assignment, end=_a_result_with_cpu_time(1.5))
-        judicator.steer(machine.info.name, "release")  # flushes the reliability records
+        judicator.release_executor(machine.info.name)  # flushes the reliability records
         assert judicator.credit() == Credit(users={"alice": 1.5}, owners={"lab": 1.5})
 
     def test_credit_is_capped_by_elapsed_time_and_cores(

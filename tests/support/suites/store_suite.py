@@ -345,7 +345,7 @@ class StoreSuite(BatchStoreSuite):
         self.store.add([failed(1, "No box 17.")])
         self.store.put_progress([_progress(1)])
         (item,) = self.store.search(TaskQuery()).items
-        assert item.why == "No box 17."
+        assert item.failure_message == "No box 17."
 
     def test_dead_letters_are_grouped_by_cause(self) -> None:
         bob = UserName("bob")
@@ -357,22 +357,26 @@ class StoreSuite(BatchStoreSuite):
         self.store.add([*similar, failed(4), succeeded(5), task(6)])
         first, second = self.store.dead_letters(None, 10)
         assert first.name.startswith("internal_fail:internal:")
-        assert (first.number, first.latest.id, first.latest.why) == (3, task_id(3), "No box 9.")
-        assert second.number == 1
-        assert [group.number for group in self.store.dead_letters(bob, 10)] == [1]
+        assert (first.count, first.latest.id, first.latest.failure_message) == (
+            3,
+            task_id(3),
+            "No box 9.",
+        )
+        assert second.count == 1
+        assert [group.count for group in self.store.dead_letters(bob, 10)] == [1]
         assert len(self.store.dead_letters(None, 1)) == 1
-        page = self.store.search(TaskQuery(dead=first.name, limit=2))
+        page = self.store.search(TaskQuery(dead_letter_group=first.name, limit=2))
         assert [item.id for item in page.items] == [task_id(3), task_id(2)]
         assert page.total == 3
-        rest = self.store.search(TaskQuery(dead=first.name, limit=2, cursor=page.next))
+        rest = self.store.search(TaskQuery(dead_letter_group=first.name, limit=2, cursor=page.next))
         assert [item.id for item in rest.items] == [task_id(1)]
-        mine = TaskQuery(dead=first.name, user=bob, status=(Status.FAILED,))
+        mine = TaskQuery(dead_letter_group=first.name, user=bob, status=(Status.FAILED,))
         assert [item.id for item in self.store.search(mine).items] == [task_id(2)]
         replayed = msgspec.structs.replace(
             self.store.get([task_id(4)])[task_id(4)], replayed_by=task_id(6)
         )
         assert self.store.apply([replayed]) == [True]
-        assert [group.number for group in self.store.dead_letters(None, 10)] == [3]
+        assert [group.count for group in self.store.dead_letters(None, 10)] == [3]
 
     def test_total_covers_all_pages(self) -> None:
         self.store.add([task(n) for n in range(1, 8)])
@@ -941,7 +945,11 @@ class StoreSuite(BatchStoreSuite):
 
     def test_records_of_reliability_are_listed_by_name_and_class(self) -> None:
         assert self.store.reliability() == []
-        records = [a_record("b", "c"), a_record("a", "python", checked=7), a_record("a", "c")]
+        records = [
+            a_record("b", "c"),
+            a_record("a", "python", confirmed_results=7),
+            a_record("a", "c"),
+        ]
         assert self.store.put_reliability([(r, None) for r in records]) == [True] * 3
         assert self.store.reliability() == [records[2], records[1], records[0]]
         assert self.store.put_reliability([]) == []
@@ -955,7 +963,7 @@ class StoreSuite(BatchStoreSuite):
         assert self.store.reliability() == [full]
 
     def test_put_reliability_is_a_compare_and_swap_per_record(self) -> None:
-        first, second = a_record(), a_record(checked=1)
+        first, second = a_record(), a_record(confirmed_results=1)
         assert self.store.put_reliability([(second, first)]) == [False]
         assert self.store.put_reliability([(first, None)]) == [True]
         assert self.store.put_reliability([(second, None)]) == [False]
@@ -968,12 +976,12 @@ class StoreSuite(BatchStoreSuite):
 
     def test_concurrent_reliability_updates_are_not_lost(self) -> None:
         assert sum(run_concurrently([self._increment_checked] * 6)) == 6
-        assert self.store.reliability()[0].checked == 6
+        assert self.store.reliability()[0].confirmed_results == 6
 
     def _increment_checked(self) -> int:
         while True:
             current = next(iter(self.store.reliability()), None)
-            updated = a_record(checked=current.checked + 1 if current else 1)
+            updated = a_record(confirmed_results=current.confirmed_results + 1 if current else 1)
             if self.store.put_reliability([(updated, current)]) == [True]:
                 return 1
 
@@ -1218,7 +1226,7 @@ class DurableStoreSuite(StoreSuite):
         self.store.apply([msgspec.structs.replace(changed, key="k", labels={"a": "b"})])
         self.store.put_executor(executor(), None)
         self.store.touch({ExecutorName("e1"): START_TIME + 7})
-        self.store.put_reliability([(a_record(checked=3), None)])
+        self.store.put_reliability([(a_record(confirmed_results=3), None)])
         self.store.add_credit(Credit(users={"alice": 1.5}, owners={"lab": 0.5}))
         self.store.put_token(_token("a"), User(name=UserName("alice")))
         self.store.append_output([_chunk(1, b"hello")])

@@ -235,7 +235,7 @@ class Examples:
         assert [item["id"] for item in page["items"]] == [id_]
 
     def dead_letters(self) -> None:
-        assert msgpack.decode(self.client.dead_letters("nobody")) == {"all": []}
+        assert msgpack.decode(self.client.dead_letters("nobody")) == {"groups": []}
 
     def put_environment(self) -> None:
         digest = self.a_blob(b"packages").digest
@@ -421,9 +421,25 @@ class Examples:
     def credit(self) -> None:
         assert isinstance(self.client.credit().users, dict)
 
-    def steer(self) -> None:
+    def drain_executor(self) -> None:
         _, name = self.an_executor()
-        assert self.client.steer(name, "drain").state == self.types.ExecutorState.DRAINING
+        assert self.client.drain_executor(name).state == self.types.ExecutorState.DRAINING
+
+    def quarantine_executor(self) -> None:
+        _, name = self.an_executor()
+        assert self.client.quarantine_executor(name).manually_quarantined
+
+    def release_executor(self) -> None:
+        _, name = self.an_executor()
+        assert self.client.release_executor(name).state == self.types.ExecutorState.ONLINE
+
+    def forget_executor(self) -> None:
+        _, name = self.an_executor()
+        try:
+            self.client.forget_executor(name)
+        except self.types.Fault as fault:
+            if fault.code != "invalid":  # expected: only a lost executor can be forgotten
+                raise
 
     def judicators(self) -> None:
         assert [status.version for status in self.client.judicators()] == [
@@ -452,19 +468,19 @@ class Examples:
             self.types.CertificateRequest(
                 role="executor",
                 name=f"machine-{number}",
-                request=create_signing_request(generate_key()),
+                csr=create_signing_request(generate_key()),
                 token=token,
             )
         )
         assert b"BEGIN CERTIFICATE" in given.certificate
-        assert (given.authority, given.keys) == (self._authority.certificates, None)
+        assert (given.ca_certificates, given.ca_keys) == (self._authority.certificates, None)
 
     def list_pools(self) -> None:
-        (lab,) = msgpack.decode(self.client.list_pools())["all"]
+        (lab,) = msgpack.decode(self.client.list_pools())["items"]
         assert lab["pool"]["maximum"] == LAB.maximum
 
     def pin_pool_size(self) -> None:
-        assert msgpack.decode(self.client.pin_pool_size(LAB.name, 3))["fixed"] == 3
+        assert msgpack.decode(self.client.pin_pool_size(LAB.name, 3))["pinned_size"] == 3
 
     def a_token(self) -> Any:
         hash_ = hashlib.sha256(b"%d" % next(_numbers)).hexdigest()
@@ -482,7 +498,7 @@ class Examples:
         assert self.a_token().id
 
     def backlog(self) -> None:
-        assert "all" in msgpack.decode(self.client.backlog())
+        assert "groups" in msgpack.decode(self.client.backlog())
 
     def accounts(self) -> None:
         assert msgpack.decode(self.client.accounts(self.a_token().user, 1))["users"]
@@ -560,7 +576,7 @@ def test_every_call_may_raise_the_declared_error(
     examples = Examples(client, made.types, authority)
     fault = examples.fault(getattr(examples, name))
     assert (fault.code, fault.message) == ("name_taken", "Take another.")
-    facts = {key: (fact.text, fact.build, fact.real) for key, fact in fault.fields.items()}
+    facts = {key: (fact.text, fact.whole, fact.real) for key, fact in fault.fields.items()}
     assert facts == {"executor": ("e1", None, None), "whole": (None, 3, None),
                      "real": (None, None, 0.5)}  # fmt: skip
     monkeypatch.setattr(service, "refused", "")

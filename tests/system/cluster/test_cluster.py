@@ -127,9 +127,9 @@ def test_one_judicator_leads_and_all_servers_are_reported(
         return (
             {j.name for j in judicators} == names
             and [j.term is not None for j in judicators].count(True) == 1
-            and {(s.kind, s.name) for s in servers if s.works and s.votes}
+            and {(s.kind, s.name) for s in servers if s.healthy and s.voting}
             == {(kind, name) for kind in ("etcd", "mongodb") for name in names}
-            and sorted(s.kind for s in servers if s.leads) == ["etcd", "mongodb"]
+            and sorted(s.kind for s in servers if s.leader) == ["etcd", "mongodb"]
         )
 
     poll_until(is_complete, 60.0, description="three judicators with three members of each server")

@@ -98,7 +98,7 @@ def test_work_continues_when_the_leader_container_is_killed(engine, cluster):
     poll_until(lambda: len(cluster.judicators()) >= 2, TIMEOUT_SECONDS, "two judicators")
     engine.compose("start", leader)
     poll_until(
-        lambda: not any(member.trouble for member in cluster.judicators()),
+        lambda: not any(member.error for member in cluster.judicators()),
         TIMEOUT_SECONDS,
         "it is back",
     )

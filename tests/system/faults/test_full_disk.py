@@ -116,7 +116,7 @@ def test_tasks_finish_and_can_be_cancelled_and_purged_on_a_full_disk(small_disk)
         ids = fill_storage(client, 20 * MIB)
         assert client.wait(running.id).status == "success"
         fill_disk(small_disk / "of another program")
-        for name in ("tasks", "batches", "courses", "problems", "executors", "dead"):
+        for name in ("tasks", "batches", "courses", "problems", "executors", "dead-letters"):
             # the first request of a route needs room for its counters
             assert requests.get(f"{server.url}/api/v1/{name}", timeout=60).ok
         assert client.health()["status"] == "ok"

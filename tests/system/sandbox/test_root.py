@@ -81,7 +81,7 @@ def test_cgroups_of_dead_executors_are_removed_and_live_ones_kept():
     bases = getattr(provider._accounting, "_bases", ())
     if not bases:
         provider.close()
-        pytest.skip(provider.isolation().why)
+        pytest.skip(provider.isolation().reason)
     namespace = cgroup.unique_process_name().split("-")[0]
     dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
     live = bases[0] / f"accord-{namespace}-1-{cgroup.process_start_time(1)}-0-0"

@@ -88,7 +88,7 @@ def test_a_forecast_explains_the_wait_and_keeps_the_task_from_failing(tmp_path: 
         task = world.add()
         expected = extension is starting
         assert (sentence in world.judicator.explain(task.id)) == expected
-        assert (sentence in world.judicator.backlog().all[0].why) == expected
+        assert (sentence in world.judicator.backlog().groups[0].explanation) == expected
         world.pass_time(30)
         assert world.status(task) is status
 

@@ -197,10 +197,10 @@ def test_a_run_that_ends_at_another_judicator_is_drawn_once_and_as_ended(pair: P
     (assigned,) = machine.take()
     switch_to(machine, pair.second)
     pair.advance(6, machine)
-    assert [run.kind for run in pair.first.activity(False).runs] == ["running"]
+    assert [run.outcome for run in pair.first.activity(False).runs] == ["running"]
     machine.finish(assigned)
     pair.advance(6, machine)
     runs = [
         run for judicator in (pair.first, pair.second) for run in judicator.activity(False).runs
     ]
-    assert [run.kind for run in runs] == ["success"]
+    assert [run.outcome for run in runs] == ["success"]

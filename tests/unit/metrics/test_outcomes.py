@@ -140,14 +140,14 @@ def test_an_executor_counts_verdicts_and_failures(world: JudicatorHarness) -> No
 def test_the_whole_in_numbers(world: JudicatorHarness) -> None:
     machine = world.machine()  # of two slots
     world.machine("e2", slots=4)
-    world.judicator.steer(world.executor("e2").name, "drain")
+    world.judicator.drain_executor(world.executor("e2").name)
     for _ in range(5):
         world.add()
     world.add(language="c")
     machine.take()
     found = world.judicator.cluster_stats()
     assert found.tasks == {"pending": 5, "running": 1}
-    assert found.waiting == {"any": 4, "c": 1}
+    assert found.pending == {"any": 4, "c": 1}
     assert found.executors == {"online": 1, "draining": 1}
     assert (found.slots, found.stalled) == (2, 0)
 

@@ -347,8 +347,8 @@ def test_a_task_id_is_taken_in_any_case():
 
 
 def test_text_that_is_not_utf8_is_refused_by_its_field():
-    payload = THRIFT_MODULE.Judicator.steer_args(name=b"\xff\xfe", verb="drain")
-    error = error_for_payload(payload, "steer")
+    payload = THRIFT_MODULE.Judicator.drain_executor_args(name=b"\xff\xfe")
+    error = error_for_payload(payload, "drain_executor")
     assert isinstance(error, Invalid)
     assert error.fields["field"] == "name"
 
@@ -434,7 +434,7 @@ def test_oversized_string_error_names_the_limit():
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("steer", ["\ud800", "drain"]),
+        ("drain_executor", ["\ud800"]),
         ("read_blob", ["0" * 64, 1 << 70, 1]),
         ("report", [a_report(vacant=1 << 40)]),
         ("add", [[a_new_task(name="\ud800")]]),

@@ -17,7 +17,7 @@ from accord.gateway.http.auth import current_caller
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
-api = api_blueprint("scaling", "Pools of executors", f"{API_PREFIX}/pools")
+api = api_blueprint("scaling", "Pools", f"{API_PREFIX}/pools")
 
 
 class PoolPath(BaseModel):
@@ -38,19 +38,19 @@ class DecisionOut(ApiDocument):
     SOURCES = (ScalingDecision,)
 
     at: OptionalTime
-    had: int = Field(description="Executors that were accepting work or starting.")
-    wanted: int
-    why: str
+    previous_size: int = Field(description="Executors that were accepting work or starting.")
+    desired_size: int
+    reason: str
     start: int = Field(description="Executors that were started.")
-    back: list[str] = Field(description="Draining executors that were resumed.")
+    resume: list[str] = Field(description="Draining executors that were resumed.")
     drain: list[str]
     remove: list[str] = Field(description="Drained, empty executors that were stopped.")
-    waiting: dict[str, int] = Field(description="Pending tasks, by requirements.")
+    pending: dict[str, int] = Field(description="Pending tasks, by requirements.")
     running: dict[str, int] = Field(description="Tasks on its executors, by requirements.")
     machines: dict[str, int] = Field(description="The number of machines, by state.")
     minimum: int
     maximum: int
-    fixed: int | None
+    pinned_size: int | None
     dry_run: bool
 
 
@@ -62,13 +62,17 @@ class PoolOut(ApiDocument):
 
     name: str
     scaler: str
-    wanted: int = Field(description="The desired size. External autoscalers such as KEDA read it.")
+    desired_size: int = Field(
+        description="The desired size. External autoscalers such as KEDA read it."
+    )
     minimum: int
     maximum: int
-    fixed: int | None = Field(description="The size that an administrator pinned.")
+    pinned_size: int | None = Field(description="The size that an administrator pinned.")
     dry_run: bool
-    leaving: dict[str, str] = Field(description="The removal phase of each departing executor.")
-    trouble: str = Field(description="The scaler's current error, if any.")
+    removal_phases: dict[str, str] = Field(
+        description="The removal phase of each departing executor."
+    )
+    error: str = Field(description="The scaler's current error, if any.")
     decisions: list[DecisionOut] = Field(description="At most 50, the latest first.")
 
 
@@ -82,7 +86,7 @@ def _pool_out(record: PoolRecord) -> PoolOut:
     decisions = [
         msgspec.structs.replace(
             decision,
-            waiting=redact_requirements(decision.waiting),
+            pending=redact_requirements(decision.pending),
             running=redact_requirements(decision.running),
         )
         for decision in record.decisions[::-1]
@@ -93,7 +97,7 @@ def _pool_out(record: PoolRecord) -> PoolOut:
 def list_pools() -> list[PoolOut]:
     """Return all pools. Raises Forbidden."""
     current_caller().require_machine_access()
-    return [_pool_out(record) for record in pool_client().list_pools().all]
+    return [_pool_out(record) for record in pool_client().list_pools().items]
 
 
 def pin_size(name: str, size: int | None) -> PoolOut:
@@ -102,28 +106,28 @@ def pin_size(name: str, size: int | None) -> PoolOut:
     return _pool_out(pool_client().pin_pool_size(name, -1 if size is None else size))
 
 
-@api.get("", responses={200: PoolsOut})
+@api.get("", responses={200: PoolsOut}, operation_id="list_pools")
 def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List the pools of executors, with the latest decisions about each."""
     return json_response(PoolsOut(items=list_pools()))
 
 
-@api.get("/<name>", responses={200: PoolOut})
+@api.get("/<name>", responses={200: PoolOut}, operation_id="get_pool")
 def show(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Read one pool. KEDA's `metrics-api` scaler reads `wanted` from here."""
+    """Read one pool. KEDA's `metrics-api` scaler reads `desired_size` from here."""
     match = next((pool for pool in list_pools() if pool.name == path.name), None)
     if match is None:
         raise NotFound("There is no pool with this name. List the pools.")
     return json_response(match)
 
 
-@api.put("/<name>/fixed/<number>", responses={200: PoolOut})
-def put_fixed(path: PinPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+@api.put("/<name>/pinned-size/<number>", responses={200: PoolOut}, operation_id="pin_pool_size")
+def pin(path: PinPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Pin a pool to a number of executors, regardless of demand."""
     return json_response(pin_size(path.name, path.number))
 
 
-@api.delete("/<name>/fixed", responses={200: PoolOut})
-def delete_fixed(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+@api.delete("/<name>/pinned-size", responses={200: PoolOut}, operation_id="unpin_pool_size")
+def unpin(path: PoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Unpin a pool, so that it scales with demand again."""
     return json_response(pin_size(path.name, None))

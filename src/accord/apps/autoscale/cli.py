@@ -25,15 +25,15 @@ def list_pools(json: Json = False, url: Url = None, token: Token = None) -> None
     """
     with connect(url, token) as client:
         records = client.pools()
-    columns = ("pool", "scaler", "wanted", "bounds", "last decision")
+    columns = ("pool", "scaler", "desired", "limits", "last decision")
     print_json_or_table(records, columns, map(_pool_row, records), json=json)
 
 
 def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
-    last = pool["decisions"][0]["why"] if pool["decisions"] else ""
-    fixed = "" if pool["fixed"] is None else f", kept at {pool['fixed']}"
-    bounds = f"{pool['minimum']} to {pool['maximum']}{fixed}"
-    return pool["name"], pool["scaler"], pool["wanted"], bounds, pool["trouble"] or last
+    last = pool["decisions"][0]["reason"] if pool["decisions"] else ""
+    pinned = "" if pool["pinned_size"] is None else f", pinned at {pool['pinned_size']}"
+    bounds = f"{pool['minimum']} to {pool['maximum']}{pinned}"
+    return pool["name"], pool["scaler"], pool["desired_size"], bounds, pool["error"] or last
 
 
 @app.command()
@@ -44,32 +44,32 @@ def show(name: PoolName, json: Json = False, url: Url = None, token: Token = Non
     """
     with connect(url, token) as client:
         pool = client.pool(name)
-    if pool["trouble"] and not json:
-        print(escape_unprintable(f"It cannot be scaled: {pool['trouble']}"))
-    columns = ("at", "had", "wanted", "done", "waiting", "machines", "why")
+    if pool["error"] and not json:
+        print(escape_unprintable(f"It cannot be scaled: {pool['error']}"))
+    columns = ("at", "before", "desired", "action", "pending", "machines", "reason")
     print_json_or_table(pool, columns, map(_decision_row, pool["decisions"]), json=json)
 
 
 def _decision_row(decision: Mapping[str, Any]) -> tuple[object, ...]:
-    counts = (_format_counts(decision["waiting"]), _format_counts(decision["machines"]))
+    counts = (_format_counts(decision["pending"]), _format_counts(decision["machines"]))
     return (
         decision["at"][:19],
-        decision["had"],
-        decision["wanted"],
+        decision["previous_size"],
+        decision["desired_size"],
         _describe_actions(decision),
         *counts,
-        decision["why"],
+        decision["reason"],
     )
 
 
 def _describe_actions(decision: Mapping[str, Any]) -> str:
     """Return what a decision does, in a few words.
 
-    >>> _describe_actions({"start": 2, "back": [], "drain": ["a"], "remove": [], "dry_run": True})
+    >>> _describe_actions({"start": 2, "resume": [], "drain": ["a"], "remove": [], "dry_run": True})
     'would start 2, drain a'
     """
     actions = [f"start {decision['start']}"] if decision["start"] else []
-    verbs = {"back": "take back", "drain": "drain", "remove": "remove"}
+    verbs = {"resume": "resume", "drain": "drain", "remove": "remove"}
     actions += [f"{verb} {' '.join(decision[key])}" for key, verb in verbs.items() if decision[key]]
     return ("would " if decision["dry_run"] and actions else "") + ", ".join(actions)
 

@@ -92,7 +92,7 @@ class AutoscaleJob:
             ):
                 continue
             if previous is None:
-                record = _replace(record, wanted=len(names))
+                record = _replace(record, desired_size=len(names))
             plan = self._plan(pool, record, names, pending)
             pending = plan.unserved
             if self._save_record(previous, plan.record):
@@ -129,7 +129,7 @@ class AutoscaleJob:
             e.name for e in self._executors.refresh_if_stale() if e.state is not ExecutorState.LOST
         ]
         names += [name for name in live if self._pool_of(name) == pool.name]
-        names += [ExecutorName("")] * (record.wanted - len(names))
+        names += [ExecutorName("")] * (record.desired_size - len(names))
 
     def _pool_of(self, name: ExecutorName) -> str:
         """Return the longest pool name that prefixes the executor's name, or ""."""
@@ -172,8 +172,12 @@ class AutoscaleJob:
             return False
         if after.decisions != (before.decisions if before else ()):
             last = after.decisions[-1]
-            about = {"pool": after.pool.name, "had": last.had, "wanted": last.wanted}
-            extra = {"action": "scaled", **about, "why": last.why, "dry_run": last.dry_run}
+            about = {
+                "pool": after.pool.name,
+                "previous_size": last.previous_size,
+                "desired_size": last.desired_size,
+            }
+            extra = {"action": "scaled", **about, "why": last.reason, "dry_run": last.dry_run}
             _log.info("Scaling decision recorded", extra=extra)
         return True
 
@@ -188,28 +192,30 @@ class AutoscaleJob:
         return bool(self._backoff.attempt((pool.name, step), now, run_step, on_error))
 
     def _execute(self, pool: PoolSettings, plan: ScalingPlan) -> None:
-        succeeded = [self._try_step(pool, "steer", partial(self._update_executors, plan))]
+        succeeded = [
+            self._try_step(pool, "update_executors", partial(self._update_executors, plan))
+        ]
         scaler = self._scalers.get(pool.name)
         if scaler is not None and plan.remove:
             succeeded.append(self._try_step(pool, "remove", partial(scaler.remove, plan.remove)))
         if scaler is not None and plan.grow_to and not (plan.remove and succeeded[-1]):
             succeeded.append(self._try_step(pool, "grow", partial(scaler.grow, plan.grow_to)))
         error = scaler.last_error() if scaler else ""
-        if all(succeeded) and plan.record.trouble != error:
+        if all(succeeded) and plan.record.error != error:
             self._save_error(pool, error)
 
     def _update_executors(self, plan: ScalingPlan) -> None:
         for name in plan.resume:
             self._control.resume(name)
         for name in plan.drain:
-            self._control.steer(name, "drain")
+            self._control.drain_executor(name)
         for name in plan.forget:
-            self._control.steer(name, "forget")
+            self._control.forget_executor(name)
 
     def _report_failure(self, pool: PoolSettings, error: Exception, pause: float) -> None:
         message = error.message if isinstance(error, AccordError) else type(error).__name__
         record = self._records.list_pools().get(pool.name)
-        if record is None or record.trouble != message:
+        if record is None or record.error != message:
             extra = {"action": "scaling_failed", "pool": pool.name, "pause": pause}
             _log.warning("Scaling a pool failed; will retry", extra=extra, exc_info=error)
             self._save_error(pool, message)
@@ -217,7 +223,7 @@ class AutoscaleJob:
     def _save_error(self, pool: PoolSettings, message: str) -> None:
         """Store the pool's error message. A lost race is harmless: the next failure or success stores it."""
         record = self._records.list_pools().get(pool.name)
-        self._save_record(record, _replace(record or PoolRecord(pool=pool), trouble=message))
+        self._save_record(record, _replace(record or PoolRecord(pool=pool), error=message))
 
 
 def _runs_on_executor(task: Task, name: ExecutorName) -> list[RequirementClass]:

@@ -9,10 +9,13 @@ from accord.metrics.catalog import POOL_DESIRED_EXECUTORS, POOL_FAILING, Sample
 
 
 def _collect_pool_metrics() -> list[Sample]:
-    records = pool_client().list_pools().all
+    records = pool_client().list_pools().items
     return [
-        *(Sample(POOL_DESIRED_EXECUTORS, record.wanted, (record.pool.name,)) for record in records),
-        *(Sample(POOL_FAILING, bool(record.trouble), (record.pool.name,)) for record in records),
+        *(
+            Sample(POOL_DESIRED_EXECUTORS, record.desired_size, (record.pool.name,))
+            for record in records
+        ),
+        *(Sample(POOL_FAILING, bool(record.error), (record.pool.name,)) for record in records),
     ]
 
 

@@ -19,11 +19,11 @@ _read_pools = Decoder(Pools)
 
 
 def _decode(stored: bytes | None) -> dict[str, PoolRecord]:
-    return {record.pool.name: record for record in _read_pools(stored).all} if stored else {}
+    return {record.pool.name: record for record in _read_pools(stored).items} if stored else {}
 
 
 def _encode(records: Mapping[str, PoolRecord]) -> bytes:
-    return encode(Pools(all=tuple(records.values())))
+    return encode(Pools(items=tuple(records.values())))
 
 
 class PoolHandler(PoolCalls):
@@ -38,13 +38,13 @@ class PoolHandler(PoolCalls):
 
     def list_pools(self) -> Pools:
         records = _decode(self._store.get_value(STORE_KEY)) if self._names else {}
-        return Pools(all=tuple(records[name] for name in self._names if name in records))
+        return Pools(items=tuple(records[name] for name in self._names if name in records))
 
     def forecast(
         self, classes: Collection[RequirementClass], min_isolation: str
     ) -> dict[RequirementClass, str]:
         """Describe which pool would start an executor for each requirement class."""
-        return forecast(self.list_pools().all, classes, min_isolation)
+        return forecast(self.list_pools().items, classes, min_isolation)
 
     def replace_if_unchanged(self, record: PoolRecord, expected: PoolRecord | None) -> bool:
         """Store ``record`` if the pool's stored record equals ``expected``. Return whether it was stored."""
@@ -68,7 +68,7 @@ class PoolHandler(PoolCalls):
                     f"number must lie between 0 and the pool's maximum, {record.pool.maximum}.",
                     field="number",
                 )
-            records[name] = msgspec.structs.replace(record, fixed=None if size < 0 else size)
+            records[name] = msgspec.structs.replace(record, pinned_size=None if size < 0 else size)
             return _encode(records), records[name]
 
         return update_value(self._store, STORE_KEY, pin, subject="pool")

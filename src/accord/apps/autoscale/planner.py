@@ -40,7 +40,7 @@ class RemovalPhase(enum.StrEnum):
 
     DRAINING = "draining"
     """It finishes its current tasks and gets no new ones."""
-    RESUMING = "back"
+    RESUMING = "resuming"
     """It is needed again, so the drain is being cancelled."""
     REMOVED = "removed"
     """It is safe to stop, and the scaler is asked to remove it."""
@@ -51,18 +51,18 @@ class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
 
     at: float
     """The store's time."""
-    had: int
+    previous_size: int
     """The number of executors that were accepting work or starting."""
-    wanted: int
-    why: str
+    desired_size: int
+    reason: str
     start: int = 0
     """The number of executors to start once the removed ones are gone."""
-    back: tuple[ExecutorName, ...] = ()
+    resume: tuple[ExecutorName, ...] = ()
     """Draining executors to resume."""
     drain: tuple[ExecutorName, ...] = ()
     remove: tuple[ExecutorName, ...] = ()
     """Drained, empty executors to stop."""
-    waiting: Mapping[str, int] = {}
+    pending: Mapping[str, int] = {}
     """Pending tasks, by requirements."""
     running: Mapping[str, int] = {}
     """Tasks on the pool's executors, by requirements."""
@@ -70,12 +70,12 @@ class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
     """The number of machines, by state."""
     minimum: int = 0
     maximum: int = 0
-    fixed: int | None = None
+    pinned_size: int | None = None
     dry_run: bool = False
 
     @property
     def has_actions(self) -> bool:
-        return bool(self.start or self.back or self.drain or self.remove)
+        return bool(self.start or self.resume or self.drain or self.remove)
 
 
 class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,17 +83,17 @@ class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     pool: PoolSettings
     """The pool's settings, as configured on the leader."""
-    wanted: int = 0
-    fixed: int | None = None
+    desired_size: int = 0
+    pinned_size: int | None = None
     """The size that an administrator pinned, regardless of demand."""
-    leaving: Mapping[ExecutorName, RemovalPhase] = {}
-    offer: ExecutorInfo | None = None
+    removal_phases: Mapping[ExecutorName, RemovalPhase] = {}
+    executor_profile: ExecutorInfo | None = None
     """The capabilities that its last executor reported. The next one is assumed to have the same."""
-    offered: float = 0.0
+    profile_time: float = 0.0
     """When ``offer`` was last refreshed."""
-    trouble: str = ""
+    error: str = ""
     """The scaler's current error, or an empty string."""
-    names: tuple[ExecutorName, ...] = ()
+    machine_names: tuple[ExecutorName, ...] = ()
     """The machines seen in the last pass."""
     decisions: tuple[ScalingDecision, ...] = ()
     """The most recent decisions, oldest first."""
@@ -102,10 +102,10 @@ class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
 class Pools(msgspec.Struct, frozen=True, kw_only=True):
     """The stored state of all pools."""
 
-    all: tuple[PoolRecord, ...] = ()
+    items: tuple[PoolRecord, ...] = ()
 
     def get(self, name: str) -> PoolRecord | None:
-        return next((record for record in self.all if record.pool.name == name), None)
+        return next((record for record in self.items if record.pool.name == name), None)
 
 
 class PoolMachine(NamedTuple):
@@ -177,8 +177,8 @@ def plan_pool(
 ) -> ScalingPlan:
     """Return the next scaling plan for a pool. Has no side effects."""
     names = tuple(sorted(m.name for m in snapshot.machines if m.name))
-    record = _update_profile(_replace(previous, pool=pool, names=names), snapshot)
-    timers = _update_timers(record, previous.names, timers, snapshot)
+    record = _update_profile(_replace(previous, pool=pool, machine_names=names), snapshot)
+    timers = _update_timers(record, previous.machine_names, timers, snapshot)
     if (
         snapshot.can_remove_by_name
         and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.startup_timeout
@@ -187,7 +187,7 @@ def plan_pool(
             snapshot, machines=[m for m in snapshot.machines if m.name]
         )  # give up on machines that never appeared
     phases = _removal_phases(
-        record, previous.names if snapshot.can_remove_by_name else (), timers, snapshot
+        record, previous.machine_names if snapshot.can_remove_by_name else (), timers, snapshot
     )
     active = [m for m in snapshot.machines if _is_active(m, phases.get(m.name))]
     out_of_service = sum(
@@ -202,22 +202,22 @@ def plan_pool(
     ]
     decision = ScalingDecision(
         at=snapshot.now,
-        had=change.current,
-        wanted=change.desired,
-        why=_explain_decision(record, demand, change, removable),
+        previous_size=change.current,
+        desired_size=change.desired,
+        reason=_explain_decision(record, demand, change, removable),
         start=change.start,
-        back=change.resume,
+        resume=change.resume,
         drain=change.drain,
         remove=tuple(removable),
-        waiting=count_by_requirements(snapshot.pending.items()),
+        pending=count_by_requirements(snapshot.pending.items()),
         running=count_by_requirements((needs, 1) for m in snapshot.machines for needs in m.running),
         machines=_count_by_state(snapshot.machines, phases),
         minimum=pool.minimum,
         maximum=pool.maximum,
-        fixed=record.fixed,
+        pinned_size=record.pinned_size,
         dry_run=pool.dry_run,
     )
-    record = _replace(_append_decision(record, decision), wanted=change.desired)
+    record = _replace(_append_decision(record, decision), desired_size=change.desired)
     timers = _replace(timers, cooldown_window=change.cooldown_window)
     if pool.dry_run:
         return ScalingPlan(record, timers, unserved=snapshot.pending)
@@ -225,7 +225,7 @@ def plan_pool(
         change.drain, RemovalPhase.DRAINING
     )
     return _build_plan(
-        _replace(record, leaving=phases), timers, snapshot, decision, demand.unserved
+        _replace(record, removal_phases=phases), timers, snapshot, decision, demand.unserved
     )
 
 
@@ -237,7 +237,7 @@ def _build_plan(
     unserved: Mapping[RequirementClass, int],
 ) -> ScalingPlan:
     """Return the actions still needed to reach the state in ``record``."""
-    phases, existing = record.leaving, {m.name for m in snapshot.machines}
+    phases, existing = record.removal_phases, {m.name for m in snapshot.machines}
 
     def select(phase: RemovalPhase, state: ExecutorState) -> tuple[ExecutorName, ...]:
         return tuple(
@@ -286,8 +286,12 @@ def _choose_size(
     needed = current + demand.extra_machines if demand.extra_machines else demand.used_machines
     if not snapshot.can_remove_by_name:  # external scaler: count every machine
         needed = max(needed + out_of_service if needed else 0, busy)
-        current = record.wanted
-    target = min(max(needed, pool.minimum), pool.maximum) if record.fixed is None else record.fixed
+        current = record.desired_size
+    target = (
+        min(max(needed, pool.minimum), pool.maximum)
+        if record.pinned_size is None
+        else record.pinned_size
+    )
     if target >= current:
         resume = _choose_to_resume(snapshot.machines, phases, target - current)
         start = min(
@@ -296,7 +300,7 @@ def _choose_size(
         return _Resize(current, target, start=max(0, start), resume=resume)
     since, peak = timers.cooldown_window or (snapshot.now, target)
     peak = max(peak, target)
-    cooled_down = record.fixed is not None or snapshot.now - since >= pool.cooldown
+    cooled_down = record.pinned_size is not None or snapshot.now - since >= pool.cooldown
     if not cooled_down or (busy and not snapshot.can_remove_by_name):
         return _Resize(current, current, (since, peak))
     if not snapshot.can_remove_by_name:
@@ -325,11 +329,15 @@ def _update_profile(record: PoolRecord, snapshot: PoolSnapshot) -> PoolRecord:
     """Refresh the pool's executor profile from its live executors, or expire it."""
     live = [m.executor.info for m in snapshot.machines if m.executor and _has_live_executor(m)]
     if live:
-        same = record.offer is not None and _same_capabilities(record.offer, live[-1])
-        if not same or snapshot.now - record.offered > PROFILE_TTL_SECONDS / 24:
-            return _replace(record, offer=_strip_identity(live[-1]), offered=snapshot.now)
-    elif record.offer and snapshot.now - record.offered > PROFILE_TTL_SECONDS:
-        return _replace(record, offer=None)
+        same = record.executor_profile is not None and _same_capabilities(
+            record.executor_profile, live[-1]
+        )
+        if not same or snapshot.now - record.profile_time > PROFILE_TTL_SECONDS / 24:
+            return _replace(
+                record, executor_profile=_strip_identity(live[-1]), profile_time=snapshot.now
+            )
+    elif record.executor_profile and snapshot.now - record.profile_time > PROFILE_TTL_SECONDS:
+        return _replace(record, executor_profile=None)
     return record
 
 
@@ -373,7 +381,7 @@ def _update_timers(
     empty = [
         m.name
         for m in snapshot.machines
-        if record.leaving.get(m.name) is RemovalPhase.DRAINING
+        if record.removal_phases.get(m.name) is RemovalPhase.DRAINING
         and m.executor
         and m.executor.state is ExecutorState.DRAINING
         and not m.running
@@ -396,13 +404,13 @@ def _removal_phases(
     machines = {m.name: m for m in snapshot.machines if m.name}
     gone = [
         n
-        for n in {*record.leaving, *previous_names}
+        for n in {*record.removal_phases, *previous_names}
         if n not in machines and n in snapshot.executors
     ]
     phases = dict.fromkeys(
         sorted(gone), RemovalPhase.REMOVED
     )  # until its executor is lost, and forgotten
-    for name, phase in record.leaving.items():
+    for name, phase in record.removal_phases.items():
         if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):
             working = phase is RemovalPhase.REMOVED and _is_active(machines[name], None)
             phases[name] = (
@@ -466,7 +474,7 @@ def _estimate_demand(
 
     If the pool has no executor profile yet, ask for one machine in order to learn it.
     """
-    pool, profile = record.pool, record.offer
+    pool, profile = record.pool, record.executor_profile
     if profile is None:
         pending_count = sum(snapshot.pending.values())
         return _Demand(
@@ -477,7 +485,7 @@ def _estimate_demand(
         )
     free = [1.0 - _utilization(m, profile) for m in active]
     used = sum(1.0 - spare for spare in free)
-    max_size = pool.maximum - out_of_service if record.fixed is None else record.fixed
+    max_size = pool.maximum - out_of_service if record.pinned_size is None else record.pinned_size
     headroom, growth_works = (
         float(max(0, max_size - len(active))),
         snapshot.can_grow and not timers.start_timed_out,
@@ -520,7 +528,7 @@ def _machine_share(needs: RequirementClass, info: ExecutorInfo) -> float:
 
 def can_serve(record: PoolRecord, needs: RequirementClass, min_isolation: str) -> bool:
     """Return whether the pool's next executor could run such tasks. True if its capabilities are unknown."""
-    profile = record.offer
+    profile = record.executor_profile
     if profile is None:
         return True
     return profile.owner not in needs.owners and not unmet_requirement(
@@ -543,9 +551,9 @@ def forecast(
 
 def _describe_start(record: PoolRecord) -> str:
     name = record.pool.name
-    if record.trouble:
-        return f"Pool {name} cannot start an executor for it: {record.trouble}"
-    if record.fixed == 0:
+    if record.error:
+        return f"Pool {name} cannot start an executor for it: {record.error}"
+    if record.pinned_size == 0:
         return f"Pool {name} could start an executor for it, but an administrator keeps it at 0."
     return f"Pool {name} starts an executor for it."
 
@@ -575,8 +583,8 @@ def _explain_decision(
     record: PoolRecord, demand: _Demand, change: _Resize, removable: Sequence[ExecutorName]
 ) -> str:
     pool, desired, current = record.pool, change.desired, change.current
-    if record.fixed is not None and desired != current:
-        reason = f"An administrator keeps it at {record.fixed}."
+    if record.pinned_size is not None and desired != current:
+        reason = f"An administrator keeps it at {record.pinned_size}."
     elif desired > current and demand.extra_machines:
         tasks = (
             "1 task waits" if demand.pending_count == 1 else f"{demand.pending_count} tasks wait"
@@ -598,10 +606,10 @@ def _append_decision(record: PoolRecord, decision: ScalingDecision) -> PoolRecor
     """Add the decision to the history, unless it repeats the last one or changes nothing."""
     last = record.decisions[-1] if record.decisions else None
     if last is None:
-        is_new = decision.has_actions or decision.wanted > 0
+        is_new = decision.has_actions or decision.desired_size > 0
     else:
         is_new = _decision_key(decision) != _decision_key(last) and (
-            decision.has_actions or decision.wanted != last.wanted
+            decision.has_actions or decision.desired_size != last.desired_size
         )
     if not is_new:
         return record
@@ -609,5 +617,5 @@ def _append_decision(record: PoolRecord, decision: ScalingDecision) -> PoolRecor
 
 
 def _decision_key(decision: ScalingDecision) -> tuple[object, ...]:
-    actions = (decision.start, decision.back, decision.drain, decision.remove)
-    return (decision.wanted, *actions, decision.fixed, decision.dry_run)
+    actions = (decision.start, decision.resume, decision.drain, decision.remove)
+    return (decision.desired_size, *actions, decision.pinned_size, decision.dry_run)

@@ -43,15 +43,15 @@ class FaultResult(msgspec.Struct, frozen=True, kw_only=True):
     at: float
     """When it was injected, relative to the start of the campaign."""
     kind: str
-    what: str
-    whom: str
+    description: str
+    target: str
     """The target node."""
-    flowed: float | None
+    recovery_seconds: float | None
     """The recovery time: until a task submitted after the fault finished. None if none did."""
     added: int
     """The number of workload tasks that were submitted and checked."""
     done: int
-    again: int
+    retried: int
     """Tasks that needed more than one run."""
     violations: list[str]
 
@@ -131,12 +131,12 @@ class Campaign:
             FaultResult(
                 at=round(started, 3),
                 kind=fault.kind,
-                what=fault.description,
-                whom=target,
-                flowed=recovery_seconds and round(recovery_seconds, 3),
+                description=fault.description,
+                target=target,
+                recovery_seconds=recovery_seconds and round(recovery_seconds, 3),
                 added=len(history.tasks),
                 done=sum(task["status"] == "success" for task in history.tasks.values()),
-                again=sum(runs > 1 for runs in replica_counts),
+                retried=sum(runs > 1 for runs in replica_counts),
                 violations=new_violations,
             )
         )

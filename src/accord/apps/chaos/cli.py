@@ -270,15 +270,15 @@ def _write_report(
     result = report.with_totals(
         report.CampaignReport(
             seed=plan.seed,
-            again=plan.repeat_command,
-            began=campaign.started_at,
-            lasted=round(campaign.elapsed_seconds, 3),
+            repeat_command=plan.repeat_command,
+            started_at=campaign.started_at,
+            duration_seconds=round(campaign.elapsed_seconds, 3),
             interrupted=interrupted,
             machine=report.describe_machine(),
             versions=report.collect_versions(versions),
             nodes=plan.node_counts,
             faults=campaign.results,
-            left_out=plan.skipped,
+            skipped=plan.skipped,
             programs=campaign.judged_workload.passed,
             violations=[*dict.fromkeys(campaign.violations)],
             evidence=str(run_dir) if campaign.violations else "",
@@ -314,10 +314,10 @@ def _remove_cluster_files(run_dir: Path) -> None:
 
 
 def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], object]) -> None:
-    if report.median is not None:
+    if report.median_recovery_seconds is not None:
         echo(
-            f"Faults: {len(report.faults)}. Tasks ran again after {report.median:.1f} s (median), "
-            f"{report.worst:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
+            f"Faults: {len(report.faults)}. Tasks ran again after {report.median_recovery_seconds:.1f} s (median), "
+            f"{report.max_recovery_seconds:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
         )
     if report.programs:
         echo(f"Right programs that were judged as right: {report.programs:,}.\n")

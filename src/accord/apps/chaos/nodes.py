@@ -172,7 +172,7 @@ class ChaosCluster:
         except AccordClientError:
             return False
         expected = len(self.judicators)
-        server_health = [server.works for server in servers]
+        server_health = [server.healthy for server in servers]
         return (
             len(judicators) == expected
             and server_health == [True] * 2 * expected
@@ -189,7 +189,7 @@ class ChaosCluster:
                 servers = self.client.servers()
             except AccordClientError:
                 return None
-            return next((s.name for s in servers if s.kind == kind and s.leads), None)
+            return next((s.name for s in servers if s.kind == kind and s.leader), None)
 
         return (
             poll_until(find_leader, RECOVERY_TIMEOUT_SECONDS, f"there is a leader of {kind}") or ""

@@ -21,11 +21,11 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a campaign. Times are seconds."""
 
     seed: int
-    again: str
+    repeat_command: str
     """The command that repeats the same faults in the same order."""
-    began: str
+    started_at: str
     """ISO 8601 in UTC."""
-    lasted: float
+    duration_seconds: float
     interrupted: bool = False
     """True if it was stopped early."""
     machine: Mapping[str, str]
@@ -33,7 +33,7 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     nodes: Mapping[str, int]
     """Numbers of nodes by role."""
     faults: Sequence[FaultResult]
-    left_out: Mapping[str, str] = {}
+    skipped: Mapping[str, str] = {}
     """The faults that were skipped, with the reason."""
     violations: Sequence[str]
     """The guarantees that were violated."""
@@ -41,12 +41,12 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     """The directory with logs and histories."""
     added: int = 0
     done: int = 0
-    again_run: int = 0
+    retried: int = 0
     programs: int = 0
     """The number of correct programs that got full points."""
-    median: float | None = None
+    median_recovery_seconds: float | None = None
     """The median recovery time; None if there was no recovery to measure."""
-    worst: float | None = None
+    max_recovery_seconds: float | None = None
 
     @property
     def summary(self) -> str:
@@ -60,14 +60,16 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def with_totals(report: CampaignReport) -> CampaignReport:
     """Return the report with the totals and recovery times computed from its faults."""
-    times = [fault.flowed for fault in report.faults if fault.flowed is not None]
+    times = [
+        fault.recovery_seconds for fault in report.faults if fault.recovery_seconds is not None
+    ]
     return msgspec.structs.replace(
         report,
         added=sum(fault.added for fault in report.faults),
         done=sum(fault.done for fault in report.faults),
-        again_run=sum(fault.again for fault in report.faults),
-        median=round(statistics.median(times), 3) if times else None,
-        worst=max(times, default=None),
+        retried=sum(fault.retried for fault in report.faults),
+        median_recovery_seconds=round(statistics.median(times), 3) if times else None,
+        max_recovery_seconds=max(times, default=None),
     )
 
 
@@ -102,7 +104,7 @@ def render_html(report: CampaignReport) -> str:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    span = max(report.lasted, 1.0)
+    span = max(report.duration_seconds, 1.0)
     rows = [(kind, [f for f in report.faults if f.kind == kind]) for kind in FAULT_KINDS]
     return environment.get_template("report.html").render(
         report=report,

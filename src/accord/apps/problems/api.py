@@ -90,7 +90,7 @@ class GroupOut(ApiDocument):
     name: str
     sample: bool
     points: float = Field(description="The group's total.")
-    number: int = Field(description="The number of test cases.")
+    case_count: int = Field(description="The number of test cases.")
 
 
 class ProblemOut(ApiDocument):
@@ -138,14 +138,14 @@ class EntryOut(ApiDocument):
     """A problem summary in a listing."""
 
     SOURCES = (ProblemEntry,)
-    COMPUTED = frozenset({"title", "max_score", "tests"})
+    COMPUTED = frozenset({"title", "max_score"})
 
     name: str
     title: str
     owner: str
     version: int
     max_score: float
-    tests: int
+    case_count: int
     opens: OptionalTime
     closes: OptionalTime
 
@@ -279,10 +279,10 @@ def _read_text(content: Content | None) -> str | None:
 def entry_out(entry: ProblemEntry) -> EntryOut:
     """Return the listing summary of a problem."""
     title = entry.title or entry.name
-    return EntryOut.from_sources(entry, title=title, max_score=entry.points, tests=entry.number)
+    return EntryOut.from_sources(entry, title=title, max_score=entry.points)
 
 
-@api.get("", responses={200: ProblemsOut})
+@api.get("", responses={200: ProblemsOut}, operation_id="list_problems")
 def index(query: ProblemsQuery) -> Response:
     """List the problems that you may see, by name."""
     who = current_caller()
@@ -294,7 +294,7 @@ def index(query: ProblemsQuery) -> Response:
     )
 
 
-@api.get("/<problem>", responses={200: ProblemOut})
+@api.get("/<problem>", responses={200: ProblemOut}, operation_id="get_problem")
 def get(path: ProblemPath, query: ReadQuery) -> Response:
     """Read a problem: its statement, samples and rules."""
     return json_response(problem_out(get_visible_problem(path.problem, query.version)))
@@ -304,7 +304,10 @@ def get(path: ProblemPath, query: ReadQuery) -> Response:
 
 
 @api.put(
-    "/<problem>", responses={201: ProblemOut}, openapi_extensions=_request_body_schema("Problem")
+    "/<problem>",
+    responses={201: ProblemOut},
+    openapi_extensions=_request_body_schema("Problem"),
+    operation_id="put_problem",
 )
 def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Create a problem or a new version of it, and make that version active.
@@ -330,7 +333,7 @@ def _resolve_owner(name: str, who: Caller) -> UserName:
         return who.user
 
 
-@api.patch("/<problem>", responses={200: ProblemOut})
+@api.patch("/<problem>", responses={200: ProblemOut}, operation_id="activate_problem_version")
 def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
     """Activate another version, for new submissions and for scoring."""
     get_editable_problem(path.problem)
@@ -338,7 +341,7 @@ def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: AR
     return json_response(problem_out(get_visible_problem(path.problem)))
 
 
-@api.delete("/<problem>", responses={204: None})
+@api.delete("/<problem>", responses={204: None}, operation_id="delete_problem")
 def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Delete a problem. Its submissions are kept."""
     get_editable_problem(path.problem)
@@ -370,7 +373,12 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
 }
 
 
-@api.post("/<problem>/submissions", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI)
+@api.post(
+    "/<problem>/submissions",
+    responses={201: TaskOut},
+    openapi_extensions=_SUBMIT_OPENAPI,
+    operation_id="submit_to_problem",
+)
 def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch."""
     factory = submission_factory(path.problem)
@@ -454,7 +462,7 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
     return msgspec.structs.replace(new_task, spec=apply_problem(new_task.spec, version))
 
 
-@api.get("/<problem>/submissions", responses={200: PageOut})
+@api.get("/<problem>/submissions", responses={200: PageOut}, operation_id="list_submissions")
 def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
     """List a problem's submissions, newest first: your own, or everyone's if you teach it."""
     version, who = get_visible_problem(path.problem), current_caller()
@@ -480,7 +488,7 @@ def visible_scores(version: ProblemVersion) -> tuple[Score, ...]:
     return problem_client().scores(query).items
 
 
-@api.get("/<problem>/scores", responses={200: ScoresOut})
+@api.get("/<problem>/scores", responses={200: ScoresOut}, operation_id="list_problem_scores")
 def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Read each user's effective score, and their score under each version of the problem."""
     version = get_visible_problem(path.problem)
@@ -499,7 +507,7 @@ def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
     return json_response(body)
 
 
-@api.post("/<problem>/rejudge", responses={201: BatchOut})
+@api.post("/<problem>/rejudge", responses={201: BatchOut}, operation_id="rejudge_problem")
 def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # as above
     """Rejudge the submissions that the active version has not judged yet.
 

@@ -84,7 +84,7 @@ def push(
             "program or the tests, or store it with --anyway."
         )
     if not json:
-        case_count = sum(group["number"] for group in stored.groups)
+        case_count = sum(group["case_count"] for group in stored.groups)
         points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
         print(f"{name} version {stored.version}: {case_count} tests, {points}")
     if has_submissions:
@@ -132,7 +132,7 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
         ("title", problem.title),
         ("version", problem.version),
         ("points", f"{problem.max_score:g}"),
-        ("tests", sum(group["number"] for group in problem.groups)),
+        ("tests", sum(group["case_count"] for group in problem.groups)),
         ("languages", ", ".join(problem.languages) or "all"),
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
         ("closes", problem.closes),

@@ -87,7 +87,7 @@ class PeopleIn(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     people: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
-    again: bool = Field(default=False, description="Also replace the tokens of existing users.")
+    reissue: bool = Field(default=False, description="Also replace the tokens of existing users.")
 
 
 class PersonOut(BaseModel):
@@ -154,13 +154,13 @@ def course_out(course: Course) -> CourseOut:
     return CourseOut.from_sources(course, title=course.title or course.name, people=people)
 
 
-@api.get("", responses={200: CoursesOut})
+@api.get("", responses={200: CoursesOut}, operation_id="list_courses")
 def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List the courses that you are in or teach."""
     return json_response(CoursesOut(items=[course_out(course) for course in visible_courses()]))
 
 
-@api.get("/<course>", responses={200: CourseOut})
+@api.get("/<course>", responses={200: CourseOut}, operation_id="get_course")
 def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Read a course."""
     return json_response(course_out(get_visible_course(path.course)))
@@ -169,7 +169,7 @@ def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as abo
 # -- changing --------------------------------------------------------------------------------
 
 
-@api.put("/<course>", responses={200: CourseOut})
+@api.put("/<course>", responses={200: CourseOut}, operation_id="put_course")
 def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # as above
     """Create or update a course. Omitted fields are unchanged."""
     return json_response(course_out(save_course(path.course, CourseChange(**_change_fields(body)))))
@@ -240,17 +240,17 @@ def _find_editable_course(name: str) -> Course | None:
     return existing
 
 
-@api.delete("/<course>", responses={204: None})
+@api.delete("/<course>", responses={204: None}, operation_id="delete_course")
 def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
     """Delete a course. Its members' submissions are kept."""
     problem_client().delete_course(get_editable_course(path.course).name)
     return Response(status=204)
 
 
-@api.post("/<course>/people", responses={201: PeopleOut})
+@api.post("/<course>/people", responses={201: PeopleOut}, operation_id="enroll_in_course")
 def add_people(path: CoursePath, query: NoQuery, body: PeopleIn) -> Response:  # noqa: ARG001  # as above
     """Add members to a course, creating it if needed. New users each get a token."""
-    return json_response(enroll_users(path.course, body.people, reissue=body.again), 201)
+    return json_response(enroll_users(path.course, body.people, reissue=body.reissue), 201)
 
 
 def enroll_users(name: str, people: list[str], *, reissue: bool) -> PeopleOut:
@@ -323,7 +323,7 @@ def fetch_verdicts(rows: list[Standing]) -> Verdicts:
     return Verdicts(items=by_task)
 
 
-@api.get("/<course>/scores", responses={200: None})
+@api.get("/<course>/scores", responses={200: None}, operation_id="list_course_scores")
 def scores(path: CoursePath, query: ScoresParameters) -> Response:
     """Read a course's scores as JSON or CSV: users by problem, or by test case of one problem."""
     course = get_editable_course(path.course) if query.problem else get_visible_course(path.course)
@@ -358,7 +358,7 @@ def scores(path: CoursePath, query: ScoresParameters) -> Response:
 def csv_response(name: str, board: Scoreboard, case_verdicts: Verdicts, problem: str) -> Response:
     """Return a score table as a CSV download."""
     if problem:
-        text = verdicts_csv(board.problems[0].number, board.rows, case_verdicts)
+        text = verdicts_csv(board.problems[0].case_count, board.rows, case_verdicts)
     else:
         text = scores_csv(board.problems, board.rows)
     response = Response(text, content_type="text/csv; charset=utf-8")

@@ -84,7 +84,7 @@ def add_people(name: str) -> str | tuple[str, int]:
     try:
         users = run_in_thread(lambda: extract_user_names(parse_roster(table)))
         enrolled = course_api.enroll_users(
-            name, list(users), reissue=bool(request.form.get("again"))
+            name, list(users), reissue=bool(request.form.get("reissue"))
         )
     except AccordError as error:
         return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)

@@ -95,7 +95,7 @@ class ProblemHandler(ProblemCalls):
                     f"The problem name {new.name} belongs to another user. Choose another name.",
                     name=new.name,
                 )
-            version = self._store_version(new, previous.newest + 1 if previous else 1)
+            version = self._store_version(new, previous.latest_version + 1 if previous else 1)
             return encode(build_entry(version, previous, size)), version
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
@@ -186,7 +186,7 @@ class ProblemHandler(ProblemCalls):
         def clear(stored: bytes | None) -> tuple[bytes, None]:
             entry = _require_entry(name, stored)
             tombstone = ProblemEntry(
-                name=entry.name, owner=entry.owner, version=0, newest=entry.newest
+                name=entry.name, owner=entry.owner, version=0, latest_version=entry.latest_version
             )
             return encode(tombstone), None
 

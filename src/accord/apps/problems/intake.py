@@ -237,5 +237,5 @@ def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:
 def _summarize_group(group: Group) -> GroupSummary:
     points = sum(case.points for case in group.cases) if group.points is None else group.points
     return GroupSummary(
-        name=group.name, sample=group.sample, points=points, number=len(group.cases)
+        name=group.name, sample=group.sample, points=points, case_count=len(group.cases)
     )

@@ -139,7 +139,7 @@ class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
     sample: bool = False
     points: float
     """The group's total."""
-    number: int
+    case_count: int
     """The number of test cases."""
 
 
@@ -172,9 +172,9 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     title: str = ""
     version: int
     """The active version, or 0 if the problem was deleted."""
-    newest: int
+    latest_version: int
     """The highest version number so far. Numbers are never reused."""
-    number: int = 0
+    case_count: int = 0
     """The number of test cases."""
     points: float = 0.0
     opens: float | None = None
@@ -229,8 +229,8 @@ def build_entry(
         owner=version.owner,
         title=version.title,
         version=version.number,
-        newest=max(version.number, previous.newest if previous else 0),
-        number=tests.number,
+        latest_version=max(version.number, previous.latest_version if previous else 0),
+        case_count=tests.number,
         points=tests.points,
         opens=version.opens,
         closes=version.closes,

@@ -112,8 +112,8 @@ def judicators(json: Json = False, url: Url = None, token: Token = None) -> None
 
 
 def _judicator_state(judicator: Judicator) -> str:
-    if judicator.trouble:
-        return judicator.trouble
+    if judicator.error:
+        return judicator.error
     return f"leader, term {judicator.term}" if judicator.leader else ""
 
 

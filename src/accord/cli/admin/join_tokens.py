@@ -182,9 +182,9 @@ def print_nodes(config: Path | None, data: Path | None, *, json: bool) -> None:
     now = SystemClock().now()
     with _open_node_records(config, data) as records:
         nodes = [
-            (node, max(certificate.until for certificate in node.given))
+            (node, max(certificate.expires_at for certificate in node.certificates))
             for node in records.nodes()
-            if node.given
+            if node.certificates
         ]
     documents = [
         {"name": node.name, "role": node.role, "owner": node.owner, "expires": until}

@@ -100,7 +100,8 @@ class LocalCluster:
             leaders = [("leader", status.name) for status in statuses if status.leader]
             titles = {"mongodb": "mongodb-primary", "etcd": "etcd-leader"}
             return dict(
-                leaders + [(titles[server.kind], server.name) for server in servers if server.leads]
+                leaders
+                + [(titles[server.kind], server.name) for server in servers if server.leader]
             )
         return {}
 

@@ -190,7 +190,7 @@ def list_tasks(
         "since": since,
         "until": until,
         "text": text,
-        "dead": dead,
+        "dead_letter_group": dead,
         "order": "oldest" if oldest else None,
     }
     with connect(url, token) as client:
@@ -360,7 +360,8 @@ def list_dead_letters(json: Json = False, url: Url = None, token: Token = None) 
     with connect(url, token) as client:
         groups = client.dead_letters()
     rows = [
-        (group["name"], group["number"], group["latest"]["id"], group["why"]) for group in groups
+        (group["name"], group["count"], group["latest"]["id"], group["failure_message"])
+        for group in groups
     ]
     print_json_or_table(groups, ("group", "tasks", "latest", "why"), rows, json=json)
 

@@ -45,7 +45,7 @@ class CourseMethods(ProblemMethods):
         token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
         user.
         """
-        body = {"people": list(people), "again": reissue_tokens}
+        body = {"people": list(people), "reissue": reissue_tokens}
         credentials: Sequence[Mapping[str, str | None]] = self._http.json(
             "POST", f"{_course_path(course)}/people", json=body
         )["items"]

@@ -100,7 +100,7 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     """add_time at or after, seconds since the epoch."""
     until: float | None = None
     """add_time before."""
-    dead: str | None = None
+    dead_letter_group: str | None = None
     """The name of a dead letter group."""
     text: str = ""
     """A substring of the name or a prefix of the ID, case-insensitive."""
@@ -135,9 +135,9 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     batch: BatchId | None = None
     parameters: Mapping[str, Scalar] = {}
     """Long strings are truncated. The task itself has the full values."""
-    dead: str | None = None
+    dead_letter_group: str | None = None
     """For a dead letter, the name of its group."""
-    why: str = ""
+    failure_message: str = ""
     """For a dead letter, the cause of the failure."""
     problem: ProblemName | None = None
     problem_version: int | None = None
@@ -362,14 +362,14 @@ class DeadLetterGroup(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     """``class:code:fingerprint``; stable."""
-    number: int
+    count: int
     latest: TaskSummary
 
 
 class DeadLetterGroups(msgspec.Struct, frozen=True, kw_only=True):
     """All dead letter groups, largest first."""
 
-    all: tuple[DeadLetterGroup, ...] = ()
+    groups: tuple[DeadLetterGroup, ...] = ()
 
 
 def dead_letter_key(task: Task) -> tuple[str, str] | None:
@@ -429,7 +429,9 @@ def summary_with_dead_letter(task: Task) -> TaskSummary:
     first_try = task.canonical is not None and len(task.replicas) == 1
     dead_letter = None if first_try or summary.status in OPEN_STATUSES else dead_letter_key(task)
     return (
-        msgspec.structs.replace(summary, dead=dead_letter[0], why=dead_letter[1])
+        msgspec.structs.replace(
+            summary, dead_letter_group=dead_letter[0], failure_message=dead_letter[1]
+        )
         if dead_letter
         else summary
     )

@@ -36,8 +36,8 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     begin: float
     end: float
     """The current time if it is still running."""
-    kind: RunOutcome
-    number: int = 1
+    outcome: RunOutcome
+    count: int = 1
     seconds: float = 0.0
     """The total run time."""
     task: TaskId
@@ -51,8 +51,8 @@ class RunAggregate(msgspec.Struct, frozen=True, kw_only=True):
     executor: ExecutorName
     begin: float
     end: float
-    kind: RunOutcome
-    number: int
+    outcome: RunOutcome
+    count: int
     seconds: float
 
 
@@ -62,7 +62,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     now: float
     """The store's time."""
     runs: tuple[Run, ...] = ()
-    sums: tuple[RunAggregate, ...] = ()
+    aggregates: tuple[RunAggregate, ...] = ()
     """Aggregates, used when there are too many runs to list individually."""
 
 
@@ -83,17 +83,17 @@ def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
         begin, end = max(run.begin, now - ACTIVITY_WINDOW_SECONDS), run.end
         utilization = run.seconds / (end - run.begin or 1)
         last_bucket = int(end // bucket_seconds)
-        counts[run.executor, last_bucket, run.kind] += run.number
+        counts[run.executor, last_bucket, run.outcome] += run.count
         for bucket in range(int(begin // bucket_seconds), last_bucket + 1):
             overlap = min(end, (bucket + 1) * bucket_seconds) - max(begin, bucket * bucket_seconds)
-            seconds[run.executor, bucket, run.kind] += utilization * overlap
+            seconds[run.executor, bucket, run.outcome] += utilization * overlap
     return tuple(
         RunAggregate(
             executor=name,
             begin=max(now - ACTIVITY_WINDOW_SECONDS, bucket * bucket_seconds),
             end=min(now, (bucket + 1) * bucket_seconds),
-            kind=kind,
-            number=counts[name, bucket, kind],
+            outcome=kind,
+            count=counts[name, bucket, kind],
             seconds=busy_seconds,
         )
         for (name, bucket, kind), busy_seconds in seconds.items()
@@ -104,11 +104,11 @@ class PendingGroup(msgspec.Struct, frozen=True, kw_only=True):
     """One user's tasks that are pending for the same reason."""
 
     user: UserName
-    number: int
+    count: int
     """Each queue is counted up to 10,000."""
     stuck: bool
     """True if they would not start even with free slots."""
-    why: str
+    explanation: str
     task: TaskId
     """An example task."""
 
@@ -116,8 +116,8 @@ class PendingGroup(msgspec.Struct, frozen=True, kw_only=True):
 class Backlog(msgspec.Struct, frozen=True, kw_only=True):
     """The tasks waiting for an executor. Stuck groups come first, then the largest."""
 
-    all: tuple[PendingGroup, ...] = ()
+    groups: tuple[PendingGroup, ...] = ()
 
     def for_user(self, user: str | None) -> list[PendingGroup]:
         """Return a user's groups, or all groups if ``user`` is None."""
-        return [group for group in self.all if user in {None, group.user}]
+        return [group for group in self.groups if user in {None, group.user}]

@@ -36,7 +36,7 @@ class Isolation(msgspec.Struct, frozen=True, kw_only=True):
     """The isolation level of an executor's sandbox, and why it is not higher."""
 
     level: str
-    why: str = ""
+    reason: str = ""
     checks: Mapping[str, str] = {}
     """The self-test's attacks by name: ``held`` or ``not run: …``. A failed check disables the executor."""
 
@@ -75,8 +75,8 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
 
     task_class: str
     consecutive_valid: int = 0
-    checked: int = 0
-    caught: int = 0
+    confirmed_results: int = 0
+    invalid_results: int = 0
     error_rate: float = 0.0
     turnaround: float = 0.0
     """Mean seconds from sending a replica to its report."""
@@ -86,7 +86,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     failures: int = 0
     """Consecutive infrastructure failures."""
     quarantined_until: float = 0.0
-    rests_until: float = 0.0
+    suspended_until: float = 0.0
     trusted: bool = False
     """True if its results may be accepted without replication for adaptive tasks."""
     credit: float = 0.0
@@ -110,9 +110,9 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     state: ExecutorState = ExecutorState.ONLINE
     registered: float = 0.0
     last_report: float = 0.0
-    held: bool = False
+    manually_quarantined: bool = False
     """True if an operator quarantined it. This survives a new registration."""
-    left: bool = False
+    departed: bool = False
     """True if it was drained and then stopped. It is not listed until it returns."""
     stalled_since: float = 0.0
     """Since when it has been idle although tasks that it could run are pending. 0 if it is not stalled."""
@@ -214,15 +214,15 @@ def standing_of(record: Reliability, policy: TrustPolicy, slots: int, now: float
     return Standing(
         task_class=record.task_class,
         consecutive_valid=record.consecutive_valid,
-        checked=record.checked,
-        caught=record.caught,
+        confirmed_results=record.confirmed_results,
+        invalid_results=record.invalid_results,
         error_rate=record.error_rate,
         turnaround=record.turnaround.mean,
         quota=reputation.daily_limit(record, slots, policy),
         sent_today=reputation.started_today(record, now),
         failures=record.failures,
         quarantined_until=record.quarantined_until,
-        rests_until=record.rests_until,
+        suspended_until=record.suspended_until,
         trusted=reputation.is_trusted(record, policy),
         credit=record.credit,
         note=_restriction_note(record, policy, slots, now),
@@ -231,8 +231,8 @@ def standing_of(record: Reliability, policy: TrustPolicy, slots: int, now: float
 
 def _restriction_note(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> str:
     class_ = record.task_class
-    if now < record.rests_until:
-        until = format_future_time(record.rests_until, now)
+    if now < record.suspended_until:
+        until = format_future_time(record.suspended_until, now)
         return f"no tasks of {class_} until {until}, because it gave a wrong result"
     if reputation.is_quarantined(record, policy, now):
         until = format_future_time(record.quarantined_until, now)

@@ -89,9 +89,9 @@ class Reliability(msgspec.Struct, frozen=True, kw_only=True):
     task_class: str
     consecutive_valid: int = 0
     """Valid results of replicated tasks since the last invalid result, error or timeout."""
-    checked: int = 0
+    confirmed_results: int = 0
     """Results confirmed by other executors since the last invalid one. Timeouts do not reset it."""
-    caught: int = 0
+    invalid_results: int = 0
     """The number of its results that were found invalid."""
     error_rate: float = 0.1
     """The recent fraction of replicas that failed or were invalid."""
@@ -106,7 +106,7 @@ class Reliability(msgspec.Struct, frozen=True, kw_only=True):
     """Consecutive infrastructure failures."""
     quarantined_until: float = 0.0
     """When a quarantined executor gets its next probe."""
-    rests_until: float = 0.0
+    suspended_until: float = 0.0
     """The end of its suspension for a wrong result on an adaptive task."""
     lost_at: float = 0.0
     """When it last lost a replica. Losses shortly afterward count as the same failure."""
@@ -188,7 +188,7 @@ def after_valid(record: Reliability, *, turnaround: float, replicated: bool) -> 
     return replace(
         record,
         consecutive_valid=record.consecutive_valid + replicated,
-        checked=record.checked + replicated,
+        confirmed_results=record.confirmed_results + replicated,
         error_rate=_next_error_rate(record, failed=False),
         turnaround=add_sample(record.turnaround, turnaround),
     )
@@ -197,7 +197,9 @@ def after_valid(record: Reliability, *, turnaround: float, replicated: bool) -> 
 def after_confirmed(record: Reliability) -> Reliability:
     """Record that another executor confirmed a result that was already valid."""
     return replace(
-        record, consecutive_valid=record.consecutive_valid + 1, checked=record.checked + 1
+        record,
+        consecutive_valid=record.consecutive_valid + 1,
+        confirmed_results=record.confirmed_results + 1,
     )
 
 
@@ -210,15 +212,15 @@ def after_invalid(
     outvoted does no harm, and may come from a nondeterministic program.
     """
     quota = _quota(record, policy)
-    suspension = policy.suspension * 2.0 ** min(record.caught, 16)
+    suspension = policy.suspension * 2.0 ** min(record.invalid_results, 16)
     return replace(
         record,
         consecutive_valid=0,
-        checked=0,
-        caught=record.caught + 1,
+        confirmed_results=0,
+        invalid_results=record.invalid_results + 1,
         error_rate=_next_error_rate(record, failed=True),
         quota=quota - 1 if quota > policy.daily_quota else quota,
-        rests_until=now + suspension if suspend else record.rests_until,
+        suspended_until=now + suspension if suspend else record.suspended_until,
     )
 
 
@@ -270,16 +272,16 @@ def after_timeout(
 
 def after_release(record: Reliability) -> Reliability:
     """End the quarantine and the suspension at an operator's request."""
-    return replace(record, failures=0, quarantined_until=0.0, rests_until=0.0)
+    return replace(record, failures=0, quarantined_until=0.0, suspended_until=0.0)
 
 
 def after_acquittal(record: Reliability, checked: int) -> Reliability:
     """Undo a wrongful invalid mark: restore the earlier ``checked`` count and end the suspension."""
     return replace(
         record,
-        caught=max(0, record.caught - 1),
-        checked=max(record.checked, checked),
-        rests_until=0.0,
+        invalid_results=max(0, record.invalid_results - 1),
+        confirmed_results=max(record.confirmed_results, checked),
+        suspended_until=0.0,
     )
 
 
@@ -305,7 +307,7 @@ def sendable_count(
     record: Reliability, policy: TrustPolicy, now: float, *, slots: int, running: int
 ) -> int:
     """Return how many more replicas of the class may be sent now, given that ``running`` are in progress."""
-    if now < record.rests_until or is_quarantined(record, policy, now):
+    if now < record.suspended_until or is_quarantined(record, policy, now):
         return 0
     if is_probing(record, policy):
         return max(0, 1 - running)
@@ -325,12 +327,12 @@ def _next_probe_time(failures: int, policy: TrustPolicy, now: float) -> float:
 
 def probation_length(record: Reliability, policy: TrustPolicy) -> int:
     """Return how many confirmed results the executor needs before it is trusted."""
-    return policy.probation << min(record.caught, MAX_PROBATION_DOUBLINGS)
+    return policy.probation << min(record.invalid_results, MAX_PROBATION_DOUBLINGS)
 
 
 def is_trusted(record: Reliability, policy: TrustPolicy) -> bool:
     """Return whether the executor has completed its probation."""
-    return record.checked >= probation_length(record, policy)
+    return record.confirmed_results >= probation_length(record, policy)
 
 
 def skips_spot_check(record: Reliability, policy: TrustPolicy, draw: float) -> bool:
@@ -338,7 +340,7 @@ def skips_spot_check(record: Reliability, policy: TrustPolicy, draw: float) -> b
     check.
     """
     return is_trusted(record, policy) and draw >= max(
-        policy.min_spot_check_rate, 1 / max(record.checked, 1)
+        policy.min_spot_check_rate, 1 / max(record.confirmed_results, 1)
     )
 
 

@@ -187,7 +187,9 @@ _ADD_OPENAPI: dict[str, Any] = {"requestBody": _request_body_openapi("TasksIn")}
 # -- submitting ------------------------------------------------------------------------------
 
 
-@api.post("", responses={201: BatchOut}, openapi_extensions=_CREATE_OPENAPI)
+@api.post(
+    "", responses={201: BatchOut}, openapi_extensions=_CREATE_OPENAPI, operation_id="create_batch"
+)
 def create(query: CreateQuery) -> Response:
     """Submit a batch.
 
@@ -337,7 +339,12 @@ def _fields_from_query(query: CreateQuery) -> dict[str, Any]:
     return fields
 
 
-@api.post("/<batch_id>/tasks", responses={200: BatchOut}, openapi_extensions=_ADD_OPENAPI)
+@api.post(
+    "/<batch_id>/tasks",
+    responses={200: BatchOut},
+    openapi_extensions=_ADD_OPENAPI,
+    operation_id="add_batch_tasks",
+)
 def add(path: BatchPath, query: AddQuery) -> Response:
     """Add tasks to an open batch, as JSON or as NDJSON with one task per line."""
     batch = (
@@ -374,7 +381,7 @@ def _prepare_add(path: BatchPath, query: AddQuery) -> tuple[BatchParser, BatchWr
     return parser, BatchWriter(services.judicator, parser.blobs, index, lambda: batch)
 
 
-@api.post("/<batch_id>/close", responses={200: BatchOut})
+@api.post("/<batch_id>/close", responses={200: BatchOut}, operation_id="close_batch")
 def close(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Close a batch. No more tasks can be added, and it is done once all of its tasks are."""
     batch_id = get_batch_for_update(path.batch_id).batch.id
@@ -386,7 +393,7 @@ def close(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 # -- reading ---------------------------------------------------------------------------------
 
 
-@api.get("", responses={200: BatchPageOut})
+@api.get("", responses={200: BatchPageOut}, operation_id="list_batches")
 def search(query: BatchListQuery) -> Response:
     """List batches, newest first."""
     page = current_services().judicator.batches(to_batch_query(query, current_caller()))
@@ -429,13 +436,13 @@ def _batch_response(view: BatchView, status: int = 200) -> Response:
     return json_response(batch_out(view), status)
 
 
-@api.get("/<batch_id>", responses={200: BatchOut})
+@api.get("/<batch_id>", responses={200: BatchOut}, operation_id="get_batch")
 def get(path: BatchPath, query: BatchReadQuery) -> Response:
     """Get a batch. With 'wait', respond when it is done or after that many seconds."""
     return _batch_response(get_batch(path.batch_id, query.wait))
 
 
-@api.get("/<batch_id>/tasks", responses={200: PageOut})
+@api.get("/<batch_id>/tasks", responses={200: PageOut}, operation_id="list_batch_tasks")
 def tasks(path: BatchPath, query: TasksQuery) -> Response:
     """List the tasks of a batch, by default from the highest index down."""
     batch_id = get_batch(path.batch_id).batch.id
@@ -448,7 +455,7 @@ def tasks(path: BatchPath, query: TasksQuery) -> Response:
 # -- changing --------------------------------------------------------------------------------
 
 
-@api.delete("/<batch_id>", responses={200: BatchOut, 202: BatchOut})
+@api.delete("/<batch_id>", responses={200: BatchOut, 202: BatchOut}, operation_id="cancel_batch")
 def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Cancel a batch and all of its tasks. Returns 202 while that is in progress, 200 once it is
     confirmed.
@@ -457,7 +464,7 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
     return _batch_response(view, 200 if view.status.done else 202)
 
 
-@api.post("/<batch_id>/retry", responses={200: BatchOut})
+@api.post("/<batch_id>/retry", responses={200: BatchOut}, operation_id="retry_batch")
 def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Resubmit the tasks that did not succeed. A cancelled batch resumes."""
     return _batch_response(
@@ -465,7 +472,12 @@ def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
     )
 
 
-@api.post("/<batch_id>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT_OPENAPI)
+@api.post(
+    "/<batch_id>/replay",
+    responses={200: ReplayOut},
+    openapi_extensions=EDIT_OPENAPI,
+    operation_id="replay_batch",
+)
 def replay(path: BatchPath, query: ReplayQuery) -> Response:
     """Rerun up to 100 unsuccessful tasks, optionally with changes. Each keeps its index in the batch."""
     batch = get_batch_for_update(path.batch_id).batch
@@ -488,11 +500,11 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
         ).batch
         until = until or format_timestamp(updated_batch.changed - TIME_RESOLUTION_SECONDS)
     return json_response(
-        ReplayOut(tasks=new_ids, left=page.total - len(new_ids), until=until or "")
+        ReplayOut(tasks=new_ids, remaining=page.total - len(new_ids), until=until or "")
     )
 
 
-@api.post("/<batch_id>/purge", responses={204: None})
+@api.post("/<batch_id>/purge", responses={204: None}, operation_id="purge_batch")
 def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Permanently delete a done batch with all of its tasks and files."""
     purge_batch(path.batch_id)
@@ -526,7 +538,7 @@ _RESULTS_OPENAPI = stream_openapi(
 )
 
 
-@api.get("/<batch_id>/results", responses=_RESULTS_OPENAPI)
+@api.get("/<batch_id>/results", responses=_RESULTS_OPENAPI, operation_id="get_batch_results")
 def results(path: BatchPath, query: ResultsQuery) -> Response:
     """Stream the results of all tasks of a batch, whatever their status."""
     after = parse_task_id(query.after) if query.after else ""
@@ -569,7 +581,9 @@ def _fetch_results_page(
 
 
 @api.get(
-    "/<batch_id>/events", responses=stream_openapi("Events state and done.", EVENT_STREAM_TYPE)
+    "/<batch_id>/events",
+    responses=stream_openapi("Events state and done.", EVENT_STREAM_TYPE),
+    operation_id="stream_batch_events",
 )
 def events(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Stream a batch's events: 'state' whenever the batch changes, and finally 'done'."""

@@ -66,7 +66,7 @@ _PUT_OPENAPI: dict[str, Any] = {
 }
 
 
-@api.get("/<sha256>", responses=BINARY_RESPONSES)
+@api.get("/<sha256>", responses=BINARY_RESPONSES, operation_id="get_blob")
 def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Download a blob that you have access to. HEAD returns its size, or the offset of an unfinished
     upload.
@@ -89,7 +89,12 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     )
 
 
-@api.put("/<sha256>", responses={201: BlobOut, 202: BlobOut}, openapi_extensions=_PUT_OPENAPI)
+@api.put(
+    "/<sha256>",
+    responses={201: BlobOut, 202: BlobOut},
+    openapi_extensions=_PUT_OPENAPI,
+    operation_id="put_blob",
+)
 def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Upload a blob, or a part of it with Content-Range. Returns 202 until the blob is complete.
 

@@ -23,8 +23,8 @@ from accord.gateway.api.responses import (
     CreditOut,
     ExecutorOut,
     JudicatorOut,
-    ServerOut,
     StorageOut,
+    StoreMemberOut,
     UserStorageOut,
     executor_out,
     json_response,
@@ -34,7 +34,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
-api = api_blueprint("nodes", "Machines", API_PREFIX)
+api = api_blueprint("cluster", "Cluster", API_PREFIX)
 
 
 class Health(BaseModel):
@@ -60,7 +60,7 @@ class JudicatorsOut(BaseModel):
     """All registered judicators."""
 
     items: list[JudicatorOut]
-    servers: list[ServerOut] = Field(
+    servers: list[StoreMemberOut] = Field(
         description="The etcd and MongoDB members. Empty on a single-machine server."
     )
 
@@ -85,10 +85,10 @@ class ExecutorPath(BaseModel):
     """Identifies an executor and the action to apply."""
 
     name: str
-    verb: Literal["drain", "quarantine", "release", "forget"]
+    action: Literal["drain", "quarantine", "release", "forget"]
 
 
-@api.get("/health", responses={200: Health})
+@api.get("/health", responses={200: Health}, operation_id="get_health")
 def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Check that this gateway can reach a working judicator. Returns 503 if it cannot."""
     judicator_status = current_services().judicator.ping()
@@ -105,7 +105,7 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     )
 
 
-@api.get("/executors", responses={200: ExecutorsOut})
+@api.get("/executors", responses={200: ExecutorsOut}, operation_id="list_executors")
 def executors(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List the executors. Only administrators see their reputation per 'app' label."""
     return json_response(ExecutorsOut(items=[executor_out(e) for e in visible_executors()]))
@@ -149,16 +149,28 @@ def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
     return redacted
 
 
-@api.post("/executors/<name>/<verb>", responses={200: ExecutorOut})
-def steer(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+@api.post(
+    "/executors/<name>/<action>", responses={200: ExecutorOut}, operation_id="apply_executor_action"
+)
+def executor_action(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Drain, quarantine or release an executor, or forget a lost one."""
+    return json_response(executor_out(apply_executor_action(path)))
+
+
+def apply_executor_action(path: ExecutorPath) -> Executor:
+    """Apply the action and return the executor. Raises Forbidden, NotFound or Invalid."""
     current_caller().require_role(Role.ADMIN)
-    return json_response(
-        executor_out(current_services().judicator.steer(ExecutorName(path.name), path.verb))
-    )
+    judicator = current_services().judicator
+    calls = {
+        "drain": judicator.drain_executor,
+        "quarantine": judicator.quarantine_executor,
+        "release": judicator.release_executor,
+        "forget": judicator.forget_executor,
+    }
+    return calls[path.action](ExecutorName(path.name))
 
 
-@api.get("/credit", responses={200: CreditOut})
+@api.get("/credit", responses={200: CreditOut}, operation_id="get_credit")
 def credit(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Get the credit of users and owners, as of a few seconds ago. Only administrators see other users."""
     return json_response(CreditOut.from_sources(visible_credit()))
@@ -178,7 +190,7 @@ def visible_credit() -> Credit:
     return Credit(users=users, owners=owners)
 
 
-@api.get("/storage", responses={200: StorageOut})
+@api.get("/storage", responses={200: StorageOut}, operation_id="get_storage")
 def storage(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Get your storage usage, as of a few seconds ago. Administrators see all users."""
     return json_response(storage_out())
@@ -200,18 +212,20 @@ def storage_out() -> StorageOut:
     )
 
 
-@api.get("/judicators", responses={200: JudicatorsOut})
+@api.get("/judicators", responses={200: JudicatorsOut}, operation_id="list_judicators")
 def judicators(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List the judicators and the etcd and MongoDB members."""
     current_caller().require_machine_access()
     judicator = current_services().judicator
     items = [judicator_out(j) for j in judicator.judicators()]
     return json_response(
-        JudicatorsOut(items=items, servers=[ServerOut.from_sources(s) for s in judicator.servers()])
+        JudicatorsOut(
+            items=items, servers=[StoreMemberOut.from_sources(s) for s in judicator.servers()]
+        )
     )
 
 
-@api.get("/languages", responses={200: LanguagesOut})
+@api.get("/languages", responses={200: LanguagesOut}, operation_id="list_languages")
 def languages(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List the languages, each with the executors that run it."""
     current_caller().require_role(Role.READER)

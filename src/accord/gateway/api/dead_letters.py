@@ -22,10 +22,10 @@ from accord.gateway.http.parsing import QueryModel, parse_timestamp
 
 MAX_TASKS_PER_REPLAY = 100
 
-api = api_blueprint("dead", "Dead letters", f"{API_PREFIX}/dead")
+api = api_blueprint("dead_letters", "Dead letters", f"{API_PREFIX}/dead-letters")
 
 
-class DeadQuery(QueryModel):
+class DeadLettersQuery(QueryModel):
     """Selects whose dead letters are listed."""
 
     user: str | None = Field(
@@ -52,48 +52,51 @@ class GroupPath(BaseModel):
     group: str = Field(description="The group's name, as listed.")
 
 
-class DeadGroupOut(ApiDocument):
+class DeadLetterGroupOut(ApiDocument):
     """Dead letters with the same cause of failure."""
 
     SOURCES = (DeadLetterGroup,)
-    COMPUTED = frozenset({"error_class", "error_code", "why"})
+    COMPUTED = frozenset({"error_class", "error_code", "failure_message"})
 
     name: str
     error_class: str
     error_code: str
-    why: str = Field(description="Why the latest task failed.")
-    number: int
+    failure_message: str = Field(description="Why the latest task failed.")
+    count: int
     latest: SummaryOut
 
 
 class GroupsOut(BaseModel):
     """Up to 200 groups, largest first."""
 
-    items: list[DeadGroupOut]
+    items: list[DeadLetterGroupOut]
 
 
 class ReplayOut(BaseModel):
     """The tasks that were resubmitted."""
 
     tasks: list[str]
-    left: int = Field(description="How many tasks remain for the next call.")
+    remaining: int = Field(description="How many tasks remain for the next call.")
     until: str = Field(
         description="Pass this to the next call, so that it does not replay the new tasks."
     )
 
 
-def list_groups(user: str | None, caller: Caller) -> list[DeadGroupOut]:
+def list_groups(user: str | None, caller: Caller) -> list[DeadLetterGroupOut]:
     """Return the groups that a caller may see. Raises Forbidden."""
     dead_letters = current_services().judicator.dead_letters(
         resolve_user_filter(user, caller) or ""
     )
-    return [group_out(group) for group in dead_letters.all]
+    return [group_out(group) for group in dead_letters.groups]
 
 
-def group_out(group: DeadLetterGroup) -> DeadGroupOut:
+def group_out(group: DeadLetterGroup) -> DeadLetterGroupOut:
     error_class, error_code, _ = group.name.split(":")
-    return DeadGroupOut.from_sources(
-        group, error_class=error_class, error_code=error_code, why=group.latest.why
+    return DeadLetterGroupOut.from_sources(
+        group,
+        error_class=error_class,
+        error_code=error_code,
+        failure_message=group.latest.failure_message,
     )
 
 
@@ -102,7 +105,7 @@ def replay(group: str, changes: object, caller: Caller, until: str | None = None
     caller.require_role(Role.SUBMITTER)
     services = current_services()
     query = TaskQuery(
-        dead=group,
+        dead_letter_group=group,
         user=resolve_user_filter(None, caller),
         until=parse_timestamp(until, "until"),
         limit=MAX_TASKS_PER_REPLAY,
@@ -114,18 +117,23 @@ def replay(group: str, changes: object, caller: Caller, until: str | None = None
     new_tasks = [retry_task(services.judicator.get(item.id), changes) for item in page.items]
     return ReplayOut(
         tasks=[task.id for task in new_tasks],
-        left=page.total - len(new_tasks),
+        remaining=page.total - len(new_tasks),
         until=until or format_timestamp(new_tasks[0].add_time - TIME_RESOLUTION_SECONDS) or "",
     )
 
 
-@api.get("", responses={200: GroupsOut})
-def index(query: DeadQuery) -> Response:
+@api.get("", responses={200: GroupsOut}, operation_id="list_dead_letters")
+def index(query: DeadLettersQuery) -> Response:
     """List dead letters, grouped by cause of failure."""
     return json_response(GroupsOut(items=list_groups(query.user, current_caller())))
 
 
-@api.post("/<group>/replay", responses={200: ReplayOut}, openapi_extensions=EDIT_OPENAPI)
+@api.post(
+    "/<group>/replay",
+    responses={200: ReplayOut},
+    openapi_extensions=EDIT_OPENAPI,
+    operation_id="replay_dead_letters",
+)
 def replay_group(path: GroupPath, query: ReplayQuery) -> Response:
     """Resubmit up to 100 tasks of a group, oldest first, optionally with changes."""
     caller = current_caller()  # authenticate before reading the body

@@ -69,7 +69,7 @@ def _environment_out(environment: Environment) -> EnvironmentOut:
     )
 
 
-@api.get("", responses={200: EnvironmentsOut})
+@api.get("", responses={200: EnvironmentsOut}, operation_id="list_environments")
 def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List your environments."""
     environments = current_services().judicator.environments(current_caller().user)
@@ -78,7 +78,7 @@ def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     )
 
 
-@api.put("/<name>", responses={200: EnvironmentOut})
+@api.put("/<name>", responses={200: EnvironmentOut}, operation_id="put_environment")
 def put(path: EnvironmentPath, body: EnvironmentIn) -> Response:
     """Create or replace an environment. Existing tasks keep the one they were submitted with."""
     current_caller().require_role(Role.SUBMITTER)
@@ -91,7 +91,7 @@ def put(path: EnvironmentPath, body: EnvironmentIn) -> Response:
     return json_response(_environment_out(environment))
 
 
-@api.delete("/<name>", responses={204: None})
+@api.delete("/<name>", responses={204: None}, operation_id="delete_environment")
 def delete(path: EnvironmentPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Delete an environment. Existing tasks keep the one they were submitted with."""
     current_caller().require_role(Role.SUBMITTER)

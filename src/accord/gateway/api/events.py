@@ -54,6 +54,7 @@ def stream_openapi(description: str, media_type: str) -> ResponseDict:
 @api.get(
     "/<task_id>/events",
     responses=stream_openapi("Events state, output and done.", EVENT_STREAM_TYPE),
+    operation_id="stream_task_events",
 )
 def events(path: TaskPath, query: EventsQuery) -> Response:
     """Stream a task's events: 'state' (its summary), 'output' (a chunk), and finally 'done'."""

@@ -108,7 +108,7 @@ _POST_OPENAPI = {
 }
 
 
-@api.get("/execute", responses=_RESPONSES_OPENAPI)
+@api.get("/execute", responses=_RESPONSES_OPENAPI, operation_id="execute_get")
 def execute_get(query: ExecuteFields) -> Response:
     """Run the code in the query, and respond with its output."""
     if request.method == "HEAD":  # Flask routes HEAD to this view, but it must not run code
@@ -126,7 +126,12 @@ def execute_get(query: ExecuteFields) -> Response:
     return _execute(query)
 
 
-@api.post("/execute", responses=_RESPONSES_OPENAPI, openapi_extensions=_POST_OPENAPI)
+@api.post(
+    "/execute",
+    responses=_RESPONSES_OPENAPI,
+    openapi_extensions=_POST_OPENAPI,
+    operation_id="execute_post",
+)
 def execute_post(query: ExecuteFields) -> Response:
     """Run the code in the form field 'code' or in a text/plain body, and respond with its output."""
     return _execute(_merge_query_and_body(request, query))

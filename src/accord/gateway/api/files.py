@@ -96,7 +96,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """Called after the file was sent, or if it will not be."""
 
 
-@api.get("/<task_id>/files", responses={200: FilesOut})
+@api.get("/<task_id>/files", responses={200: FilesOut}, operation_id="list_files")
 def listing(path: TaskPath, query: FileQuery) -> Response:
     """List a task's files."""
     task = get_task(path.task_id).task
@@ -104,7 +104,7 @@ def listing(path: TaskPath, query: FileQuery) -> Response:
     return json_response(FilesOut(items=[file_out(task, name, files[name]) for name in files]))
 
 
-@api.get("/<task_id>/files/<path:name>", responses=BINARY_RESPONSES)
+@api.get("/<task_id>/files/<path:name>", responses=BINARY_RESPONSES, operation_id="download_file")
 def download(path: FilePath, query: FileQuery) -> Response:
     """Download a file, or a byte range of it."""
     task = get_task(path.task_id).task

@@ -58,7 +58,7 @@ def _stats_samples(stats: ClusterStats) -> list[Sample]:
         *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in Status if s != Status.COMPILING),
         *(
             Sample(catalog.QUEUE_TASKS, count, (needs,))
-            for needs, count in redact_requirements(stats.waiting).items()
+            for needs, count in redact_requirements(stats.pending).items()
         ),
         *(Sample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
         Sample(catalog.SLOTS, stats.slots),
@@ -67,8 +67,8 @@ def _stats_samples(stats: ClusterStats) -> list[Sample]:
 
 
 def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
-    states = Multiset("silent" if status.trouble else "working" for status in judicators)
-    leaders = [status for status in judicators if status.leader and not status.trouble]
+    states = Multiset("silent" if status.error else "working" for status in judicators)
+    leaders = [status for status in judicators if status.leader and not status.error]
     terms = [status.term for status in leaders if status.term is not None]
     return [
         *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("working", "silent")),
@@ -88,7 +88,7 @@ def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
 
 def _server_samples(server: ServerStatus) -> list[Sample]:
     member = server.name or server.address
-    samples = [Sample(catalog.MEMBER_UP, server.works, (server.kind, member))]
+    samples = [Sample(catalog.MEMBER_UP, server.healthy, (server.kind, member))]
     if server.lag is not None:
         lag_metric = catalog.MONGODB_LAG if server.kind == "mongodb" else catalog.ETCD_LAG
         samples.append(Sample(lag_metric, server.lag, (member,)))

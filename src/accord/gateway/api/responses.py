@@ -385,8 +385,8 @@ class SummaryOut(ApiDocument):
     executor: str | None
     batch: str | None
     parameters: dict[str, Scalar]
-    dead: str | None = Field(description="For a dead letter, its group.")
-    why: str = Field(description="For a dead letter, why it failed.")
+    dead_letter_group: str | None = Field(description="For a dead letter, its group.")
+    failure_message: str = Field(description="For a dead letter, why it failed.")
     problem: str | None = Field(description="The problem to which it was submitted.")
     problem_version: int | None = Field(
         description="The version of the problem that it is graded against."
@@ -407,7 +407,7 @@ class PageOut(ApiDocument):
     next: str | None
 
 
-class StandingOut(ApiDocument):
+class ReputationOut(ApiDocument):
     """An executor's reputation for one task class: the 'app' label, otherwise the language, otherwise any."""
 
     SOURCES = (Standing,)
@@ -416,10 +416,10 @@ class StandingOut(ApiDocument):
     consecutive_valid: int = Field(
         description="Valid results since the last invalid result, error or timeout."
     )
-    checked: int = Field(
+    confirmed_results: int = Field(
         description="Results confirmed by other executors since its last invalid one."
     )
-    caught: int = Field(description="How many of its results were found invalid.")
+    invalid_results: int = Field(description="How many of its results were found invalid.")
     error_rate: float = Field(description="The recent error rate. Starts at 0.1.")
     turnaround: float = Field(
         description="Mean seconds from sending a replica to receiving its result."
@@ -428,7 +428,7 @@ class StandingOut(ApiDocument):
     sent_today: int
     failures: int = Field(description="Infrastructure failures in a row.")
     quarantined_until: OptionalTime
-    rests_until: OptionalTime
+    suspended_until: OptionalTime
     trusted: bool = Field(
         description="Whether adaptive tasks may accept its result without a second replica."
     )
@@ -475,7 +475,7 @@ class ExecutorOut(ApiDocument):
     """A machine that runs replicas."""
 
     SOURCES = (Executor, ExecutorInfo)
-    COMPUTED = frozenset({"isolation", "isolation_why", "isolation_checks", "reliability"})
+    COMPUTED = frozenset({"isolation", "isolation_reason", "isolation_checks", "reliability"})
 
     name: str
     state: str
@@ -489,7 +489,7 @@ class ExecutorOut(ApiDocument):
     memory: int
     slots: int
     isolation: str
-    isolation_why: str
+    isolation_reason: str
     isolation_checks: dict[str, str]
     network: bool
     public: bool = Field(
@@ -498,7 +498,7 @@ class ExecutorOut(ApiDocument):
     version: str
     benchmark: float
     credit: float
-    reliability: list[StandingOut]
+    reliability: list[ReputationOut]
     registered: OptionalTime
     last_report: OptionalTime
     stalled_since: OptionalTime = Field(
@@ -529,10 +529,10 @@ class JudicatorOut(ApiDocument):
     )
     disk_size: int | None = Field(description="The size of that disk, in bytes.")
     disk_low: bool = Field(description="Whether less than a tenth of it is free.")
-    trouble: str = Field(description="Why it is unreachable. Empty if it responds.")
+    error: str = Field(description="Why it is unreachable. Empty if it responds.")
 
 
-class ServerOut(ApiDocument):
+class StoreMemberOut(ApiDocument):
     """A member of etcd, or of MongoDB's replica set."""
 
     SOURCES = (ServerStatus,)
@@ -541,9 +541,9 @@ class ServerOut(ApiDocument):
     name: str = Field(description="The name of its node.")
     address: str
     state: str
-    works: bool
-    votes: bool = Field(description="Whether it is a voting member.")
-    leads: bool
+    healthy: bool
+    voting: bool = Field(description="Whether it is a voting member.")
+    leader: bool
     version: str
     lag: float | None = Field(
         description="How far it is behind the leader: seconds for MongoDB, log entries for etcd."
@@ -929,7 +929,7 @@ def executor_out(executor: Executor) -> ExecutorOut:
         executor,
         executor.info,
         isolation=isolation.level,
-        isolation_why=isolation.why,
+        isolation_reason=isolation.reason,
         isolation_checks=isolation.checks,
         reliability=executor.standings,
     )
@@ -938,7 +938,7 @@ def executor_out(executor: Executor) -> ExecutorOut:
 def judicator_out(status: JudicatorStatus) -> JudicatorOut:
     disk_low = is_disk_low(status.disk_free, status.disk_size)
     return JudicatorOut.from_sources(
-        status, clock_offset=round(status.offset, 3), disk_low=disk_low
+        status, clock_offset=round(status.clock_offset, 3), disk_low=disk_low
     )
 
 

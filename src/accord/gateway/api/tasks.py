@@ -108,7 +108,9 @@ class TasksQuery(ListFilters):
     """Filters for listing tasks. All must match."""
 
     status: list[str] = Field(default=[], description="May be repeated or comma-separated.")
-    dead: str | None = Field(default=None, description="Only dead letters of that group.")
+    dead_letter_group: str | None = Field(
+        default=None, description="Only dead letters of that group."
+    )
     order: Literal["newest", "oldest", "slowest"] = Field(
         default="newest",
         description="'slowest' sorts by wall time. It needs a batch, and returns only one page.",
@@ -170,7 +172,9 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
 }
 
 
-@api.post("", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI)
+@api.post(
+    "", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI, operation_id="submit_task"
+)
 def submit(query: ReadQuery) -> Response:
     """Submit a task. With 'wait', respond when it is done or after that many seconds.
 
@@ -251,7 +255,7 @@ def task_response(view: TaskView, status: int = 200, *, short: bool = False) -> 
     return raw_json_response(short_form(body), status) if short else json_response(body, status)
 
 
-@api.get("", responses={200: PageOut})
+@api.get("", responses={200: PageOut}, operation_id="list_tasks")
 def search(query: ListQuery) -> Response:
     """List tasks, by default newest first."""
     page = current_services().judicator.search(to_task_query(query, current_caller()))
@@ -283,7 +287,7 @@ def to_task_query_in_batch(
         batch=batch_id,
         status=_parse_statuses(query.status),
         labels=parse_labels(query.label),
-        dead=query.dead or None,
+        dead_letter_group=query.dead_letter_group or None,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
         text=query.text,
@@ -372,13 +376,13 @@ def get_task_for_update(reference: str) -> TaskView:
     return view
 
 
-@api.get("/<task_id>", responses={200: TaskOut})
+@api.get("/<task_id>", responses={200: TaskOut}, operation_id="get_task")
 def get(path: TaskPath, query: ReadQuery) -> Response:
     """Get a task. With 'wait', respond when it is done or after that many seconds."""
     return task_response(get_task(path.task_id, query.wait), short=query.short)
 
 
-@api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut})
+@api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut}, operation_id="cancel_task")
 def cancel(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Cancel a task. Returns 202 while its replicas are being killed, 200 once that is confirmed."""
     view = current_services().judicator.cancel(get_task_for_update(path.task_id).task.id)
@@ -393,7 +397,12 @@ _STDIN_OPENAPI: dict[str, Any] = {
 }
 
 
-@api.post("/<task_id>/stdin", responses={200: InputOut}, openapi_extensions=_STDIN_OPENAPI)
+@api.post(
+    "/<task_id>/stdin",
+    responses={200: InputOut},
+    openapi_extensions=_STDIN_OPENAPI,
+    operation_id="write_task_input",
+)
 def write_input(path: TaskPath, query: InputQuery) -> Response:
     """Send the body to the stdin of a running program that was submitted with 'live_input'."""
     offset = -1 if query.offset is None else query.offset
@@ -421,7 +430,12 @@ EDIT_OPENAPI: dict[str, Any] = {
 }
 
 
-@api.post("/<task_id>/retry", responses={201: TaskOut}, openapi_extensions=EDIT_OPENAPI)
+@api.post(
+    "/<task_id>/retry",
+    responses={201: TaskOut},
+    openapi_extensions=EDIT_OPENAPI,
+    operation_id="retry_task",
+)
 def retry(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Submit a copy of a task, with any changes given in the body."""
     return task_created_response(
@@ -491,7 +505,7 @@ def read_changes(request: Request) -> object:
     return request.get_json() if request.get_data(cache=True) else None
 
 
-@api.post("/<task_id>/purge", responses={204: None})
+@api.post("/<task_id>/purge", responses={204: None}, operation_id="purge_task")
 def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Permanently delete a done task and its files."""
     purge_task(get_task_for_update(path.task_id).task)
@@ -505,7 +519,7 @@ def purge_task(task: Task) -> None:
     current_services().judicator.purge(task.id)
 
 
-@api.get("/<task_id>/explain", responses={200: ExplanationOut})
+@api.get("/<task_id>/explain", responses={200: ExplanationOut}, operation_id="explain_task")
 def explain(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Explain why the task is in its current state, and what happens next."""
     view = get_task(path.task_id)

@@ -37,7 +37,7 @@ METRICS_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
 """The environment variable that names the directory where the uWSGI processes share their metrics."""
 _METRICS_FILE_BYTES = 1 << 20
 """Enough for all routes."""
-_PUBLIC_ENDPOINTS = frozenset({None, "web.signed_in", "web.sign_out"})
+_PUBLIC_ENDPOINTS = frozenset({None, "web.submit_sign_in", "web.sign_out"})
 """Endpoints that accept unsafe methods without a role. None stands for a URL that matched no route."""
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "

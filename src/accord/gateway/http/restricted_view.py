@@ -71,7 +71,7 @@ def _search(judicator: Judicator, query: TaskQuery) -> TaskPage:
 
 
 def _dead_letters(judicator: Judicator, user: str) -> DeadLetterGroups:
-    return DeadLetterGroups(all=tuple(map(_redact_group, judicator.dead_letters(user).all)))
+    return DeadLetterGroups(groups=tuple(map(_redact_group, judicator.dead_letters(user).groups)))
 
 
 def _results(judicator: Judicator, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
@@ -105,7 +105,7 @@ def _redact_view(view: TaskView) -> TaskView:
 
 
 def _redact_summary(summary: TaskSummary) -> TaskSummary:
-    return _replace(summary, executor=None, why="")
+    return _replace(summary, executor=None, failure_message="")
 
 
 def _redact_group(group: DeadLetterGroup) -> DeadLetterGroup:

@@ -26,15 +26,21 @@ from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
-from accord.core.model.ids import ExecutorName
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.spec import Comparator, ExpectedOutput, shorthand_types
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import accepts_work
 from accord.gateway.api import dead_letters
-from accord.gateway.api.cluster import languages_out, storage_out, visible_credit, visible_executors
-from accord.gateway.api.responses import ServerOut, SummaryOut, executor_out, judicator_out
+from accord.gateway.api.cluster import (
+    ExecutorPath,
+    apply_executor_action,
+    languages_out,
+    storage_out,
+    visible_credit,
+    visible_executors,
+)
+from accord.gateway.api.responses import StoreMemberOut, SummaryOut, executor_out, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input, submit_task
 from accord.gateway.extension import MenuItem, current_extensions
 from accord.gateway.http.auth import (
@@ -136,7 +142,7 @@ _MENU = (
     MenuItem(10, "web.submit", "Run", lambda who: who.role.includes(Role.SUBMITTER)),
     MenuItem(20, "web.tasks.index", "Tasks", lambda _: True),
     MenuItem(30, "web.batches.index", "Batches", lambda who: who.sees_machines),
-    MenuItem(40, "web.dead", "Dead letters", lambda who: who.sees_machines),
+    MenuItem(40, "web.dead_letter_groups", "Dead letters", lambda who: who.sees_machines),
     MenuItem(50, "web.executors", "Executors", lambda who: who.manages_cluster),
     MenuItem(60, "web.judicators", "Judicators", lambda who: who.manages_cluster),
     MenuItem(70, "web.users.index", "Users", lambda who: who.manages_cluster),
@@ -306,19 +312,21 @@ def send_line(task_id: str) -> PageResponse:
     return redirect(url_for("web.task", task_id=task_id), 303)
 
 
-@blueprint.get("/dead")
-def dead() -> PageResponse:
+@blueprint.get("/dead-letters")
+def dead_letter_groups() -> PageResponse:
     """Show the dead letters, grouped by failure."""
-    return render_template("dead.html", groups=dead_letters.list_groups(None, current_caller()))
+    return render_template(
+        "dead_letters.html", groups=dead_letters.list_groups(None, current_caller())
+    )
 
 
-@blueprint.post("/dead/<group>/replay")
+@blueprint.post("/dead-letters/<group>/replay")
 def replay(group: str) -> PageResponse:
     """Replay one page of a dead letter group, with the limits given in the form."""
     limits = forms.parse_limits(request.form)
     edit = {"limits": limits} if limits else None
     dead_letters.replay(group, edit, current_caller())
-    return redirect(url_for("web.dead"), 303)
+    return redirect(url_for("web.dead_letter_groups"), 303)
 
 
 # -- executors -------------------------------------------------------------------------------
@@ -355,11 +363,10 @@ def _available_actions(executor: Executor) -> tuple[str, ...]:
     return ("release", *actions) if is_restricted else actions
 
 
-@blueprint.post("/executors/<name>/<verb>")
-def apply_executor_action(name: str, verb: str) -> PageResponse:
+@blueprint.post("/executors/<name>/<action>")
+def executor_action(name: str, action: str) -> PageResponse:
     """Drain, quarantine, release or forget an executor."""
-    current_caller().require_role(Role.ADMIN)
-    current_services().judicator.steer(ExecutorName(name), verb)
+    apply_executor_action(ExecutorPath.model_validate({"name": name, "action": action}))
     return redirect(url_for("web.executors"), 303)
 
 
@@ -371,7 +378,7 @@ def judicators() -> PageResponse:
     """Show the judicators, and in a cluster the members of MongoDB and etcd."""
     current_caller().require_machine_access()
     judicator = current_services().judicator
-    servers = [ServerOut.from_sources(node) for node in judicator.servers()]
+    servers = [StoreMemberOut.from_sources(node) for node in judicator.servers()]
     statuses = judicator.judicators()
     return render_template(
         "judicators.html",

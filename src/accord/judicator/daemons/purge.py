@@ -70,11 +70,11 @@ class PruneDepartedExecutors:
         departed = [
             e.name
             for e in self._store.executors()
-            if e.left and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
+            if e.departed and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
         ]
         for name in departed:
             with suppress(Invalid):  # it has just come back
-                self._executor_admin.steer(name, "forget")
+                self._executor_admin.forget_executor(name)
         return len(departed)
 
 

@@ -208,7 +208,7 @@ def _as_lost(stored: Executor | None, observed: Executor) -> Executor:
     if stored is None or stored.info.registration != observed.info.registration:
         raise _RegistrationChanged
     has_left = stored.state is ExecutorState.DRAINING
-    return msgspec.structs.replace(stored, state=ExecutorState.LOST, left=has_left)
+    return msgspec.structs.replace(stored, state=ExecutorState.LOST, departed=has_left)
 
 
 class FailUnsendable:

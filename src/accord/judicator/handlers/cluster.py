@@ -67,7 +67,7 @@ class ClusterHandler(ClusterCalls):
             leader=term is not None,
             address=self._local_member.address,
             term=term,
-            offset=self._clock.now() - now,
+            clock_offset=self._clock.now() - now,
             stalled=self._statistics.stalled_executors(),
             disk_free=free,
             disk_size=size,
@@ -102,7 +102,7 @@ class ClusterHandler(ClusterCalls):
             now=self._store.now(),
             leader=member.name == self._registry.leader(),
             address=member.address,
-            trouble=error_message,
+            error=error_message,
         )
 
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # the port's signature
@@ -116,7 +116,9 @@ class ClusterHandler(ClusterCalls):
         return Activity(
             now=local.now,
             runs=tuple(run for activity in activities if activity for run in activity.runs),
-            sums=tuple(sum_ for activity in activities if activity for sum_ in activity.sums),
+            aggregates=tuple(
+                sum_ for activity in activities if activity for sum_ in activity.aggregates
+            ),
         )
 
     def _fetch_activity(self, member: RegisteredJudicator) -> Activity | None:

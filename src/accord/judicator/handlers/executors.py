@@ -36,7 +36,7 @@ class ExecutorAdminHandler(ExecutorAdminCalls):
         return [
             self._with_live_state(executor, now)
             for executor in self._store.executors()
-            if not executor.left
+            if not executor.departed
         ]
 
     def _with_live_state(self, executor: Executor, now: float) -> Executor:
@@ -49,18 +49,18 @@ class ExecutorAdminHandler(ExecutorAdminCalls):
     def credit(self) -> Credit:
         return self._store.credit()
 
-    def steer(self, name: ExecutorName, verb: str) -> Executor:
-        return self._with_live_state(self._apply_action(name, verb), self._store.now())
+    def drain_executor(self, name: ExecutorName) -> Executor:
+        return self._change_state(name, "drain", _drain)
 
-    def _apply_action(self, name: ExecutorName, action: str) -> Executor:
-        if action == "forget":
-            return self._forget(name)
-        change = _STATE_CHANGE_BY_ACTION.get(action)
-        if change is None:
-            valid_actions = ", ".join([*_STATE_CHANGE_BY_ACTION, "forget"])
-            raise Invalid(
-                f"There is no action {action!r}. There are: {valid_actions}.", field="verb"
-            )
+    def quarantine_executor(self, name: ExecutorName) -> Executor:
+        return self._change_state(name, "quarantine", _quarantine)
+
+    def release_executor(self, name: ExecutorName) -> Executor:
+        return self._change_state(name, "release", _release)
+
+    def _change_state(
+        self, name: ExecutorName, action: str, change: Callable[[Executor], Executor]
+    ) -> Executor:
         _, updated = self._executors.update(
             name, lambda stored: change(_require_executor(stored, name))
         )
@@ -71,14 +71,14 @@ class ExecutorAdminHandler(ExecutorAdminCalls):
             extra={"action": action, "executor": name},
         )
         self._polls.request_reconcile((name,))  # a released executor may get work at once
-        return updated
+        return self._with_live_state(updated, self._store.now())
 
     def resume(self, name: ExecutorName) -> None:
         """Undo a drain. Unlike a release, this keeps the executor's record of failures."""
         self._executors.update(name, lambda stored: _resume(_require_executor(stored, name)))
         self._polls.request_reconcile((name,))
 
-    def _forget(self, name: ExecutorName) -> Executor:
+    def forget_executor(self, name: ExecutorName) -> Executor:
         self._executors.refresh()
         executor = _require_executor(self._executors.get(name), name)
         if executor.state is not ExecutorState.LOST:
@@ -92,7 +92,7 @@ class ExecutorAdminHandler(ExecutorAdminCalls):
         self._executors.forget(name)
         self._reputation.forget(name)
         _log.info("An executor was forgotten", extra={"action": "forget", "executor": name})
-        return executor
+        return self._with_live_state(executor, self._store.now())
 
 
 def _drain(executor: Executor) -> Executor:
@@ -116,23 +116,16 @@ def _quarantine(executor: Executor) -> Executor:
 
 def _release(executor: Executor) -> Executor:
     if executor.state is ExecutorState.LOST:
-        if not executor.held:
+        if not executor.manually_quarantined:
             raise _invalid_action_error(executor, "released: it gets work once it comes back")
         return _with_state(executor, ExecutorState.LOST)
     return _with_state(executor, ExecutorState.ONLINE)
 
 
-_STATE_CHANGE_BY_ACTION: dict[str, Callable[[Executor], Executor]] = {
-    "drain": _drain,
-    "quarantine": _quarantine,
-    "release": _release,
-}
-
-
 def _with_state(executor: Executor, state: ExecutorState, *, held: bool = False) -> Executor:
-    if (executor.state, executor.held) == (state, held):
+    if (executor.state, executor.manually_quarantined) == (state, held):
         return executor
-    return _replace(executor, state=state, held=held)
+    return _replace(executor, state=state, manually_quarantined=held)
 
 
 def _require_executor(executor: Executor | None, name: ExecutorName) -> Executor:
@@ -142,4 +135,4 @@ def _require_executor(executor: Executor | None, name: ExecutorName) -> Executor
 
 
 def _invalid_action_error(executor: Executor, detail: str) -> Invalid:
-    return Invalid(f"{executor.name} is {executor.state} and cannot be {detail}.", field="verb")
+    return Invalid(f"{executor.name} is {executor.state} and cannot be {detail}.", field="action")

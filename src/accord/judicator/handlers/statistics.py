@@ -48,7 +48,7 @@ class StatisticsHandler(StatisticsCalls):
         executors = self._executors.all()
         return ClusterStats(
             tasks={status.value: count for status, count in self._store.counts().items()},
-            waiting=self._count_pending(),
+            pending=self._count_pending(),
             executors={
                 state.value: count for state, count in Counter(e.state for e in executors).items()
             },

@@ -298,7 +298,7 @@ class TaskHandler(TaskCalls):
 
     def dead_letters(self, user: str) -> DeadLetterGroups:
         return DeadLetterGroups(
-            all=tuple(
+            groups=tuple(
                 self._store.dead_letters(UserName(user) if user else None, MAX_GROUPS_PER_RESPONSE)
             )
         )
@@ -350,10 +350,10 @@ class TaskHandler(TaskCalls):
             group = groups.get((queue.user, reason))
             groups[queue.user, reason] = PendingGroup(
                 user=queue.user,
-                number=self._store.count_queued(key, limit=MAX_EXACT_TOTAL)
-                + (group.number if group else 0),
+                count=self._store.count_queued(key, limit=MAX_EXACT_TOTAL)
+                + (group.count if group else 0),
                 stuck=bool(reason),
-                why=reason or "Waiting for a turn on an executor.",
+                explanation=reason or "Waiting for a turn on an executor.",
                 task=task_id,
             )
-        return Backlog(all=tuple(sorted(groups.values(), key=lambda w: (not w.stuck, -w.number))))
+        return Backlog(groups=tuple(sorted(groups.values(), key=lambda w: (not w.stuck, -w.count))))

@@ -203,19 +203,23 @@ class SessionRegistry(ConnectionListener):
                     executor=info.name,
                 )
             # A different installation took the name: it inherits nothing but a manual quarantine.
-            state = ExecutorState.QUARANTINED if stored.held else state
+            state = ExecutorState.QUARANTINED if stored.manually_quarantined else state
             return Executor(
-                info=info, state=state, registered=now, last_report=now, held=stored.held
+                info=info,
+                state=state,
+                registered=now,
+                last_report=now,
+                manually_quarantined=stored.manually_quarantined,
             )
         if stored.info == info and stored.state is not ExecutorState.LOST:
             return stored
-        if stored.held:
+        if stored.manually_quarantined:
             state = ExecutorState.QUARANTINED
         elif (
             stored.info.registration == info.registration and stored.state is ExecutorState.DRAINING
         ):
             state = ExecutorState.DRAINING
-        return _replace(stored, info=info, state=state, last_report=now, left=False)
+        return _replace(stored, info=info, state=state, last_report=now, departed=False)
 
     def _is_alive(self, executor: Executor, now: float) -> bool:
         """Return whether its lease is current. After a judicator outage every executor gets a full lease."""

@@ -51,18 +51,17 @@ class _SlotHistory:
         self._runs: dict[RunOutcome, deque[Run]] = {}
 
     def add(self, run: Run) -> None:
-        runs = self._runs.setdefault(run.kind, deque(maxlen=_MAX_BARS_PER_SLOT))
+        runs = self._runs.setdefault(run.outcome, deque(maxlen=_MAX_BARS_PER_SLOT))
         last = runs[-1] if runs else None
         is_short = last is not None and run.end - run.begin < SHORT_RUN_SECONDS
         if (
             last
             and is_short
             and run.begin - last.end < SHORT_RUN_SECONDS
-            and last.end - last.begin
-            < min(_MAX_MERGED_BAR_SECONDS, SHORT_RUN_SECONDS * last.number)
+            and last.end - last.begin < min(_MAX_MERGED_BAR_SECONDS, SHORT_RUN_SECONDS * last.count)
         ):
             runs[-1] = replace(
-                last, end=run.end, number=last.number + 1, seconds=last.seconds + run.seconds
+                last, end=run.end, count=last.count + 1, seconds=last.seconds + run.seconds
             )
         else:
             runs.append(replace(run, slot=self._number))
@@ -107,7 +106,7 @@ class RecentRunTracker:
             begin=now - seconds,
             seconds=seconds,
             end=now,
-            kind=_run_kind(replica),
+            outcome=_run_kind(replica),
             task=task.id,
             user=task.user,
         )
@@ -164,12 +163,12 @@ class RecentRunTracker:
             self._drop_idle_executors(now)
         if len(recent) <= _MAX_BARS:
             return Activity(now=now, runs=(*recent, *self._place_running(running, recent, now)))
-        faults = sorted((run for run in recent if run.kind is RunOutcome.FAULT), key=_end_time)
-        others = [run for run in recent if run.kind is not RunOutcome.FAULT] + faults[
+        faults = sorted((run for run in recent if run.outcome is RunOutcome.FAULT), key=_end_time)
+        others = [run for run in recent if run.outcome is not RunOutcome.FAULT] + faults[
             :-_MAX_FAULT_BARS
         ]
         runs = (*faults[-_MAX_FAULT_BARS:], *self._place_running(running, [], now))
-        return Activity(now=now, runs=runs, sums=aggregate_runs(others, now))
+        return Activity(now=now, runs=runs, aggregates=aggregate_runs(others, now))
 
     def _place_running(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
         """Yield the runs in progress, the oldest in the slot that has been free longest.

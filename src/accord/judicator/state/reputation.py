@@ -224,7 +224,7 @@ class ReputationTracker:
                 self._current_record(self._records[executor, task_class])
                 for task_class in self._classes_by_executor.get(executor, ())
             )
-            return any(record.credit or record.checked for record in records)
+            return any(record.credit or record.confirmed_results for record in records)
 
     def standings(self, executor: Executor, now: float) -> tuple[Standing, ...]:
         """Return the executor's standing for each task class that it has run, sorted by class name."""
@@ -247,7 +247,9 @@ class ReputationTracker:
             return False
         record = self._current_record(cached)
         if event.adaptive and reputation.is_trusted(record, self.policy):
-            trigger = AuditTrigger(task=task.id, executor=event.executor, checked=record.checked)
+            trigger = AuditTrigger(
+                task=task.id, executor=event.executor, checked=record.confirmed_results
+            )
             self._audit_triggers.append(trigger)
         return True
 

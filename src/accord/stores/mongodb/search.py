@@ -89,7 +89,7 @@ class MongoSearchStore(SearchStore):
         latest = {document["_id"]: read_summary(document["summary"]) for document in documents}
         return [
             DeadLetterGroup(
-                name=group["_id"], number=group["number"], latest=latest[group["latest"]]
+                name=group["_id"], count=group["number"], latest=latest[group["latest"]]
             )
             for group in groups
             if group["latest"] in latest  # it may just have been purged
@@ -152,9 +152,10 @@ def _combined_filter(scan: IndexScan) -> Document:
 
 def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
     """Return scans that together find each matching task exactly once."""
-    if query.dead is not None:
+    if query.dead_letter_group is not None:
         scan = IndexScan(
-            index="dead", where=({"is_dead": True}, {"dead": query.dead}, *_scope_conditions(query))
+            index="dead",
+            where=({"is_dead": True}, {"dead": query.dead_letter_group}, *_scope_conditions(query)),
         )
         status_filter = {"$in": [status.value for status in query.status]}
         scans = [scan.filter({"status": status_filter}) if query.status else scan]

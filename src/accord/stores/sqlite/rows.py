@@ -70,7 +70,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         index.summary.wall_time if index.batch is not None and index.status.done else None,
         json_or_null(index.held_by),
         json_or_null(sorted(referenced_blobs(task))),
-        index.summary.dead,
+        index.summary.dead_letter_group,
         index.summary.score,
         encode(index.summary),
         encode(task),

@@ -77,7 +77,7 @@ class SqliteSearchStore(SearchStore):
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
         query, values = dead_letter_groups_sql(user, limit)
         rows = self._readers.fetch_all(query, *values)
-        return [DeadLetterGroup(name=n, number=c, latest=read_summary(data)) for n, c, data in rows]
+        return [DeadLetterGroup(name=n, count=c, latest=read_summary(data)) for n, c, data in rows]
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         query = (COUNTS_SQL,) if user is None else (USER_COUNTS_SQL, user)
@@ -123,9 +123,11 @@ def count_sql(scan: SqlScan) -> tuple[str, tuple[object, ...]]:
 def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[SqlScan]:
     """Return scans that together find each matching task exactly once."""
     statuses = tuple(dict.fromkeys(query.status))
-    if query.dead is not None:
+    if query.dead_letter_group is not None:
         scans = [
-            _filter_batch(_filter_user(_dead_letter_scan(query.dead), query.user), query.batch)
+            _filter_batch(
+                _filter_user(_dead_letter_scan(query.dead_letter_group), query.user), query.batch
+            )
         ]
         if statuses:
             placeholders = ", ".join("?" * len(statuses))

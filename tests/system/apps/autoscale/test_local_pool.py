@@ -64,7 +64,7 @@ def test_pool_scales_up_survives_judicator_restart_and_scales_down(own):
     poll_until(
         lambda: len(own.get("/api/v1/executors")[1]["items"]) == 1, description="it is forgotten"
     )
-    assert own.get("/api/v1/pools/lab")[1]["wanted"] == 0
+    assert own.get("/api/v1/pools/lab")[1]["desired_size"] == 0
     output = accord(own, "scaling", "show", "lab").stdout.decode()
     assert re.search(r"start 1", output)
     assert re.search(rf"remove {name}", output)

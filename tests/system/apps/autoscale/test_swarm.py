@@ -94,7 +94,7 @@ def are_judicators_healthy(client: Client, count: int = 3) -> bool:
     """Return whether exactly ``count`` judicators are up and healthy."""
     try:
         statuses = client.judicators()
-        return len(statuses) == count and not any(judicator.trouble for judicator in statuses)
+        return len(statuses) == count and not any(judicator.error for judicator in statuses)
     except AccordClientError:
         return False
 

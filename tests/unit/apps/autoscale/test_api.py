@@ -17,15 +17,24 @@ from tests.support.site import Site, a_site
 
 LAB = PoolRecord(
     pool=PoolSettings(name="lab", maximum=4),
-    wanted=2,
-    leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING},
-    trouble="No <room> is left.",
+    desired_size=2,
+    removal_phases={ExecutorName("lab-1"): RemovalPhase.DRAINING},
+    error="No <room> is left.",
     decisions=(
         ScalingDecision(
-            at=1_700_000_000.0, had=0, wanted=3, why="Tasks wait.", start=3, waiting={"any": 5}
+            at=1_700_000_000.0,
+            previous_size=0,
+            desired_size=3,
+            reason="Tasks wait.",
+            start=3,
+            pending={"any": 5},
         ),
         ScalingDecision(
-            at=1_700_000_100.0, had=3, wanted=2, why="Enough.", drain=(ExecutorName("lab-1"),)
+            at=1_700_000_100.0,
+            previous_size=3,
+            desired_size=2,
+            reason="Enough.",
+            drain=(ExecutorName("lab-1"),),
         ),
     ),
 )
@@ -54,28 +63,32 @@ def a_pool(site: Site) -> Site:
 
 def test_pool_reports_its_desired_size_and_decisions(site: Site) -> None:
     pool = site.get("/api/v1/pools/lab").json or {}
-    assert (pool["wanted"], pool["maximum"], pool["leaving"]) == (2, 4, {"lab-1": "draining"})
+    assert (pool["desired_size"], pool["maximum"], pool["removal_phases"]) == (
+        2,
+        4,
+        {"lab-1": "draining"},
+    )
     latest, first = pool["decisions"]
-    assert (latest["why"], latest["drain"], latest["at"]) == (
+    assert (latest["reason"], latest["drain"], latest["at"]) == (
         "Enough.",
         ["lab-1"],
         "2023-11-14T22:15:00.000000Z",
     )
-    assert (first["start"], first["waiting"]) == (3, {"any": 5})
+    assert (first["start"], first["pending"]) == (3, {"any": 5})
     assert site.get("/api/v1/pools/attic").status_code == 404
 
 
 def test_only_an_administrator_pins_the_pool_size(guarded: Site) -> None:
     site = guarded
     reader, admin = (site.token("ada", role) for role in (Role.READER, Role.ADMIN))
-    path = "/api/v1/pools/lab/fixed"
+    path = "/api/v1/pools/lab/pinned-size"
     for verb, url in (("PUT", f"{path}/3"), ("DELETE", path), ("POST", "/pools/lab")):
         assert site.call(verb, url, token=reader).status_code == 403, verb
-    assert (site.call("PUT", f"{path}/3", token=admin).json or {})["fixed"] == 3
+    assert (site.call("PUT", f"{path}/3", token=admin).json or {})["pinned_size"] == 3
     refused = site.call("PUT", f"{path}/5", token=admin)
     assert refused.status_code == 422
     assert "maximum, 4" in refused.text
-    assert (site.call("DELETE", path, token=admin).json or {})["fixed"] is None
+    assert (site.call("DELETE", path, token=admin).json or {})["pinned_size"] is None
 
 
 def test_page_shows_decisions_and_errors(site: Site) -> None:
@@ -84,11 +97,11 @@ def test_page_shows_decisions_and_errors(site: Site) -> None:
         assert text in page
     assert "lab needs 2 executors (maximum 4)" in site.get("/executors").text
     site.call("POST", "/pools/lab", data={"number": "1"})
-    assert PoolStub(site.judicator.channel).list_pools().all[0].fixed == 1
+    assert PoolStub(site.judicator.channel).list_pools().items[0].pinned_size == 1
     for number in ("", "-1", "1.5", "9" * 5000):
         assert site.call("POST", "/pools/lab", data={"number": number}).status_code == 422
     site.call("POST", "/pools/lab", data={"number": "1", "follow": "1"})
-    assert PoolStub(site.judicator.channel).list_pools().all[0].fixed is None
+    assert PoolStub(site.judicator.channel).list_pools().items[0].pinned_size is None
 
 
 def test_metrics_export_the_desired_size(site: Site) -> None:

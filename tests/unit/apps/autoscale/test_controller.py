@@ -76,8 +76,12 @@ def test_an_executor_is_started_within_two_seconds_of_the_first_task(lab: Lab) -
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
     assert len(lab.scaler.list_machines()) == 1
-    assert (lab.last_decision.had, lab.last_decision.wanted, lab.last_decision.start) == (0, 1, 1)
-    assert lab.last_decision.waiting == {"any": 1}
+    assert (
+        lab.last_decision.previous_size,
+        lab.last_decision.desired_size,
+        lab.last_decision.start,
+    ) == (0, 1, 1)
+    assert lab.last_decision.pending == {"any": 1}
 
 
 def test_pool_grows_to_fit_the_tasks_once_an_executor_reports_its_capacity(lab: Lab) -> None:
@@ -113,7 +117,7 @@ def test_idle_executors_are_drained_removed_and_forgotten(lab: Lab) -> None:
     lab.boot()
     lab.pass_time(2 * LEASE_SECONDS)
     assert lab.world.judicator.executors() == []
-    assert lab.record.wanted == 0
+    assert lab.record.desired_size == 0
 
 
 def test_busy_executor_is_never_removed(lab: Lab) -> None:
@@ -140,7 +144,7 @@ def test_drained_executor_is_reused_before_another_is_started(lab: Lab) -> None:
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
     assert lab.world.executor("lab-1").state is ExecutorState.ONLINE
-    assert lab.last_decision.back == ("lab-1",)
+    assert lab.last_decision.resume == ("lab-1",)
     lab.running["lab-1"].finish(*lab.running["lab-1"].take())
     assert lab.scaler.list_machines() == ["lab-1"]
 
@@ -158,7 +162,7 @@ def test_a_dry_run_says_what_would_be_done_and_does_nothing(tmp_path: Path) -> N
     lab.world.add()
     lab.pass_time(10)
     assert lab.scaler.list_machines() == []
-    assert (lab.last_decision.wanted, lab.last_decision.start, lab.last_decision.dry_run) == (
+    assert (lab.last_decision.desired_size, lab.last_decision.start, lab.last_decision.dry_run) == (
         1,
         1,
         True,
@@ -212,7 +216,7 @@ def test_manually_drained_executor_is_left_alone(lab: Lab) -> None:
     lab.pass_time(SCALE_UP_SECONDS)
     lab.boot()
     lab.running["lab-1"].finish(*lab.running["lab-1"].take())
-    lab.world.judicator.steer(lab.running["lab-1"].info.name, "drain")
+    lab.world.judicator.drain_executor(lab.running["lab-1"].info.name)
     lab.pass_time(300)
     assert lab.scaler.removed == []
     lab.world.add()
@@ -238,11 +242,11 @@ def test_scaler_failure_is_reported_and_retried(lab: Lab) -> None:
     lab.scaler.grow = fail  # type: ignore[method-assign]
     lab.world.add()
     lab.pass_time(10)
-    assert lab.record.trouble == "The cloud does not answer."
+    assert lab.record.error == "The cloud does not answer."
     lab.scaler.grow = grow  # type: ignore[method-assign]
     lab.pass_time(30)
     assert lab.scaler.list_machines() == ["lab-1"]
-    assert lab.record.trouble == ""
+    assert lab.record.error == ""
 
 
 def test_tasks_do_not_fail_while_a_pool_could_start_an_executor(lab: Lab) -> None:
@@ -272,19 +276,19 @@ def test_external_pool_counts_by_name_and_shrinks_only_when_all_are_idle(
     lab.world.add()
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
-    assert lab.record.wanted == 1
+    assert lab.record.desired_size == 1
     first, second = (lab.world.machine(f"lab-{n}", slots=2) for n in "ab")
     lab.running = {"a": first, "b": second}
     held, done = first.take(), second.take()
     lab.pass_time(SCALE_UP_SECONDS)
-    assert lab.record.wanted == 2  # though both would fit on one
-    assert lab.last_decision.why == "These executors are busy."
+    assert lab.record.desired_size == 2  # though both would fit on one
+    assert lab.last_decision.reason == "These executors are busy."
     second.finish(*done)
     lab.pass_time(50)  # the other may run for a minute
-    assert lab.record.wanted == 2
+    assert lab.record.desired_size == 2
     first.finish(*held)
     lab.pass_time(COOLDOWN_SECONDS + 3)
-    assert lab.record.wanted == 0
+    assert lab.record.desired_size == 0
     assert lab.world.executor("lab-a").state is ExecutorState.ONLINE
 
 
@@ -298,17 +302,17 @@ def test_external_pool_keeps_a_manually_drained_executor_until_its_task_ends(
     lab.pass_time(SCALE_UP_SECONDS)
     lab.running = {"a": lab.world.machine("lab-a", slots=2)}
     held = lab.running["a"].take()
-    lab.world.judicator.steer(lab.running["a"].info.name, "drain")
+    lab.world.judicator.drain_executor(lab.running["a"].info.name)
     lab.pass_time(50)  # it may run for a minute
-    assert lab.record.wanted == 1
+    assert lab.record.desired_size == 1
     lab.world.add()
     lab.pass_time(2 * SCALE_UP_SECONDS)
-    assert lab.record.wanted == 2  # the drained one is one of them
+    assert lab.record.desired_size == 2  # the drained one is one of them
     lab.running["b"] = lab.world.machine("lab-b", slots=2)
     lab.running["b"].finish(*lab.running["b"].take())
     lab.running["a"].finish(*held)
     lab.pass_time(COOLDOWN_SECONDS + 3)
-    assert lab.record.wanted == 0
+    assert lab.record.desired_size == 0
 
 
 def test_pools_with_a_common_name_prefix_count_only_their_own_executors(tmp_path: Path) -> None:
@@ -318,7 +322,9 @@ def test_pools_with_a_common_name_prefix_count_only_their_own_executors(tmp_path
     lab.world.new_judicator()
     lab.running = {"a": lab.world.machine("lab-gpu-a"), "b": lab.world.machine("lab-b")}
     lab.pass_time(SCALE_UP_SECONDS)
-    assert [record.names for record in PoolStub(lab.world.judicator.channel).list_pools().all] == [
+    assert [
+        record.machine_names for record in PoolStub(lab.world.judicator.channel).list_pools().items
+    ] == [
         ("lab-b",),
         ("lab-gpu-a",),
     ]
@@ -350,7 +356,7 @@ def test_failed_removal_does_not_block_scale_up(lab: Lab) -> None:
     lab.boot()
     lab.running["lab-1"].finish(*lab.running["lab-1"].take())
     lab.pass_time(COOLDOWN_SECONDS + LEASE_SECONDS + 20)
-    assert lab.record.trouble == "The cloud does not answer."
+    assert lab.record.error == "The cloud does not answer."
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
     assert lab.scaler.list_machines() == ["lab-1", "lab-2"]
@@ -360,11 +366,11 @@ def test_pool_reports_why_its_machines_do_not_start(lab: Lab) -> None:
     lab.scaler.waits_for = "There is no room."
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
-    assert lab.record.trouble == "There is no room."
+    assert lab.record.error == "There is no room."
     lab.scaler.waits_for = ""
     lab.boot()
     lab.pass_time(SCALE_UP_SECONDS)
-    assert lab.record.trouble == ""
+    assert lab.record.error == ""
 
 
 def test_removal_completes_before_scale_up(lab: Lab) -> None:
@@ -459,9 +465,9 @@ def test_judicator_with_other_pools_preserves_existing_records(lab: Lab) -> None
     lab.pass_time(1)
     PoolStub(lab.world.judicator.channel).pin_pool_size("lab", 2)
     others = PoolHandler(lab.world.store, ["attic"])
-    assert others.list_pools().all == ()
+    assert others.list_pools().items == ()
     assert others.replace_if_unchanged(PoolRecord(pool=PoolSettings(name="attic")), None)
-    assert lab.record.fixed == 2
+    assert lab.record.pinned_size == 2
 
 
 def test_executor_that_ended_without_a_judicator_is_forgotten(lab: Lab) -> None:

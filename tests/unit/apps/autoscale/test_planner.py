@@ -49,7 +49,7 @@ def a_machine(name="lab-1", *held, state=ExecutorState.ONLINE):
     return PoolMachine(ExecutorName(name), an_executor(name, state), held)
 
 
-RECORD = PoolRecord(pool=POOL, offer=an_executor().info, offered=1e9)
+RECORD = PoolRecord(pool=POOL, executor_profile=an_executor().info, profile_time=1e9)
 
 
 def a_view(*machines, now=1e9, **fields):
@@ -77,7 +77,7 @@ def a_view(*machines, now=1e9, **fields):
 def test_desired_size_fits_the_tasks(waiting, held, wanted):
     machines = [a_machine("lab-1", *held)] if held else []
     plan = plan_pool(POOL, RECORD, ScalingTimers(), a_view(*machines, pending=waiting))
-    assert plan.record.wanted == wanted
+    assert plan.record.desired_size == wanted
 
 
 def test_what_a_pool_cannot_take_is_left_for_the_next_one():
@@ -91,8 +91,8 @@ def test_what_a_pool_cannot_take_is_left_for_the_next_one():
     [
         ({"dry_run": True}, {}, {}, {}),
         ({"maximum": 0}, {}, {}, {}),
-        ({}, {"fixed": 0}, {}, {}),
-        ({}, {"offer": None}, {}, {}),
+        ({}, {"pinned_size": 0}, {}, {}),
+        ({}, {"executor_profile": None}, {}, {}),
         ({}, {}, {}, {"can_grow": False}),
         ({}, {}, {"start_timed_out": True}, {}),
     ],
@@ -119,7 +119,9 @@ def test_next_pool_gets_the_tasks_while_a_machine_is_late_to_start():
 
 def test_a_machine_that_cannot_be_removed_counts_for_the_maximum():
     pool = msgspec.structs.replace(POOL, maximum=1)
-    record = msgspec.structs.replace(RECORD, leaving={ExecutorName("lab-1"): RemovalPhase.REMOVED})
+    record = msgspec.structs.replace(
+        RECORD, removal_phases={ExecutorName("lab-1"): RemovalPhase.REMOVED}
+    )
     stuck = a_machine(state=ExecutorState.DRAINING)
     plan = plan_pool(pool, record, ScalingTimers(), a_view(stuck, pending={PYTHON: 1}))
     assert (plan.remove, plan.grow_to) == (("lab-1",), 0)
@@ -137,7 +139,9 @@ def test_quarantined_executor_counts_toward_the_maximum():
 def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_come, taken_back):
     """As pods that a quota forbids: a drained executor is better than they are."""
     unnamed, now = PoolMachine(ExecutorName("")), 1e9
-    record = msgspec.structs.replace(RECORD, leaving={ExecutorName("lab-1"): RemovalPhase.DRAINING})
+    record = msgspec.structs.replace(
+        RECORD, removal_phases={ExecutorName("lab-1"): RemovalPhase.DRAINING}
+    )
     drained, timers, back = a_machine(state=ExecutorState.DRAINING), ScalingTimers(), []
     for number in range(3):
         others = [a_machine(f"new-{number}", WIDE)] if others_come else []
@@ -152,16 +156,17 @@ def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_c
 
 
 def test_starting_machines_are_removed_before_idle_ones():
-    record = msgspec.structs.replace(RECORD, fixed=1)
+    record = msgspec.structs.replace(RECORD, pinned_size=1)
     machines = a_machine("lab-1"), PoolMachine(ExecutorName("lab-2")), PoolMachine(ExecutorName(""))
     plan = plan_pool(POOL, record, ScalingTimers(), a_view(*machines))
-    assert plan.record.leaving == {"lab-2": RemovalPhase.DRAINING}
+    assert plan.record.removal_phases == {"lab-2": RemovalPhase.DRAINING}
 
 
 def test_short_tasks_may_share_a_slot():
     short = msgspec.structs.replace(POOL, tasks_per_slot=10)
     assert (
-        plan_pool(short, RECORD, ScalingTimers(), a_view(pending={PYTHON: 80})).record.wanted == 2
+        plan_pool(short, RECORD, ScalingTimers(), a_view(pending={PYTHON: 80})).record.desired_size
+        == 2
     )
 
 
@@ -175,8 +180,8 @@ def test_pool_shrinks_to_its_recent_peak_not_its_all_time_peak():
         present = [m for m in present if m.name not in gone]
         plan = plan_pool(POOL, record, timers, a_view(*present, now=1e9 + second))
         record, timers = plan.record, plan.timers
-        wanted.append(record.wanted)
-        gone |= record.leaving.keys()
+        wanted.append(record.desired_size)
+        gone |= record.removal_phases.keys()
     assert wanted == [5] * 6 + [3] * 6 + [1] * 8
 
 
@@ -233,16 +238,18 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
             machines[f"lab-{created}"] = PoolMachine(ExecutorName(f"lab-{created}"))
         assert len(machines) <= POOL.maximum
     assert removed > 10
-    assert RemovalPhase.REMOVED not in [record.leaving.get(m.name) for m in machines.values()]
+    assert RemovalPhase.REMOVED not in [
+        record.removal_phases.get(m.name) for m in machines.values()
+    ]
 
 
 @pytest.mark.parametrize(
     ("changes", "sentence"),
     [
         ({}, "Pool lab starts an executor for it."),
-        ({"trouble": "No quota."}, "Pool lab cannot start an executor for it: No quota."),
+        ({"error": "No quota."}, "Pool lab cannot start an executor for it: No quota."),
         (
-            {"fixed": 0},
+            {"pinned_size": 0},
             "Pool lab could start an executor for it, but an administrator keeps it at 0.",
         ),
     ],

@@ -10,17 +10,17 @@ from accord.apps.chaos.report import CampaignReport, render_html, render_json, w
 
 
 def a_fault(at=0.0, flowed=1.0, **more) -> FaultResult:
-    usual = {"kind": "kill", "what": "the gateway is killed", "whom": "gateway-1"}
-    counts = {"added": 10, "done": 10, "again": 1, "violations": []}
-    return FaultResult(**{**usual, **counts, "at": at, "flowed": flowed, **more})
+    usual = {"kind": "kill", "description": "the gateway is killed", "target": "gateway-1"}
+    counts = {"added": 10, "done": 10, "retried": 1, "violations": []}
+    return FaultResult(**{**usual, **counts, "at": at, "recovery_seconds": flowed, **more})
 
 
 def a_report(*faults: FaultResult, **more) -> CampaignReport:
     fixed = {
         "seed": 4711,
-        "again": "accord chaos --seed 4711",
-        "began": "2026-01-31T12:00:00+00:00",
-        "lasted": 100.0,
+        "repeat_command": "accord chaos --seed 4711",
+        "started_at": "2026-01-31T12:00:00+00:00",
+        "duration_seconds": 100.0,
         "machine": {"processors": "2"},
         "versions": {"etcd": "3.5.16"},
         "nodes": {"judicator": 3, "gateway": 1},
@@ -31,14 +31,14 @@ def a_report(*faults: FaultResult, **more) -> CampaignReport:
 
 def test_statistics_are_computed_from_the_faults():
     summary = a_report(a_fault(0, 2.0), a_fault(20, 9.0), a_fault(40, 4.0))
-    assert (summary.median, summary.worst) == (4.0, 9.0)
-    assert (summary.added, summary.done, summary.again_run) == (30, 30, 3)
+    assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (4.0, 9.0)
+    assert (summary.added, summary.done, summary.retried) == (30, 30, 3)
     assert summary.summary == "No promise was broken."
 
 
 def test_fault_without_recovery_has_no_recovery_time():
     summary = a_report(a_fault(0, 2.0), a_fault(20, None, violations=["stopped: it hangs"]))
-    assert (summary.median, summary.worst) == (2.0, 2.0)
+    assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (2.0, 2.0)
     assert summary.summary == "1 promise was broken."
     assert "never" in render_html(summary)
 
@@ -57,7 +57,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
             broken,
             interrupted=interrupted,
             evidence="/proof",
-            left_out={"the disk of a mongod is full": "small disks need root"},
+            skipped={"the disk of a mongod is full": "small disks need root"},
         )
     )
     for text in (
@@ -79,4 +79,8 @@ def test_html_report_is_complete_and_self_contained(interrupted):
 def test_json_report_has_the_same_data():
     summary = json.loads(render_json(a_report(a_fault(1.5, 2.0))))
     assert summary["faults"][0]["at"] == 1.5
-    assert (summary["seed"], summary["worst"], summary["violations"]) == (4711, 2.0, [])
+    assert (summary["seed"], summary["max_recovery_seconds"], summary["violations"]) == (
+        4711,
+        2.0,
+        [],
+    )

@@ -52,7 +52,7 @@ def test_people_get_a_token_once_and_see_the_problems_of_their_course(
     assert enroll(guarded, tina, "sam")["sam"] is None
     (course,) = (guarded.get(COURSES, token=sam).json or {})["items"]
     assert (course["title"], course["people"], course["problems"]) == ("Algorithms", None, ["sum"])
-    new = enroll(guarded, tina, "sam", again=True)["sam"]
+    new = enroll(guarded, tina, "sam", reissue=True)["sam"]
     assert (new is None, new == sam) == (False, False)
 
 
@@ -150,7 +150,7 @@ def test_reusing_a_deleted_course_name_inherits_no_tokens_or_problems(
     enroll(guarded, tina, "sam")
     guarded.call("DELETE", f"{COURSES}/algo", token=tina)
     guarded.pass_time(1)
-    again = {"people": ["sam"], "again": True}
+    again = {"people": ["sam"], "reissue": True}
     for _ in ("without a course", "with his own"):
         assert guarded.post(f"{COURSES}/algo/people", json=again, token=tom).status_code == 422
         update_course(guarded, tom)

@@ -51,7 +51,7 @@ def test_people_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert len(course.add("Name;E-Mail\r\nAda L.;ada@uni.example\r\nBob;bob@uni.example")) == 2
     (new,) = course.add("ada@uni.example\r\nzoe")
     assert "There are no problems yet" in course.page("/problems", new)
-    (other,) = course.add("zoe", again="1")
+    (other,) = course.add("zoe", reissue="1")
     assert other != new
     assert "zoe" in course.page("/courses/algo")
     course.post("/courses/algo/leave", user="zoe")

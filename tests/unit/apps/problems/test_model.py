@@ -14,7 +14,7 @@ SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 
 
 def an_entry(**changes: Any) -> ProblemEntry:
-    fields: dict[str, Any] = {"name": SUM, "owner": TOM, "version": 1, "newest": 9}
+    fields: dict[str, Any] = {"name": SUM, "owner": TOM, "version": 1, "latest_version": 9}
     return ProblemEntry(**fields | changes)
 
 

@@ -303,7 +303,9 @@ def adaptive_task() -> Task:
 def record_with_valid(valid: int) -> Reliability:
     """The record of an executor with this many consecutive valid results, all confirmed by others."""
     name = ExecutorName("e0")
-    return Reliability(executor=name, task_class="any", consecutive_valid=valid, checked=valid)
+    return Reliability(
+        executor=name, task_class="any", consecutive_valid=valid, confirmed_results=valid
+    )
 
 
 def test_s4_untrusted_executor_triggers_the_full_quorum() -> None:

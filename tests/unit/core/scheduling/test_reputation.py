@@ -197,10 +197,10 @@ def test_timeout_counts_the_full_delay_bound_as_turnaround():
 
 
 def test_wrong_result_resets_the_checked_count_but_timeout_does_not():
-    record = a_record(checked=50)
-    assert reputation.after_timeout(record, POLICY, NOW, delay_bound=1.0).checked == 50
+    record = a_record(confirmed_results=50)
+    assert reputation.after_timeout(record, POLICY, NOW, delay_bound=1.0).confirmed_results == 50
     caught = reputation.after_invalid(record, POLICY, NOW)
-    assert (caught.checked, caught.caught) == (0, 1)
+    assert (caught.confirmed_results, caught.invalid_results) == (0, 1)
 
 
 def test_error_rate_converges_to_the_fraction_of_faults():
@@ -280,36 +280,39 @@ def test_manual_release_ends_quarantine_and_suspension():
 
 
 def test_probation_doubles_with_each_wrong_result():
-    lengths = [reputation.probation_length(a_record(caught=n), POLICY) for n in (0, 1, 2, 6, 7, 99)]
+    lengths = [
+        reputation.probation_length(a_record(invalid_results=n), POLICY)
+        for n in (0, 1, 2, 6, 7, 99)
+    ]
     assert lengths == [50, 100, 200, 3200, 3200, 3200]
 
 
 def test_a_proven_executor_is_still_checked_at_the_floor():
-    record = a_record(checked=10**6)
+    record = a_record(confirmed_results=10**6)
     assert not reputation.skips_spot_check(record, POLICY, POLICY.min_spot_check_rate - 0.001)
     assert reputation.skips_spot_check(record, POLICY, POLICY.min_spot_check_rate)
-    assert not reputation.skips_spot_check(a_record(checked=49), POLICY, 0.999)
+    assert not reputation.skips_spot_check(a_record(confirmed_results=49), POLICY, 0.999)
 
 
 def test_a_short_probation_is_checked_more_often_than_the_floor():
     policy = TrustPolicy(probation=2)
-    assert not reputation.skips_spot_check(a_record(checked=2), policy, 0.4)
-    assert reputation.skips_spot_check(a_record(checked=2), policy, 0.5)
+    assert not reputation.skips_spot_check(a_record(confirmed_results=2), policy, 0.4)
+    assert reputation.skips_spot_check(a_record(confirmed_results=2), policy, 0.5)
 
 
 def test_suspension_grows_with_each_wrong_result():
     once = reputation.after_invalid(a_record(), POLICY, NOW)
     twice = reputation.after_invalid(once, POLICY, NOW)
-    assert (once.rests_until, twice.rests_until) == (NOW + 600, NOW + 1200)
+    assert (once.suspended_until, twice.suspended_until) == (NOW + 600, NOW + 1200)
     assert reputation.sendable_count(once, POLICY, NOW + 599, slots=1, running=0) == 0
     assert reputation.sendable_count(once, POLICY, NOW + 600, slots=1, running=0) == 1
 
 
 def test_acquittal_restores_trust():
-    record = a_record(checked=80)
+    record = a_record(confirmed_results=80)
     restored = reputation.after_acquittal(reputation.after_invalid(record, POLICY, NOW), 80)
     assert reputation.is_trusted(restored, POLICY)
-    assert (restored.caught, restored.rests_until) == (0, 0.0)
+    assert (restored.invalid_results, restored.suspended_until) == (0, 0.0)
 
 
 # -- reputation events
@@ -449,7 +452,7 @@ def test_validity_does_not_affect_trust_if_an_executor_can_confirm_itself():
     record = a_record()
     for reputation_event in reputation.reputation_events(before, right):
         record = reputation.apply_reputation_event(record, reputation_event, POLICY, NOW)
-    assert (record.consecutive_valid, record.checked, record.caught) == (0, 0, 0)
+    assert (record.consecutive_valid, record.confirmed_results, record.invalid_results) == (0, 0, 0)
 
 
 @pytest.mark.parametrize(("checked", "rests"), [(49, False), (50, True)])
@@ -458,9 +461,9 @@ def test_only_a_proven_executor_is_suspended(checked, rests):
         executor=ExecutorName("e1"), kind=ReputationEventKind.INVALID, number=0, adaptive=True
     )
     after = reputation.apply_reputation_event(
-        a_record(checked=checked), reputation_event, POLICY, NOW
+        a_record(confirmed_results=checked), reputation_event, POLICY, NOW
     )
-    assert (after.caught, after.rests_until > NOW) == (1, rests)
+    assert (after.invalid_results, after.suspended_until > NOW) == (1, rests)
 
 
 def test_late_result_of_a_lost_replica_emits_success():
@@ -540,7 +543,9 @@ def records_after(tasks, outputs):
         for event in events_of_full_run(outputs, min_quorum=1):
             name = str(event.executor)
             records[name] = reputation.apply_reputation_event(records[name], event, POLICY, NOW)
-    return {name: (record.checked, record.caught) for name, record in records.items()}
+    return {
+        name: (record.confirmed_results, record.invalid_results) for name, record in records.items()
+    }
 
 
 def test_unconfirmed_first_result_does_not_affect_trust():
@@ -585,7 +590,11 @@ def test_a_single_result_is_valid_but_proves_nothing():
     record = a_record()
     for reputation_event in reputation.reputation_events(before, after):
         record = reputation.apply_reputation_event(record, reputation_event, POLICY, NOW)
-    assert (record.consecutive_valid, record.checked, record.turnaround.mean) == (0, 0, 7.0)
+    assert (record.consecutive_valid, record.confirmed_results, record.turnaround.mean) == (
+        0,
+        0,
+        7.0,
+    )
 
 
 # -- credit

@@ -141,7 +141,7 @@ def test_executors_report_reliability_and_credit(site: Site) -> None:
     (seti,) = executor["reliability"]
     assert (seti["task_class"], seti["failures"], seti["sent_today"]) == ("seti", 5, 5)
     assert seti["quarantined_until"].endswith("Z")
-    assert seti["rests_until"] is None
+    assert seti["suspended_until"] is None
     assert seti["note"].startswith("quarantined for seti until")
     page = html.unescape(site.get("/executors").text)
     assert seti["note"] in page
@@ -209,14 +209,14 @@ class DegradedCluster(BrokenJudicator):
             now=5.0,
             leader=True,
             term=7,
-            offset=-0.25,
+            clock_offset=-0.25,
             disk_free=3 << 30,
             disk_size=100 << 30,
             stalled=(ExecutorName("lazy"),),
         )
         return [
             good,
-            JudicatorStatus(name="j2", version="", now=5.0, leader=False, trouble="It hangs <b>."),
+            JudicatorStatus(name="j2", version="", now=5.0, leader=False, error="It hangs <b>."),
         ]
 
     def servers(self) -> list[ServerStatus]:
@@ -225,15 +225,17 @@ class DegradedCluster(BrokenJudicator):
             name="j1",
             address="10.0.0.1:27017",
             state="primary",
-            works=True,
-            votes=True,
-            leads=True,
+            healthy=True,
+            voting=True,
+            leader=True,
             version="6.0.5",
             lag=0.0,
         )
-        behind = msgspec.structs.replace(plain, name="j2", state="secondary", leads=False, lag=12.5)
+        behind = msgspec.structs.replace(
+            plain, name="j2", state="secondary", leader=False, lag=12.5
+        )
         gone = msgspec.structs.replace(
-            plain, kind="etcd", state="unreachable", works=False, leads=False, lag=None
+            plain, kind="etcd", state="unreachable", healthy=False, leader=False, lag=None
         )
         return [plain, behind, gone]
 
@@ -243,7 +245,7 @@ def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
 ) -> None:
     app = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds())
     listing = app.test_client().get("/api/v1/judicators", base_url=BASE_URL).json or {}
-    assert [(j["term"], j["clock_offset"], j["trouble"]) for j in listing["items"]] == [
+    assert [(j["term"], j["clock_offset"], j["error"]) for j in listing["items"]] == [
         (7, -0.25, ""),
         (None, 0.0, "It hangs <b>."),
     ]

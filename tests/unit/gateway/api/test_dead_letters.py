@@ -12,7 +12,7 @@ from accord.gateway.api import dead_letters
 from tests.support.builders import a_failure, a_result
 from tests.support.site import Site
 
-DEAD_LETTERS_URL = "/api/v1/dead"
+DEAD_LETTERS_URL = "/api/v1/dead-letters"
 PROGRAM = {"language": "python", "source": "import sys"}
 
 
@@ -39,17 +39,17 @@ def test_tasks_out_of_attempts_are_grouped_and_replayed(site: Site) -> None:
     first, second = submit_and_fail(site), submit_and_fail(site)
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
     assert (group["error_class"], group["error_code"]) == ("runtime_error", "exception")
-    assert (group["number"], group["latest"]["id"]) == (2, second["id"])
-    assert "ValueError: no " in group["why"]
-    listed = (site.get(f"/api/v1/tasks?dead={group['name']}").json or {})["items"]
+    assert (group["count"], group["latest"]["id"]) == (2, second["id"])
+    assert "ValueError: no " in group["failure_message"]
+    listed = (site.get(f"/api/v1/tasks?dead_letter_group={group['name']}").json or {})["items"]
     assert [item["id"] for item in listed] == [second["id"], first["id"]]
     assert "exit:75: 1 more" in site.get(f"/tasks/{first['id']}").text
-    page = site.get("/dead").text
+    page = site.get("/dead-letters").text
     assert "ValueError" in page
-    assert f"/dead/{group['name']}/replay" in page
+    assert f"/dead-letters/{group['name']}/replay" in page
 
     replay = site.post(f"{DEAD_LETTERS_URL}/{group['name']}/replay").json or {}
-    assert (len(replay["tasks"]), replay["left"]) == (2, 0)
+    assert (len(replay["tasks"]), replay["remaining"]) == (2, 0)
     assert (site.get(DEAD_LETTERS_URL).json or {})["items"] == []
     old = site.get(first["links"]["self"]).json or {}
     assert (old["status"], old["replayed_by"]) == ("run_failed", replay["tasks"][0])
@@ -64,12 +64,12 @@ def test_paged_replay_skips_tasks_created_by_an_earlier_page(
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
     url = f"{DEAD_LETTERS_URL}/{group['name']}/replay"
     replay = site.post(url).json or {}
-    assert replay["left"] == 1
+    assert replay["remaining"] == 1
     again = run_until_failed(site, replay["tasks"][0])
     assert again["retry_of"] == first["id"]
-    assert (site.get(DEAD_LETTERS_URL).json or {})["items"][0]["number"] == 2
+    assert (site.get(DEAD_LETTERS_URL).json or {})["items"][0]["count"] == 2
     replay = site.post(f"{url}?until={replay['until']}").json or {}
-    assert replay["left"] == 0
+    assert replay["remaining"] == 0
     retried = site.get(f"/api/v1/tasks/{replay['tasks'][0]}").json or {}
     assert retried["retry_of"] == second["id"]
 
@@ -91,7 +91,7 @@ def test_a_replay_may_have_changes(site: Site) -> None:
 def test_a_group_is_replayed_from_its_page_with_more_memory(site: Site) -> None:
     task = submit_and_fail(site)
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
-    url = f"/dead/{group['name']}/replay"
+    url = f"/dead-letters/{group['name']}/replay"
     assert site.post(url, data={"memory": "much", "wall": ""}).status_code == 422
     assert site.post(url, data={"memory": "1024", "wall": ""}).status_code == 303
     old = site.get(task["links"]["self"]).json or {}
@@ -120,7 +120,7 @@ def test_failed_task_is_a_dead_letter_but_a_plain_runtime_error_is_not(
     ended = a_result(verdict=Verdict.RUNTIME_ERROR, execute=step)
     site.executor.finish(site.executor.take(), ended)
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
-    assert (group["error_class"], group["number"]) == ("internal_fail", 1)
+    assert (group["error_class"], group["count"]) == ("internal_fail", 1)
 
 
 def test_users_see_only_their_own_dead_letters(guarded: Site) -> None:

@@ -41,8 +41,10 @@ class PoolChannel(Channel):
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         assert call.name == "list_pools"
-        lab = PoolRecord(pool=PoolSettings(name="lab"), wanted=3, trouble="The quota is used up.")
-        return Pools(all=(lab,))
+        lab = PoolRecord(
+            pool=PoolSettings(name="lab"), desired_size=3, error="The quota is used up."
+        )
+        return Pools(items=(lab,))
 
 
 class Cluster(JudicatorStub):
@@ -53,7 +55,7 @@ class Cluster(JudicatorStub):
 
     def cluster_stats(self) -> ClusterStats:
         return ClusterStats(
-            tasks={"pending": 7}, waiting={"any": 5}, executors={"online": 2}, slots=8, stalled=1
+            tasks={"pending": 7}, pending={"any": 5}, executors={"online": 2}, slots=8, stalled=1
         )
 
     def judicators(self) -> list[JudicatorStatus]:
@@ -62,17 +64,19 @@ class Cluster(JudicatorStub):
         )
         return [
             leader,
-            JudicatorStatus(name="j2", version="", now=5.0, leader=False, trouble="It hangs."),
+            JudicatorStatus(name="j2", version="", now=5.0, leader=False, error="It hangs."),
         ]
 
     def servers(self) -> list[ServerStatus]:
-        common: dict[str, Any] = {"address": "h:1", "votes": True, "leads": False}
+        common: dict[str, Any] = {"address": "h:1", "voting": True, "leader": False}
         return [
             ServerStatus(
-                kind="mongodb", name="j1", state="secondary", works=True, lag=3.5, **common
+                kind="mongodb", name="j1", state="secondary", healthy=True, lag=3.5, **common
             ),
-            ServerStatus(kind="etcd", name="j1", state="follower", works=True, lag=12.0, **common),
-            ServerStatus(kind="etcd", name="", state="unreachable", works=False, **common),
+            ServerStatus(
+                kind="etcd", name="j1", state="follower", healthy=True, lag=12.0, **common
+            ),
+            ServerStatus(kind="etcd", name="", state="unreachable", healthy=False, **common),
         ]
 
 

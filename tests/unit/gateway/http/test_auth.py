@@ -50,7 +50,7 @@ def test_a_call_without_a_valid_token_is_401(
     assert response.headers["WWW-Authenticate"].startswith("Bearer")
 
 
-@pytest.mark.parametrize("path", ["/execute", "/api/v1/dead/a:b:c/replay"])
+@pytest.mark.parametrize("path", ["/execute", "/api/v1/dead-letters/a:b:c/replay"])
 def test_unauthenticated_body_is_not_parsed(guarded: Site, path: str) -> None:
     assert guarded.post(path, data=b"\xff", content_type="text/plain").status_code == 401
 
@@ -164,7 +164,7 @@ def test_teachers_and_students_see_no_infrastructure_details(
     for path in ("executors", "judicators", "pools", "credit"):
         assert guarded.get(f"/api/v1/{path}", token=token).status_code == 403
     assert guarded.get("/metrics", token=token).status_code == 403
-    for path in ("tasks", f"tasks/{ended['id']}", "dead", "health", "languages"):
+    for path in ("tasks", f"tasks/{ended['id']}", "dead-letters", "health", "languages"):
         response = guarded.get(f"/api/v1/{path}", token=token)
         assert (response.status_code, "box1" in response.text) == (200, False), path
     assert (

@@ -30,7 +30,10 @@ def test_the_calls_about_machines_are_hidden():
             "cluster_stats",
             "judicators",
             "servers",
-            "steer",
+            "drain_executor",
+            "quarantine_executor",
+            "release_executor",
+            "forget_executor",
         ),
         *("list_pools", "pin_pool_size"),
         *(

@@ -413,12 +413,14 @@ def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
 ) -> None:
     site.submit()
     task, name = site.executor.take().task, site.executor.name
-    fault = Run(executor=name, begin=0, end=6, kind=RunOutcome.FAULT, task=task.id, user=task.user)
-    retry = msgspec.structs.replace(fault, begin=30, end=60, kind=RunOutcome.RUNNING)
-    aggregate = RunAggregate(
-        executor=name, begin=12, end=15, kind=RunOutcome.SUCCESS, number=999, seconds=6
+    fault = Run(
+        executor=name, begin=0, end=6, outcome=RunOutcome.FAULT, task=task.id, user=task.user
     )
-    activity = Activity(now=60, runs=(fault, retry), sums=(aggregate,))
+    retry = msgspec.structs.replace(fault, begin=30, end=60, outcome=RunOutcome.RUNNING)
+    aggregate = RunAggregate(
+        executor=name, begin=12, end=15, outcome=RunOutcome.SUCCESS, count=999, seconds=6
+    )
+    activity = Activity(now=60, runs=(fault, retry), aggregates=(aggregate,))
     monkeypatch.setattr(site.judicator.context.recent_runs, "activity", lambda _: activity)
     page = site.get("/").text
     assert '<line x1="10.0%" x2="50.0%"' in page

@@ -121,7 +121,7 @@ def caught_and_checked(world: JudicatorHarness, name: str) -> tuple[int, int]:
 
 def _standing(executor: Executor) -> dict[str, int]:
     for entry in executor.standings:
-        return {"caught": entry.caught, "checked": entry.checked}
+        return {"caught": entry.invalid_results, "checked": entry.confirmed_results}
     return {"caught": 0, "checked": 0}
 
 

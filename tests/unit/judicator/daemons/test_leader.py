@@ -256,7 +256,7 @@ def test_overdue_replica_is_cancelled_once_its_executor_is_lost(world: Judicator
 def test_a_lost_executor_can_be_forgotten(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.pass_time(16)
-    world.judicator.steer(machine.info.name, "forget")
+    world.judicator.forget_executor(machine.info.name)
     assert world.judicator.executors() == []
 
 

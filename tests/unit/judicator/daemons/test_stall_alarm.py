@@ -129,7 +129,7 @@ def test_the_work_of_each_user_is_seen(world: JudicatorHarness) -> None:
 
 def test_who_is_sent_no_work_is_not_stalled(world: JudicatorHarness) -> None:
     machine = world.machine()
-    world.judicator.steer(world.executor().name, "drain")
+    world.judicator.drain_executor(world.executor().name)
     world.add()
     world.pass_time(SOON, machine)
     assert not world.executor().stalled_since

@@ -145,7 +145,7 @@ def test_release_ends_a_quarantine(world: JudicatorHarness) -> None:
     fail(world, machine, 5)
     world.add(name="a")
     assert poll_names(machine) == []
-    (standing,) = world.judicator.steer(machine.info.name, "release").standings
+    (standing,) = world.judicator.release_executor(machine.info.name).standings
     assert standing.note == ""
     assert poll_names(machine) == ["a"]
     assert world.store.reliability()[0].failures == 0
@@ -210,12 +210,15 @@ def test_untrusted_executor_needs_the_full_quorum(world: JudicatorHarness) -> No
     assert [r.validity for r in stored.replicas] == [Validity.VALID] * 2
     assert world.store.reliability() == []
     world.work()
-    assert [(r.executor, r.checked) for r in world.store.reliability()] == [("e1", 1), ("e2", 1)]
+    assert [(r.executor, r.confirmed_results) for r in world.store.reliability()] == [
+        ("e1", 1),
+        ("e2", 1),
+    ]
 
 
 def test_trusted_executor_needs_no_quorum(world: JudicatorHarness) -> None:
     machine = world.machine()
-    world.seed_reliability("e1", checked=50)
+    world.seed_reliability("e1", confirmed_results=50)
     assert world.executor().standings[0].trusted
     task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
@@ -227,7 +230,7 @@ def test_a_task_that_is_drawn_for_a_check_is_run_twice(world: JudicatorHarness) 
     world.ids = type(world.ids)(jitter=0.07)
     world.new_judicator()
     machine = world.machine()
-    world.seed_reliability("e1", checked=1000)
+    world.seed_reliability("e1", confirmed_results=1000)
     task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
     assert len(world.judicator.get(task.id).task.replicas) == 2
@@ -238,14 +241,14 @@ def test_caught_executor_is_suspended_and_restarts_probation(world: JudicatorHar
     world.new_judicator()
     world.judicator.leader.elector.step()
     liar, one, other = (world.machine(name) for name in ("e1", "e2", "e3"))
-    world.seed_reliability("e1", checked=world.trust.probation)
+    world.seed_reliability("e1", confirmed_results=world.trust.probation)
     store_task(world, Redundancy(min_quorum=3, target_replicas=3, adaptive=True))
     for machine, stdout in ((liar, b"no"), (one, b"yes"), (other, b"yes")):
         machine.finish(*machine.take(), end=a_result(stdout))
     world.add(name="next")
     assert poll_names(liar) == []
     (standing,) = world.executor().standings
-    assert (standing.caught, standing.trusted) == (1, False)
+    assert (standing.invalid_results, standing.trusted) == (1, False)
     assert standing.note.startswith("no tasks of any until")
     world.pass_time(600, liar, one)
     assert poll_names(liar) == ["next"]
@@ -270,7 +273,7 @@ def test_nondeterministic_program_suspends_no_executor(world: JudicatorHarness) 
     mine = world.add(user="bob", name="mine", language="python")
     assert [poll_names(machine) for machine in machines] == [["mine"], [], []]
     (standing,) = [s for s in world.executor().standings if s.task_class == "app:python"]
-    assert standing.caught
+    assert standing.invalid_results
     assert not standing.note
     assert mine.user == "bob"
 
@@ -292,7 +295,7 @@ def test_what_programs_print_quarantines_nobody(world: JudicatorHarness) -> None
     outcomes = {r.outcome for r in world.judicator.get(task.id).task.replicas}
     assert Outcome.VALIDATE_ERROR in outcomes
     (standing,) = world.executor().standings
-    assert (standing.failures, standing.caught, standing.note) == (0, 0, "")
+    assert (standing.failures, standing.invalid_results, standing.note) == (0, 0, "")
 
 
 # -- retries ------------------------------------------------------
@@ -436,16 +439,16 @@ def test_forgetting_an_executor_clears_its_reputation(world: JudicatorHarness) -
     machine = world.machine()
     fail(world, machine, 5)
     world.pass_time(16)
-    world.judicator.steer(machine.info.name, "forget")
+    world.judicator.forget_executor(machine.info.name)
     world.add(name="a")
     assert poll_names(world.machine(registration="s2")) == ["a"]
 
 
 def test_reputation_is_loaded_on_start(world: JudicatorHarness) -> None:
     machine = world.machine()
-    record = Reliability(executor=machine.info.name, task_class="any", checked=7)
+    record = Reliability(executor=machine.info.name, task_class="any", confirmed_results=7)
     world.store.put_reliability([(record, None)])
     judicator = world.new_judicator()
     judicator.start()
-    assert world.executor().standings[0].checked == 7
+    assert world.executor().standings[0].confirmed_results == 7
     judicator.stop()

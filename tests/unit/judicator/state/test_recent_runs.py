@@ -44,8 +44,8 @@ def test_a_thousand_short_runs_are_a_few_bars_and_long_ones_stay_apart() -> None
     run(recent, 1002, NOW + 26, 2.0, Verdict.WRONG_ANSWER)
     activity = recent.activity(NOW + 26).runs
     assert len(activity) < 10
-    assert sum(bar.number for bar in activity if bar.kind is RunOutcome.SUCCESS) == 1000
-    assert [bar.number for bar in activity if bar.kind is RunOutcome.FAILED] == [1, 1]
+    assert sum(bar.count for bar in activity if bar.outcome is RunOutcome.SUCCESS) == 1000
+    assert [bar.count for bar in activity if bar.outcome is RunOutcome.FAILED] == [1, 1]
     assert recent.activity(NOW + 26 + ACTIVITY_WINDOW_SECONDS).runs == ()
 
 
@@ -54,7 +54,7 @@ def test_short_runs_without_a_pause_count_only_for_a_minute() -> None:
     for number in range(1, 901):
         run(recent, number, NOW + number / 5, 0.1, Verdict.OK)
     activity = recent.activity(NOW + 180).runs
-    assert sum(bar.number for bar in activity) == pytest.approx(300, rel=0.06)
+    assert sum(bar.count for bar in activity) == pytest.approx(300, rel=0.06)
 
 
 def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
@@ -64,6 +64,6 @@ def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
     for number in range(1, 1501):
         run(recent, number, NOW + number / 30, 1.0, Verdict.OK)
     activity = recent.activity(NOW + 50)
-    assert len(activity.runs) + len(activity.sums) <= 60
-    assert sum(bar.number for bar in activity.sums) == 1500
-    assert sum(bar.seconds for bar in activity.sums) == pytest.approx(1500)
+    assert len(activity.runs) + len(activity.aggregates) <= 60
+    assert sum(bar.count for bar in activity.aggregates) == 1500
+    assert sum(bar.seconds for bar in activity.aggregates) == pytest.approx(1500)

@@ -288,7 +288,7 @@ def test_release_ends_quarantine_and_suspension_of_every_class(bench: Bench) -> 
     reputation.release(E1)
     for class_ in ("a", "b"):
         record = bench.stored(class_)
-        assert (record.failures, record.quarantined_until, record.rests_until) == (0, 0.0, 0.0)
+        assert (record.failures, record.quarantined_until, record.suspended_until) == (0, 0.0, 0.0)
         assert record.quota < TrustPolicy().daily_quota
 
 

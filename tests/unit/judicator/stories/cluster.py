@@ -333,7 +333,7 @@ class Cluster:
     def do_standing(self, name: str) -> Iterator[str]:
         executor = self.world.executor(name)
         for s in executor.standings:
-            yield f"{s.task_class}: {s.failures} failures, {s.checked} checked, credit {s.credit:g}"
+            yield f"{s.task_class}: {s.failures} failures, {s.confirmed_results} checked, credit {s.credit:g}"
             if s.note:
                 yield f"{name}: {s.note}"
 
@@ -348,16 +348,15 @@ class Cluster:
     # -- the cluster ---------------------------------------------------------------------
 
     def do_drain(self, name: str) -> Iterator[str]:
-        yield from self._steer(name, "drain")
+        self.world.judicator.drain_executor(self.machine(name).info.name)
+        yield from ()
 
     def do_quarantine(self, name: str) -> Iterator[str]:
-        yield from self._steer(name, "quarantine")
+        self.world.judicator.quarantine_executor(self.machine(name).info.name)
+        yield from ()
 
     def do_release(self, name: str) -> Iterator[str]:
-        yield from self._steer(name, "release")
-
-    def _steer(self, name: str, verb: str) -> Iterator[str]:
-        self.world.judicator.steer(self.machine(name).info.name, verb)
+        self.world.judicator.release_executor(self.machine(name).info.name)
         yield from ()
 
     def do_wait(self, seconds: str, *alive: str) -> Iterator[str]:

@@ -54,7 +54,7 @@ def index() -> tuple[str, int]:
         query=query,
         chosen=",".join(query.status).split(","),
         times={"since": _to_datetime_input(query.since), "until": _to_datetime_input(query.until)},
-        collusion=scatter,
+        plot=scatter,
         any_failing=FAILED_STATUS_FILTER,
         statuses=list(Status),
         stuck=[group for group in backlog if group.stuck and principal.sees_machines],

@@ -91,10 +91,10 @@ def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> Sl
     ]
     counts = Counter[RunOutcome]()
     for run in _runs_and_sums(activity):
-        counts[run.kind] += run.number
+        counts[run.outcome] += run.count
     return SlotChart(
         machines=list(machines.values()),
-        bars=sorted(bars, key=lambda bar: _DRAW_ORDER.index(bar.run.kind)),
+        bars=sorted(bars, key=lambda bar: _DRAW_ORDER.index(bar.run.outcome)),
         connectors=list(_connectors(bars)),
         columns=_column_paths(activity, machines),
         rows=sum(entry.slots for entry in machines.values()),
@@ -125,14 +125,14 @@ def utilization_by_executor(
 
 
 def _runs_and_sums(activity: Activity) -> Sequence[Run | RunAggregate]:
-    return [*activity.runs, *activity.sums]
+    return [*activity.runs, *activity.aggregates]
 
 
 def _layout_lanes(
     activity: Activity, executors: Sequence[Executor]
 ) -> dict[ExecutorName, ExecutorLane]:
     """Assign rows to the executors that accept work or ran something."""
-    used_slots = {entry.executor: 1 for entry in activity.sums}
+    used_slots = {entry.executor: 1 for entry in activity.aggregates}
     for run in activity.runs:
         used_slots[run.executor] = max(used_slots.get(run.executor, 0), run.slot + 1)
     utilization, lanes, row = utilization_by_executor(activity, executors), {}, 0
@@ -156,7 +156,9 @@ def _column_paths(
     """Draw aggregated runs as stacked columns whose height is the number of busy slots."""
     paths: defaultdict[RunOutcome, list[str]] = defaultdict(list)
     stacked: defaultdict[tuple[ExecutorName, float], float] = defaultdict(float)
-    for run_sum in sorted(activity.sums, key=lambda run_sum: -_DRAW_ORDER.index(run_sum.kind)):
+    for run_sum in sorted(
+        activity.aggregates, key=lambda run_sum: -_DRAW_ORDER.index(run_sum.outcome)
+    ):
         machine, length = machines.get(run_sum.executor), run_sum.end - run_sum.begin
         if machine is None or length <= 0:
             continue
@@ -172,7 +174,7 @@ def _column_paths(
             + machine.slots * (1 - _COLUMN_HEIGHT_FRACTION)
             + free_slots * _COLUMN_HEIGHT_FRACTION
         )
-        paths[run_sum.kind].append(
+        paths[run_sum.outcome].append(
             f"M{left:.2f} {bottom:.2f}h{width:.2f}v{-height * _COLUMN_HEIGHT_FRACTION:.2f}h{-width:.2f}z"
         )
     return {kind: "".join(parts) for kind, parts in paths.items()}
@@ -194,7 +196,7 @@ def _connectors(bars: Iterable[RunBar]) -> Iterable[Connector]:
     """Yield lines that connect the runs of each task, in start order."""
     bars_by_task: defaultdict[TaskId, list[RunBar]] = defaultdict(list)
     for bar in bars:
-        if bar.run.number == 1:
+        if bar.run.count == 1:
             bars_by_task[bar.run.task].append(bar)
     for task_bars in bars_by_task.values():
         ordered = sorted(task_bars, key=lambda bar: bar.run.begin)
