@@ -28,7 +28,7 @@ def scene(play: Callable[..., None]) -> Callable[..., None]:
     named = [p.replace(kind=inspect.Parameter.KEYWORD_ONLY) for p in parameters]
     test.__signature__ = inspect.Signature([*fixtures, *named])  # type: ignore[attr-defined]
     test.__name__, test.__doc__, test.__module__ = play.__name__, play.__doc__, play.__module__
-    test.handle = play  # type: ignore[attr-defined]  # for the stage
+    test.play = play  # type: ignore[attr-defined]  # for the stage
     return test
 
 

@@ -76,7 +76,7 @@ def test_named_node_probes_only_its_peers(tmp_path, monkeypatch):
         probed.extend(peers)
         return {}
 
-    monkeypatch.setattr(discovery, "map_with_timeout", ask_all)
+    monkeypatch.setattr(discovery, "probe_peers", ask_all)
     PeerFinder(
         EtcdLocation.from_settings(settings),
         settings.etcd,

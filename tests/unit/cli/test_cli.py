@@ -75,7 +75,7 @@ def test_help_lists_every_command_and_hides_internal_ones(accord):
     for command in COMMANDS:
         assert re.search(rf"\b{command}\b", out)
     assert "examples" not in out
-    assert "serve" not in out
+    assert "│ serve " not in out
 
 
 @pytest.mark.parametrize("command", COMMANDS)

@@ -22,5 +22,5 @@ def test_mount_that_exposes_the_data_directory_is_rejected(tmp_path: Path) -> No
             Settings(data=str(data), sandbox=SandboxSettings(mounts=(Mount(source=source),))),
             Settings(data=str(data), executor=ExecutorSettings(languages=(language,))),
         ):
-            with pytest.raises(SandboxError, match="smaller folder"):
+            with pytest.raises(SandboxError, match="subdirectory"):
                 create_sandbox_provider(settings)

@@ -31,5 +31,5 @@ def test_write_interrupted_by_failover_is_retried() -> None:
 
 
 def test_permanent_error_is_not_retried() -> None:
-    with pytest.raises(Corrupt, match="refuses"):
+    with pytest.raises(Corrupt, match="rejected"):
         count_attempts(13)

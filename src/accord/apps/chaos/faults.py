@@ -210,7 +210,8 @@ def skipped_faults(
     """Return the reason for each fault of these kinds that cannot be injected, by description.
 
     >>> skipped_faults(
-    ...     ChaosCapabilities(judicators=1, missing={"disk": "small disks need root"}), ["kill", "disk"]
+    ...     ChaosCapabilities(judicators=1, unsupported={"disk": "small disks need root"}),
+    ...     ["kill", "disk"],
     ... )
         {'the disk of an executor is full': 'small disks need root', 'the disk of a mongod is full': \
     'small disks need root'}

@@ -244,7 +244,7 @@ def expand_placeholders(command: str, job: MapJob) -> str:
     >>> expand_placeholders("wc -c {} > {#}", MapJob(number=3, argument="a b"))
     "wc -c 'a b' > 3"
     >>> expand_placeholders("echo", MapJob(number=1, argument="$HOME"))
-    "echo '$HOME'
+    "echo '$HOME'"
     """
     argument = argument_in_sandbox(job.argument)
     values = {

@@ -58,7 +58,7 @@ class RangeAxis(msgspec.Struct, frozen=True, kw_only=True, tag="range"):
     def values_at(self, index: int) -> tuple[Scalar, ...]:
         """Return the value at ``index``, computed in decimal arithmetic to avoid rounding errors.
 
-        >>> RangeAxis(name="x", start=0, stop=1, step=0.1).at(3)
+        >>> RangeAxis(name="x", start=0, stop=1, step=0.1).values_at(3)
         (0.3,)
         """
         value = Decimal(str(self.start)) + index * Decimal(str(self.step))
@@ -116,7 +116,7 @@ def parameters_at(
     """Return the parameters at ``index``; the last axis varies fastest. ``row`` is the table's row, if
     any.
 
-    >>> at([RangeAxis(name="n", start=0, stop=3), ListAxis(name="c", values=("a", "b"))], 3)
+    >>> parameters_at([RangeAxis(name="n", start=0, stop=3), ListAxis(name="c", values=("a", "b"))], 3)
     {'n': 1, 'c': 'b'}
     """
     pairs: list[tuple[str, Scalar]] = []
@@ -146,7 +146,7 @@ def make_substituter(values: Mapping[str, Scalar]) -> Callable[[str], str]:
     a few placeholders could otherwise expand without limit.
 
     >>> make_substituter({"n": 5})("f {n} {{n}} ${n} {m} {'a': {n}}")
-    "f 5 {n} ${n} {m} {'a': 5}
+    "f 5 {n} ${n} {m} {'a': 5}"
     """
     if not values:
         return lambda text: text

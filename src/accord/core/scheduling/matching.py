@@ -477,9 +477,9 @@ def compute_resources(
     """Like ``resources_for``, but from plain numbers.
 
     >>> compute_resources(1, 512 * MIB, slots=8, cores=2, memory=2048 * MIB)  # a slot's share is enough
-    Room(slots=1, memory=268435456)
+    Resources(slots=1, memory=268435456)
     >>> compute_resources(3, 4096 * MIB, slots=4, cores=8, memory=8192 * MIB)  # 2 cores a slot
-    Room(slots=2, memory=4294967296)
+    Resources(slots=2, memory=4294967296)
     """
     slots, cores = max(1, slots), max(1, cores)
     slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // cores))

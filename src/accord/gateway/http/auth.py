@@ -314,7 +314,7 @@ def acquire_upload_slot() -> None:
 
 def release_upload_slot(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
     """Release the request's upload slot, if any. Runs at teardown; call it earlier before a long wait."""
-    if slots := unwrap_proxy(g).pop("large", None):
+    if slots := unwrap_proxy(g).pop("upload_slots", None):
         slots.release()
 
 

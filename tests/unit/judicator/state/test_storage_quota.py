@@ -128,7 +128,7 @@ def test_a_nearly_full_disk_refuses_new_tasks_alone(tmp_path: Path) -> None:
     world.judicator.cancel(done.id)
     world.store.disk = DiskSpace(free=1 << 19, size=1 << 30)
     world.pass_time(7)
-    with pytest.raises(StorageFull, match=r"nearly full: 512 KiB are free, and 1 MiB are kept"):
+    with pytest.raises(StorageFull, match=r"nearly full: 512 KiB are free, and 1 MiB are reserved"):
         world.add()
     machine.finish(assigned[0], end=LARGE)
     assert world.status(running) is Status.SUCCESS

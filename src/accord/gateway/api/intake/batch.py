@@ -417,7 +417,7 @@ def read_table(text: IO[bytes]) -> Iterator[CsvTable]:
     Raises Invalid with the line number.
 
     >>> with read_table(io.BytesIO(b"n,word\n1,a b\n2,\n")) as table:
-    ...     table.names, table.size, table.last, table.lines.parse_batch_document()
+    ...     table.names, table.row_count, table.last_row, table.lines.read()
     (('n', 'word'), 2, ['2', ''], b'["1","a b"]\n["2",""]\n')
     """
     with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as lines:

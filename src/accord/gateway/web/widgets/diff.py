@@ -55,7 +55,7 @@ def compare(
     r"""Diff two strings with a comparison type of ``core.grading.diff``. Return None if no line differs.
 
     >>> compare("1\n2\n", "1\n3\n", "lines").rows[1]
-    Row(number=2, left=('', '2', ''), right=('', '3', ''), differs=True)
+    DiffRow(number=2, left=('', '2', ''), right=('', '3', ''), differs=True)
     >>> compare("1 2\n3", "1\n2 3", "tokens")
     """
     right = _reflow_to_match(expected, actual) if type_ in _TOKEN_BASED_TYPES else actual
