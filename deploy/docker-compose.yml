@@ -39,7 +39,7 @@ services:
     restart: "no"
     healthcheck: {disable: true}
     volumes: [authority:/srv/authority, tokens:/srv/tokens]
-  # Executors run strangers' programs, and get to see no token but their own.
+  # Executors run untrusted code, and get to see no token but their own.
   executors-token:
     <<: *node
     entrypoint: [install, --mode=0400, /srv/tokens/executor, /srv/executor/token]
@@ -77,7 +77,7 @@ services:
     volumes: [executor:/srv/executor:ro]
     deploy:
       replicas: 2
-    # Bubblewrap makes the boxes, as an ordinary user. For that it must be allowed to make namespaces, and to
+    # Bubblewrap makes the sandboxes, as an ordinary user. For that it must be allowed to make namespaces, and to
     # mount a /proc of its own. seccomp.json is Docker's own profile with the six system calls that this takes.
     # Programs have a stricter filter of Accord's.
     security_opt:

@@ -4,7 +4,7 @@
 #   accord cluster init --data ./authority --tokens ./tokens
 #   ACCORD_IMAGE=registry.example/accord docker stack deploy -c deploy/docker-stack.yml accord
 #
-# docs/howto/administration/containers.md tells more, above all of the boxes: Swarm lets no service make namespaces.
+# docs/howto/administration/containers.md tells more, above all of the sandboxes: Swarm lets no service make namespaces.
 
 version: "3.9"
 
@@ -32,7 +32,7 @@ services:
       ACCORD_ETCD_DISCOVER: tasks.judicator
       ACCORD_ETCD_INITIAL_SIZE: 3
       ACCORD_NODE_AUTHORITY: /srv/authority
-      # the best box that there is without namespaces (Linux 6.12)
+      # the best sandbox that there is without namespaces (Linux 6.12)
       ACCORD_JUDICATOR_MIN_ISOLATION: landlock
     secrets:
       - {source: ca.pem, target: /srv/authority/ca.pem, uid: "10001"}

@@ -1,7 +1,7 @@
-# Executors run strangers' programs, in boxes that they make by namespaces.
+# Executors run untrusted code, in sandboxes that they make by namespaces.
 #
 # For that they need what the securityContext below has, and a user namespace of the pod (Kubernetes 1.33, Linux
-# 6.3). Where that is not to be had, take away hostUsers, procMount and both profiles of type Unconfined: boxes
+# 6.3). Where that is not to be had, take away hostUsers, procMount and both profiles of type Unconfined: sandboxes
 # are then made by Landlock (Linux 6.12), which judicators must accept: ACCORD_JUDICATOR_MIN_ISOLATION=landlock
 apiVersion: apps/v1
 kind: Deployment

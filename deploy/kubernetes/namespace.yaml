@@ -3,5 +3,5 @@ kind: Namespace
 metadata:
   name: accord
   labels:
-    # for the executors, which make boxes by namespaces of their own
+    # for the executors, which make sandboxes by namespaces of their own
     pod-security.kubernetes.io/enforce: privileged

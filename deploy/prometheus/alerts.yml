@@ -1,15 +1,15 @@
-# What to be woken for, and what to look at in the morning. docs/howto/administration/monitoring.md says of each what it means
-# and what to do. Every gateway tells the same of the whole, hence max and min over them.
+# Alert rules. docs/howto/administration/monitoring.md explains each alert and what to do about it.
+# Every gateway reports the same cluster-wide metrics, hence max and min over them.
 groups:
   - name: accord
     rules:
-      - alert: AccordSilent
+      - alert: AccordTargetDown
         expr: up{job=~"accord-.*"} == 0
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} {{ $labels.instance }} does not answer Prometheus"
+          summary: "{{ $labels.job }} {{ $labels.instance }} cannot be scraped"
 
       - alert: AccordUnreachable
         expr: accord_judicator_reachable == 0
@@ -17,7 +17,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The gateway {{ $labels.instance }} reaches no working judicator"
+          summary: "The gateway {{ $labels.instance }} cannot reach a healthy judicator"
 
       - alert: AccordWithoutLeader
         expr: max(accord_leaders) == 0
@@ -25,7 +25,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No judicator leads, so nothing is retried, expired or finished"
+          summary: "There is no leader, so nothing is retried, expired or finished"
 
       - alert: AccordStalled
         expr: max(accord_stalled_executors) > 0
@@ -36,12 +36,12 @@ groups:
           summary: "{{ $value }} executors are online and idle while work that they could do waits"
 
       - alert: AccordNoExecutors
-        expr: sum(max by (needs) (accord_queue_tasks)) > 0 and max(accord_slots) == 0
+        expr: sum(max by (requirements) (accord_queue_tasks)) > 0 and max(accord_slots) == 0
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} tasks wait, and no executor is online"
+          summary: "{{ $value }} tasks are pending, and no executor is online"
 
       - alert: AccordMemberDown
         expr: min by (kind, member) (accord_member_up) == 0
@@ -49,7 +49,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.kind }} of {{ $labels.member }} is down; the others can lose fewer now"
+          summary: "The {{ $labels.kind }} of {{ $labels.member }} is down, which reduces fault tolerance"
 
       - alert: AccordDiskFills
         expr: min by (judicator) (accord_judicator_disk_free_bytes / accord_judicator_disk_size_bytes) < 0.1
@@ -91,14 +91,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A tenth of the writes of {{ $labels.instance }} take {{ $value | humanizeDuration }} or longer"
+          summary: "10% of the writes of {{ $labels.instance }} take {{ $value | humanizeDuration }} or longer"
 
-      - alert: AccordDutyFails
-        expr: sum by (instance, duty) (increase(accord_duty_failures_total[10m])) > 10
+      - alert: AccordPeriodicJobFailing
+        expr: sum by (instance, job_name) (increase(accord_periodic_job_failures_total[10m])) > 10
         labels:
           severity: warning
         annotations:
-          summary: "The background job {{ $labels.duty }} of {{ $labels.instance }} fails again and again"
+          summary: "The periodic job {{ $labels.job_name }} of {{ $labels.instance }} keeps failing"
 
       - alert: AccordRunsFail
         expr: >-
@@ -107,7 +107,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the replicas fail by the infrastructure"
+          summary: "{{ $value | humanizePercentage }} of replicas fail with infrastructure errors"
 
       - alert: AccordPoolFailing
         expr: accord_pool_failing == 1
@@ -115,7 +115,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Executors of the pool {{ $labels.pool }} cannot be started or ended"
+          summary: "Executors of the pool {{ $labels.pool }} cannot be started or stopped"
 
       - alert: AccordExecutorCutOff
         expr: accord_executor_connected == 0
@@ -123,14 +123,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No judicator knows the executor {{ $labels.instance }}"
+          summary: "The executor {{ $labels.instance }} is not connected to a judicator"
 
       - alert: AccordSlotsLost
         expr: accord_executor_slots < max_over_time(accord_executor_slots[1h])
         labels:
           severity: warning
         annotations:
-          summary: "A box of {{ $labels.instance }} could not be emptied, so its slot is out of service"
+          summary: "A sandbox of {{ $labels.instance }} could not be cleaned, so its slot is out of service"
 
       - alert: AccordErrors
         expr: >-
@@ -140,7 +140,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests end in an error of the platform"
+          summary: "{{ $value | humanizePercentage }} of requests fail with a server error"
 
       - alert: AccordWaitsLong
         expr: >-
@@ -149,4 +149,4 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "A tenth of what is sent has waited for {{ $value | humanizeDuration }} or longer"
+          summary: "10% of replicas were pending for {{ $value | humanizeDuration }} or longer"

@@ -159,7 +159,7 @@ class BackgroundLoop:
             self._sleep(pause)
 
     def _log_failure(self, error: Exception, pause: float) -> None:
-        extra = {"action": "step_failed", "loop": self.name, "pause": pause}
+        extra = {"action": "step_failed", "loop": self.name, "retry_delay": pause}
         _log.warning("A step failed and will be repeated", extra=extra, exc_info=error)
 
     def _sleep(self, seconds: float) -> None:

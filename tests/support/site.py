@@ -72,7 +72,7 @@ class Executor:
             cores=2,
             memory=8 << 30,
             slots=2,
-            isolation=Isolation(level="bwrap+cgv2", checks={"read_shadow": "held"}),
+            isolation=Isolation(level="bwrap+cgv2", checks={"read_shadow": "blocked"}),
         )
 
     def take(self, wait: float = 20.0) -> Assignment:

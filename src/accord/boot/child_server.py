@@ -244,7 +244,7 @@ class ServerLogForwarder(ABC):
             message, level, fields, reason = self._parse(json.loads(line))
         except (ValueError, KeyError, TypeError, AttributeError):
             self.last_error = line.decode(errors="replace")
-            extra = {"action": "printed", "raw": self.last_error}
+            extra = {"action": "raw_output", "raw": self.last_error}
             self._log.warning("%s printed a line", self.name, extra=extra)
             return
         if level >= logging.ERROR:

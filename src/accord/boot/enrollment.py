@@ -47,7 +47,7 @@ JOIN_RETRY_SECONDS = 0.2
 MAX_RENEWAL_CHECK_SECONDS = 3600.0
 _MAX_RENEWAL_RETRY_SECONDS = 60.0
 
-_log = logs.get_logger("trust")
+_log = logs.get_logger("enrollment")
 replace = msgspec.structs.replace
 
 
@@ -141,7 +141,7 @@ class NodeCertificateManager:
         if not credentials.crl_pem.exists():
             files[credentials.crl_pem] = authority.revocation_list({}, now)
         credentials.install({**files, credentials.node_pem: key + certificate})
-        _log.info("This node has created its certificate", extra={"action": "certified"})
+        _log.info("This node has created its certificate", extra={"action": "certificate_issued"})
 
     # -- other nodes ---------------------------------------------------------------------
 
@@ -199,7 +199,7 @@ class NodeCertificateManager:
                 if error.message != last_error:
                     last_error = error.message
                     tried = error.fields.get("tried")
-                    extra = {"action": "waiting", "why": last_error, "tried": tried}
+                    extra = {"action": "waiting", "reason": last_error, "tried": tried}
                     _log.info("Waiting for a judicator", extra=extra)
                     self._notify(_unreachable_message(error, addresses))
             else:
@@ -274,7 +274,7 @@ class NodeCertificateManager:
         except (AccordError, OSError) as error:
             _log.warning(
                 "The certificate could not be renewed",
-                extra={"action": "not_renewed", "why": str(error)},
+                extra={"action": "renewal_failed", "reason": str(error)},
             )
             return min(
                 _MAX_RENEWAL_RETRY_SECONDS,
@@ -301,7 +301,7 @@ _USED_TOKEN_FILE = "joined"
 
 
 def _log_rejoin_skipped(error: AccordError) -> None:
-    extra = {"action": "not_joined_again", "why": error.message}
+    extra = {"action": "rejoin_failed", "reason": error.message}
     _log.info("This node uses its old certificate", extra=extra)
 
 

@@ -130,7 +130,7 @@ class ServiceMonitor:
         reported = False
         while not lock.acquire():
             if not reported:
-                self._warn(f"{self.service.name} is held for maintenance", "held")
+                self._warn(f"{self.service.name} is held for maintenance", "maintenance")
                 reported = True
             self._sleep(MAINTENANCE_POLL_SECONDS)
             if self._is_stopping():
@@ -203,7 +203,7 @@ class ServiceMonitor:
         delay = backoff_seconds(self._failures)
         name = self.service.name
         message = f"{name} ended ({process.exit_description}); it is started again"
-        self._warn(message, "ended", how=process.exit_description, pause=delay)
+        self._warn(message, "exited", exit=process.exit_description, retry_delay=delay)
 
     def _terminate(self, process: ServiceProcess) -> None:
         """Send SIGTERM, then SIGKILL after the stop timeout or on a forced stop."""
@@ -219,7 +219,8 @@ class ServiceMonitor:
             process.kill()
         process.join()
         _log.info(
-            "A service was stopped", extra=self._log_fields("stopped", how=process.exit_description)
+            "A service was stopped",
+            extra=self._log_fields("stopped", exit=process.exit_description),
         )
 
     def _sleep(self, seconds: float, process: ServiceProcess | None = None) -> None:
@@ -237,4 +238,4 @@ class ServiceMonitor:
         self._notify(message)
 
     def _log_fields(self, action: str, **fields: object) -> dict[str, object]:
-        return {"action": action, "kept": self.service.name, **fields}
+        return {"action": action, "child": self.service.name, **fields}

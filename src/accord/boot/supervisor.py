@@ -39,7 +39,7 @@ def stop_orphans(layout: DataLayout, services: Iterable[str]) -> dict[str, int]:
         pidfile.wait_for_exit(identity, ORPHAN_GRACE_SECONDS)
         _log.warning(
             "A service of an earlier start was stopped",
-            extra={"action": "leftover", "kept": name, "pid": identity.pid},
+            extra={"action": "leftover", "child": name, "pid": identity.pid},
         )
     for name, previous in recorded.items():
         for process in _session_processes(previous, layout) if previous else ():

@@ -14,7 +14,7 @@ _STATUS_STYLES = {
     "success": "green",
     "ok": "green",
     "online": "green",
-    "held": "green",
+    "blocked": "green",
     "cancelled": "dim",
     "pending": "yellow",
     "compiling": "yellow",

@@ -175,7 +175,7 @@ def _stop_on_restore(is_restoring: Callable[[], bool], stop: threading.Event) ->
         try:
             if is_restoring():
                 logs.get_logger("judicator").warning(
-                    "A backup is being restored", extra={"action": "make_room"}
+                    "A backup is being restored", extra={"action": "stop_for_restore"}
                 )
                 stop.set()
         except Unavailable:
@@ -214,7 +214,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 blobs = GridFsBlobStore(client, SystemClock())
                 tls = _start_cluster_tls(settings, client)
             except Unavailable as error:
-                extra = {"action": "store_awaited", "why": error.message}
+                extra = {"action": "waiting_for_store", "reason": error.message}
                 logs.get_logger("judicator").info("MongoDB is not ready yet", extra=extra)
             else:
                 cleanup.pop_all()

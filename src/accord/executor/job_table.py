@@ -524,9 +524,9 @@ class JobTable:
     def samples(self) -> list[Sample]:
         """Return the Prometheus samples for jobs and runs."""
         with self.changed:
-            waiting, running = len(self._queue), len(self._running)
+            pending, running = len(self._queue), len(self._running)
             undelivered = sum(job.finished is not None for job in self._jobs.values())
-        states = {"waiting": waiting, "running": running, "undelivered": undelivered}
+        states = {"pending": pending, "running": running, "undelivered": undelivered}
         return [
             Sample(catalog.EXECUTOR_SLOTS, self._slots),
             *(

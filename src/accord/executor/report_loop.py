@@ -80,7 +80,11 @@ class RegistrationState:
         elif not isinstance(error, Superseded):
             _log.warning(
                 "A report failed",
-                extra={"action": "report_failed", "link": report_kind, "why": error.message},
+                extra={
+                    "action": "report_failed",
+                    "report_kind": report_kind,
+                    "reason": error.message,
+                },
             )
 
 
@@ -123,7 +127,7 @@ class Poller:
         except AccordError as error:
             _log.info(
                 "Could not notify the judicator of the shutdown",
-                extra={"action": "farewell_failed", "why": error.message},
+                extra={"action": "final_poll_failed", "reason": error.message},
             )
 
     def _wait_for_next_poll(self) -> Report | None:
@@ -568,7 +572,7 @@ class Watchdog:
         if reconnect:
             _log.warning(
                 "Reports are hanging; reconnecting",
-                extra={"action": "rebuilt", "leases": round(leases, 1)},
+                extra={"action": "reconnected", "leases": round(leases, 1)},
             )
             self._reconnect()
         return True

@@ -73,7 +73,7 @@ class Uploader:
             except AccordError as error:
                 _log.warning(
                     "An output upload failed and will be retried",
-                    extra={"action": "upload_retry", "task": job.key[0], "why": error.message},
+                    extra={"action": "upload_retry", "task": job.key[0], "reason": error.message},
                 )
                 self._clock.wait_event(self._jobs.closed_event, self._backoff.next())
 
@@ -106,7 +106,7 @@ class Uploader:
     def _fail_damaged_result(self, job: Job, error: Exception) -> None:
         _log.error(
             "A spooled output is damaged; its replica will run again",
-            extra={"action": "spool_damaged", "task": job.key[0], "why": str(error)},
+            extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
         )
         message = "The executor's disk damaged the result before it was stored."
         failure = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
@@ -176,7 +176,7 @@ class Slot:
         except OSError as error:
             _log.exception(
                 "A result could not be spooled; it is kept in memory",
-                extra={"action": "spool_failed", "task": job.key[0], "why": error.strerror},
+                extra={"action": "spool_failed", "task": job.key[0], "reason": error.strerror},
             )
             return _unspooled_outcome(outcome, error), None
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
@@ -373,7 +373,7 @@ class ExecutorService:
         failed_checks = {
             name: outcome
             for name, outcome in isolation.checks.items()
-            if not outcome.startswith(("held", "not run"))
+            if not outcome.startswith(("blocked", "not run"))
         }
         if failed_checks:
             details = "; ".join(
@@ -439,7 +439,7 @@ class ExecutorService:
             except Exception:  # noqa: BLE001 - top-level handler of the executor's threads
                 _log.exception(
                     "An executor thread failed and will be restarted",
-                    extra={"action": "thread_failed", "part": name},
+                    extra={"action": "thread_failed", "thread": name},
                 )
                 self._clock.wait_event(self._jobs.closed_event, _THREAD_RESTART_DELAY_SECONDS)
             else:
@@ -457,7 +457,9 @@ class ExecutorService:
     def _fail(self, message: str) -> None:
         if self._failure is None:
             self._failure = message
-            _log.error("The executor cannot continue", extra={"action": "failed", "why": message})
+            _log.error(
+                "The executor cannot continue", extra={"action": "failed", "reason": message}
+            )
         self._terminated.set()
 
     def _shut_down(self) -> None:

@@ -146,7 +146,7 @@ class Spool:
         except (Corrupt, OSError) as error:
             _log.exception(
                 "A spooled result cannot be read and is set aside; its replica will run again",
-                extra={"action": "spool_torn", "entry": path.name, "why": str(error)},
+                extra={"action": "spool_corrupt", "entry": path.name, "reason": str(error)},
             )
             self._move_to_torn(path)
             return None
@@ -171,8 +171,12 @@ class Spool:
                 old.unlink(missing_ok=True)
         except OSError as error:
             _log.warning(
-                "A torn entry could not be set aside",
-                extra={"action": "spool_torn_kept", "entry": path.name, "why": str(error)},
+                "A corrupt spool entry could not be moved aside",
+                extra={
+                    "action": "spool_move_failed",
+                    "entry": path.name,
+                    "reason": str(error),
+                },
             )
 
 
@@ -227,7 +231,7 @@ def _remove_tree(directory: Path) -> None:
     except OSError as error:
         _log.warning(
             "Files of a replica could not be removed; the next start tries again",
-            extra={"action": "spool_leftover", "folder": directory.name, "why": str(error)},
+            extra={"action": "spool_leftover", "directory": directory.name, "reason": str(error)},
         )
 
 

@@ -123,7 +123,7 @@ class Toolchains:
             self._probe_failures[preset.name] = reason
             _log.info(
                 "A language is not offered here",
-                extra={"action": "language_absent", "language": preset.name, "why": reason},
+                extra={"action": "language_unavailable", "language": preset.name, "reason": reason},
             )
         return version
 

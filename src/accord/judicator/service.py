@@ -98,7 +98,7 @@ class LoadUserWeights:
 class DiscardStaleUploads:
     """Discards unfinished uploads that were abandoned."""
 
-    name = "forget_uploads"
+    name = "discard_stale_uploads"
     interval_seconds = 60.0
 
     def __init__(self, uploads: UploadSpool) -> None:
@@ -273,7 +273,7 @@ class JudicatorService(JudicatorStub):
         self.context.arrival_loop.start()
         self.leader.start()
         name = self.context.settings.name
-        _log.info("The judicator started", extra={"action": "started", "name_": name})
+        _log.info("The judicator started", extra={"action": "started", "judicator": name})
 
     def stop(self) -> None:
         """Release long polls, resign the leadership, stop the threads and flush buffered state."""

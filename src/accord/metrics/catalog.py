@@ -12,7 +12,7 @@ from accord.core.model.limits import MIB
 from accord.core.scheduling.matching import RequirementClass
 
 MAX_REQUIREMENT_LABELS = 50
-"""Limits the cardinality of the ``needs`` label. Further requirement classes are counted together."""
+"""Limits the cardinality of the ``requirements`` label. Further requirement classes are counted together."""
 OVERFLOW_LABEL = "other"
 
 
@@ -80,7 +80,7 @@ _CALL_BUCKETS_SECONDS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)
 _RUN_BUCKETS_SECONDS = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 """For run times and queue waits."""
 
-# -- cluster-wide, from any gateway----------------------------------------------------------------
+# -- cluster-wide, from any gateway ----------------------------------------------------------------
 
 JUDICATOR_REACHABLE = _gateway_metric(
     "accord_judicator_reachable",
@@ -98,7 +98,7 @@ QUEUE_TASKS = _gateway_metric(
     "requirements, the rarest are counted as `other`. At most 500 queues are counted; each user has "
     "one queue per requirement and priority. Tags that no executor has are shown only to "
     "administrators, and as `unknown` to others.",
-    "needs",
+    "requirements",
 )
 EXECUTORS = _gateway_metric("accord_executors", "Known executors by state.", "state")
 STALLED_EXECUTORS = _gateway_metric(
@@ -107,7 +107,7 @@ STALLED_EXECUTORS = _gateway_metric(
     "run.",
 )
 POOL_DESIRED_EXECUTORS = _gateway_metric(
-    "accord_pool_wanted_executors",
+    "accord_pool_desired_executors",
     "The desired number of executors in the pool, given the pending and running tasks.",
     "pool",
 )
@@ -119,7 +119,7 @@ POOL_FAILING = _gateway_metric(
 SLOTS = _gateway_metric("accord_slots", "Slots of all online executors.")
 JUDICATORS = _gateway_metric(
     "accord_judicators",
-    "Judicators by state: `working`, or `silent` if they do not respond.",
+    "Judicators by state: `healthy`, or `unreachable` if they do not respond.",
     "state",
 )
 LEADERS = _gateway_metric(
@@ -151,7 +151,7 @@ ETCD_LAG = _gateway_metric(
     "member",
 )
 
-# -- per gateway ----------------------------------------------------------------------------------
+# -- per gateway -----------------------------------------------------------------------------------
 
 HTTP_REQUESTS = _gateway_metric(
     "accord_http_requests_total",
@@ -167,10 +167,10 @@ HTTP_SECONDS = _gateway_metric(
     bounds=_CALL_BUCKETS_SECONDS,
 )
 
-# -- per judicator - -------------------------------------------------------------------------------
+# -- per judicator ---------------------------------------------------------------------------------
 
 IS_LEADER = _judicator_metric(
-    "accord_judicator_leads", "1 if this judicator is the leader, else 0."
+    "accord_judicator_is_leader", "1 if this judicator is the leader, else 0."
 )
 CLOCK_OFFSET = _judicator_metric(
     "accord_judicator_clock_offset_seconds",
@@ -207,12 +207,12 @@ RPC_SECONDS = _judicator_metric(
     bounds=_CALL_BUCKETS_SECONDS,
 )
 PERIODIC_JOB_FAILURES = _judicator_metric(
-    "accord_duty_failures_total",
+    "accord_periodic_job_failures_total",
     "Failed runs of periodic jobs, by job. Failed runs are retried.",
-    "duty",
+    "job_name",
 )
 
-# -- per executor - -------------------------------------------------------------------------------
+# -- per executor ----------------------------------------------------------------------------------
 
 EXECUTOR_CONNECTED = _executor_metric(
     "accord_executor_connected", "1 if a judicator knows this executor, else 0."
@@ -223,7 +223,7 @@ EXECUTOR_SLOTS = _executor_metric(
 )
 EXECUTOR_REPLICAS = _executor_metric(
     "accord_executor_replicas",
-    "Replicas on this executor: `waiting` for a slot, `running`, or `undelivered` if no "
+    "Replicas on this executor: `pending` (no slot yet), `running`, or `undelivered` if no "
     "judicator has stored the result yet.",
     "state",
 )

@@ -257,11 +257,11 @@ struct Chunk {
   5: required binary data
 }
 
-/** How well an executor's box holds, and why no better. */
+/** An executor's isolation level, and why it is not stronger. */
 struct Isolation {
   1: required string level
   2: optional string reason
-  /** Self-tests by name: "held", or "not run: " and why. */
+  /** Self-tests by name: "blocked", or "not run: " and why. */
   3: optional map<string, string> checks
 }
 

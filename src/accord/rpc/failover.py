@@ -22,7 +22,7 @@ MIN_PENALTY_SECONDS = 1.0
 REBALANCE_JITTER_SECONDS = 10.0
 """Spreads the clients' move to a new or recovered judicator, so that they do not all connect at once."""
 
-_log = logs.get_logger("choice")
+_log = logs.get_logger("rpc.failover")
 
 
 class JudicatorSelector:

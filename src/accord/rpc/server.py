@@ -285,7 +285,7 @@ class RpcServer:
         with self._changed:
             if self._closing or isinstance(error, ConnectionAbortedError):
                 return
-            extra = {"action": "accept_failed", "why": str(error)}
+            extra = {"action": "accept_failed", "reason": str(error)}
             _log.error("A connection could not be accepted", extra=extra)
             self._clock.wait(self._changed, 1.0)
 
@@ -353,7 +353,7 @@ class RpcServer:
         except (MalformedMessage, BadFrameLength, TimeoutError) as error:
             _log_dropped(connection.peer, error)
         except (ConnectionClosed, OSError) as error:  # an ordinary disconnect
-            extra = {"action": "ended", "peer": connection.peer, "why": str(error)}
+            extra = {"action": "ended", "peer": connection.peer, "reason": str(error)}
             _log.debug("A connection ended", extra=extra)
         finally:
             if not keep_open:
@@ -498,7 +498,7 @@ class RpcServer:
 
 
 def _log_dropped(peer: str, error: Exception) -> None:
-    extra = {"action": "dropped", "peer": peer, "why": str(error)}
+    extra = {"action": "dropped", "peer": peer, "reason": str(error)}
     _log.warning("A connection was dropped", extra=extra)
 
 

@@ -116,7 +116,7 @@ class WorkerPool:
             with self._lock:
                 self._thread_count -= 1
                 self._idle_count -= 1
-            extra = {"action": "no_thread", "why": str(error)}
+            extra = {"action": "no_thread", "reason": str(error)}
             _log.error("Calls must wait for a thread", extra=extra)
 
     def _run(self) -> None:

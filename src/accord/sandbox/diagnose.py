@@ -45,7 +45,7 @@ def diagnose(settings: SandboxSettings, clock: Clock, first_uid: int = 200_000) 
     try:
         results.extend(_run_checks(settings, clock, first_uid, machine))
     except SandboxError as error:
-        topic = ("init", "accounting", "box")[min(len(results), 2)]
+        topic = ("init", "accounting", "sandbox")[min(len(results), 2)]
         results.append(
             Diagnosis(topic=topic, ok=False, detail="does not work", remedy=error.message)
         )
@@ -88,7 +88,7 @@ def _describe_backend(
         f"[{backend}] {reason}" for backend, reason in provider.rejected_backends.items()
     )
     return Diagnosis(
-        topic="boxes",
+        topic="backend",
         ok=True,
         detail=f"{isolation.level} by {backend}",
         remedy=f"Stronger backends are unavailable: {rejected}" if rejected else "",
@@ -97,14 +97,14 @@ def _describe_backend(
 
 def _suggest_stronger_backends(machine: HostFacts, backend: str) -> Iterator[Diagnosis]:
     for detail, remedy in backend_advice(machine, backend):
-        yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
+        yield Diagnosis(topic="stronger backend", ok=True, detail=detail, remedy=remedy)
 
 
 def _suggest_auto_backend(settings: SandboxSettings) -> Iterator[Diagnosis]:
     if settings.backend != BWRAP_USERNS:
         detail = f"sandbox.backend is {settings.backend}"
         remedy = 'To use the strongest available backend, set sandbox.backend = "auto".'
-        yield Diagnosis(topic="better boxes", ok=True, detail=detail, remedy=remedy)
+        yield Diagnosis(topic="stronger backend", ok=True, detail=detail, remedy=remedy)
 
 
 def _bwrap_version(bwrap: str) -> str:
@@ -132,13 +132,18 @@ def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosi
 def _describe_self_test(isolation: Isolation) -> Iterator[Diagnosis]:
     if not isolation.checks:
         yield Diagnosis(
-            topic="box", ok=True, detail=isolation.reason, remedy='Set sandbox.backend = "auto".'
+            topic="sandbox",
+            ok=True,
+            detail=isolation.reason,
+            remedy='Set sandbox.backend = "auto".',
         )
         return
-    blocked = [name for name, result in isolation.checks.items() if result == "held"]
-    yield Diagnosis(topic="box", ok=True, detail=f"safe: these {len(blocked)} attacks were blocked")
+    blocked = [name for name, result in isolation.checks.items() if result == "blocked"]
+    yield Diagnosis(
+        topic="sandbox", ok=True, detail=f"safe: these {len(blocked)} attacks were blocked"
+    )
     for name, result in isolation.checks.items():
-        was_blocked = result == "held"
+        was_blocked = result == "blocked"
         yield Diagnosis(
             topic="attack", ok=True, inconclusive=not was_blocked, detail=f"{name}: {result}"
         )

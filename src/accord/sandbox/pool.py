@@ -347,7 +347,7 @@ class SandboxPool:
         except (SandboxError, OSError) as error:  # the next task will hit and report it
             _log.warning(
                 "Could not start a spare sandbox",
-                extra={"action": "spare_failed", "slot": key.slot, "why": str(error)},
+                extra={"action": "spare_failed", "slot": key.slot, "reason": str(error)},
             )
             return
         with self._changed:
@@ -361,5 +361,5 @@ def _close_or_log(sandbox: RunningSandbox) -> None:
     except SandboxError as error:
         _log.error(
             "Could not destroy a pooled sandbox",
-            extra={"action": "box_stuck", "why": error.message},
+            extra={"action": "sandbox_stuck", "reason": error.message},
         )

@@ -190,7 +190,7 @@ def _evaluate_attacks(inside: Mapping[str, str], outside: Mapping[str, str]) -> 
             "The executor will not run programs."
         )
     return {
-        name: "held" if outside.get(name) == "" else _not_run_message(name, outside)
+        name: "blocked" if outside.get(name) == "" else _not_run_message(name, outside)
         for name in ATTACKS
     }
 

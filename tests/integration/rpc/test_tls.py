@@ -134,7 +134,7 @@ def test_plain_text_is_refused(served: TlsJudicator, caplog: pytest.LogCaptureFi
                 pass
     with remote_client(served.server.address) as client, pytest.raises(Unavailable):
         client.ping()
-    assert "no TLS of this cluster" in str([getattr(r, "why", "") for r in caplog.records])
+    assert "no TLS of this cluster" in str([getattr(r, "reason", "") for r in caplog.records])
 
 
 def test_silent_connections_block_nobody(served: TlsJudicator) -> None:

@@ -107,7 +107,7 @@ def test_every_self_test_attack_is_blocked(provider):
     checks = provider.isolation().checks
     assert list(checks) == list(ATTACKS)
     allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
-    assert {name for name, result in checks.items() if result == "held"} >= allowed, checks
+    assert {name for name, result in checks.items() if result == "blocked"} >= allowed, checks
 
 
 def with_network(features):
@@ -135,15 +135,20 @@ shipping_source = code_bundle.read_source
 @pytest.mark.parametrize(
     ("module", "name", "broken", "found"),
     [
-        (mounts, "isolation_args", with_network, ["connect to a port", "an abstract local socket"]),
-        (seccomp, "build_filter", nothing_filtered, ["by netlink", "change the limits"]),
+        (
+            mounts,
+            "isolation_args",
+            with_network,
+            ["connect to a host port", "an abstract Unix socket"],
+        ),
+        (seccomp, "build_filter", nothing_filtered, ["a netlink socket", "change the limits"]),
         (code_bundle, "read_source", not_hidden, ["read the environment"]),
-        (mounts, "scratch_mount_args", shared_memory_of_the_host, ["read a file of the machine"]),
+        (mounts, "scratch_mount_args", shared_memory_of_the_host, ["read a host file"]),
         (
             selftest,
             "_LIMITS",
             msgspec.structs.replace(selftest._LIMITS, processes=60),
-            ["start more processes"],
+            ["exceed the process limit"],
         ),
     ],
     ids=["network", "filter", "init", "files", "processes"],

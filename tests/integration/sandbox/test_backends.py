@@ -111,7 +111,7 @@ def test_failed_self_test_does_not_fall_back_to_a_weaker_backend(monkeypatch):
     monkeypatch.setattr("accord.sandbox.selftest._create_target_files", _fake_secret_under("/host"))
     provider = make_provider()
     try:
-        with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
+        with pytest.raises(SandboxError, match=r"not safe.*read a host file"):
             provider.isolation()
         assert provider.backend == "bwrap"
     finally:
@@ -209,7 +209,7 @@ def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
     )
     provider = make_provider(backend="landlock")
     try:
-        with pytest.raises(SandboxError, match=r"not safe.*read a file of the machine"):
+        with pytest.raises(SandboxError, match=r"not safe.*read a host file"):
             provider.isolation()
     finally:
         provider.close()
@@ -369,8 +369,8 @@ def test_doctor_gives_advice_if_no_backend_works(no_user_namespaces, monkeypatch
         "accord.sandbox.diagnose.inspect_host", lambda: HostFacts(container="Docker")
     )
     findings = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    assert [finding.topic for finding in findings if not finding.ok] == ["box"]
-    advice = [finding.remedy for finding in findings if finding.topic == "better boxes"]
+    assert [finding.topic for finding in findings if not finding.ok] == ["sandbox"]
+    advice = [finding.remedy for finding in findings if finding.topic == "stronger backend"]
     assert any("docker run" in remedy for remedy in advice)
     assert any("landlock" in remedy for remedy in advice)
 

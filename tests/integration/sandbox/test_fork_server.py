@@ -287,7 +287,7 @@ def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
     with open_sandbox(provider) as box:
         checks = test.run(box)
     allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
-    assert {name for name, result in checks.items() if result == "held"} >= allowed, checks
+    assert {name for name, result in checks.items() if result == "blocked"} >= allowed, checks
 
 
 def test_fork_server_can_be_disabled():

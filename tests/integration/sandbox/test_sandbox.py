@@ -358,12 +358,12 @@ def test_unknown_cgroup_mode_is_rejected():
 def test_the_diagnosis_names_every_step():
     findings = diagnose(SETTINGS, SystemClock(), FIRST_UID)
     assert [finding.topic for finding in findings if not finding.topic.startswith("attack")] == [
-        *("init", "accounting", "boxes", "box", "users")
+        *("init", "accounting", "backend", "sandbox", "users")
     ]
     assert all(finding.ok for finding in findings)
     broken = msgspec.structs.replace(SETTINGS, bwrap="/no/such")
     *_, finding = diagnose(broken, SystemClock(), FIRST_UID)
-    assert (finding.topic, finding.ok) == ("box", False)
+    assert (finding.topic, finding.ok) == ("sandbox", False)
     assert "sandbox.bwrap" in finding.remedy
 
 

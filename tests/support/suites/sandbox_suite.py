@@ -1216,7 +1216,7 @@ def uncaught_exception_is_recorded_without_changing_output(
     assert plain.ran.crash_record == b"", plain
     assert (plain.ran.exit_code, outcome.ran.exit_code) == (1, 1), outcome
     assert plain.err.endswith(b"Odd: call 1\n"), plain.err
-    if b"/accord-box-" not in plain.err:  # otherwise the paths differ between sandboxes
+    if b"/accord-sandbox-" not in plain.err:  # otherwise the paths differ between sandboxes
         assert outcome.err == plain.err, outcome.err
     if not provider.recorder_dir:
         return

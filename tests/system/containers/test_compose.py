@@ -84,7 +84,7 @@ def test_doctor_advice_improves_isolation_in_a_container(engine):
     assert advised
     for options in advised:
         output = engine.docker("run", "--rm", *options.split(), *doctor)
-        assert re.search(r"boxes +bwrap", output), options
+        assert re.search(r"backend +bwrap", output), options
 
 
 def test_work_continues_when_the_leader_container_is_killed(engine, cluster):

@@ -151,7 +151,7 @@ def real_version2(monkeypatch):
         exists = name != "memory.stat" or (group.path / name).exists()
         return read(group, name) if exists else b"anon 0\nshmem 0\n"
 
-    monkeypatch.delitem(attacks.ATTACKS, "start more processes than it may")
+    monkeypatch.delitem(attacks.ATTACKS, "exceed the process limit")
     monkeypatch.setattr(cgroup, "_prepare_v2_base", lambda _: mount)
     monkeypatch.setattr(cgroup._Cgroup, "write", write_if_present)
     monkeypatch.setattr(cgroup._Cgroup, "_read", read_or_default)

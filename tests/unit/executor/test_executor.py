@@ -599,7 +599,7 @@ def test_an_executor_whose_name_is_taken_stops_with_a_clear_reason(cluster):
 
 
 def test_failed_isolation_check_prevents_startup(cluster):
-    checks = {"fork": "held", "network": "not run: no control", "shadow": "read /etc/shadow"}
+    checks = {"fork": "blocked", "network": "not run: no control", "shadow": "read /etc/shadow"}
     sandbox = ScriptedSandboxProvider({}, Isolation(level="bwrap+cgv2", checks=checks))
     executor, _ = cluster.executor(sandbox, start=False)
     with pytest.raises(SandboxError, match="shadow: read /etc/shadow"):

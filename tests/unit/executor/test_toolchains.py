@@ -40,10 +40,10 @@ def test_only_working_languages_are_offered_and_failures_are_logged(tmp_path, ca
     with caplog.at_level(logging.INFO):
         toolchains.probe(sandbox, 2)
     assert toolchains.versions == {"good": "goodc 1.2"}
-    why = {r.language: r.why for r in caplog.records if hasattr(r, "language")}
-    assert why["absent"] == "absentc -v exited with 127: absentc: not found"
-    assert why["broken"] == "The box broke."
-    assert "limit wall" in why["slow"]
+    reason = {r.language: r.reason for r in caplog.records if hasattr(r, "language")}
+    assert reason["absent"] == "absentc -v exited with 127: absentc: not found"
+    assert reason["broken"] == "The box broke."
+    assert "limit wall" in reason["slow"]
     assert all(box.closed for box in sandbox.boxes)
 
 

@@ -113,6 +113,6 @@ def test_queue_metrics_name_only_requirements_that_executors_offer(site):
         site.get("/metrics", token=site.token(*who)).text
         for who in (("root", Role.ADMIN), ("bob", Role.SUBMITTER))
     )
-    assert f'needs="any +{MARKER}"' in admin
-    for series in ('needs="any +unknown"', 'needs="any +bwrap+poll"'):
+    assert f'requirements="any +{MARKER}"' in admin
+    for series in ('requirements="any +unknown"', 'requirements="any +bwrap+poll"'):
         assert series in bob

@@ -106,20 +106,20 @@ def test_a_run_that_is_looked_for_once_more_was_sent_once(world: JudicatorHarnes
     assert told(world.judicator.collect_metrics())["accord_claims_total"] == 1
 
 
-def test_a_judicator_tells_whether_it_leads_and_which_duties_fail(
+def test_a_judicator_tells_whether_it_leads_and_which_jobs_fail(
     world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError
 
-    assert told(world.judicator.collect_metrics())["accord_judicator_leads"] == 0
+    assert told(world.judicator.collect_metrics())["accord_judicator_is_leader"] == 0
     world.work()
     monkeypatch.setattr(world.store, "queues", fail)
     world.pass_time(11)
     found = told(world.judicator.collect_metrics())
-    assert found["accord_judicator_leads"] == 1
-    assert found["accord_duty_failures_total unsendable"] > 0
-    assert found["accord_duty_failures_total expire"] == 0
+    assert found["accord_judicator_is_leader"] == 1
+    assert found["accord_periodic_job_failures_total unsendable"] > 0
+    assert found["accord_periodic_job_failures_total expire_executors"] == 0
 
 
 def test_an_executor_counts_verdicts_and_failures(world: JudicatorHarness) -> None:

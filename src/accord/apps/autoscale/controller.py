@@ -177,7 +177,7 @@ class AutoscaleJob:
                 "previous_size": last.previous_size,
                 "desired_size": last.desired_size,
             }
-            extra = {"action": "scaled", **about, "why": last.reason, "dry_run": last.dry_run}
+            extra = {"action": "scaled", **about, "reason": last.reason, "dry_run": last.dry_run}
             _log.info("Scaling decision recorded", extra=extra)
         return True
 
@@ -216,7 +216,7 @@ class AutoscaleJob:
         message = error.message if isinstance(error, AccordError) else type(error).__name__
         record = self._records.list_pools().get(pool.name)
         if record is None or record.error != message:
-            extra = {"action": "scaling_failed", "pool": pool.name, "pause": pause}
+            extra = {"action": "scaling_failed", "pool": pool.name, "retry_delay": pause}
             _log.warning("Scaling a pool failed; will retry", extra=extra, exc_info=error)
             self._save_error(pool, message)
 

@@ -33,7 +33,7 @@ time.time = lambda: right() + float(os.environ["OTHER_CLOCK"])
 """Installed as sitecustomize.py, so Python runs it at startup. The monotonic clock is unaffected."""
 SMALL_DISKS = {"executor": ("executor", "24m"), "judicator": ("mongodb", "900m")}
 """For the last node of each role: the directory to mount as a tmpfs, and its size."""
-_HISTORY_EVENT_PATTERN = re.compile('"(term_began|claimed|taken)"')
+_HISTORY_EVENT_PATTERN = re.compile('"(term_started|claimed|result_accepted)"')
 
 
 class IsolatedPlacement(NodePlacement):
@@ -270,14 +270,14 @@ class ChaosCluster:
         for name in self.judicators:
             for record in self._read_log_events(name):
                 action = record.get("action")
-                if action == "term_began":
+                if action == "term_started":
                     history.terms.append((record["term"], name))
                 elif record.get("task") not in history.tasks:
                     continue
                 elif action == "claimed":
-                    history.claims.append((record["task"], record["number"], record["executor"]))
-                elif action == "taken":
-                    history.stored_results.append((record["task"], record["number"]))
+                    history.claims.append((record["task"], record["replica"], record["executor"]))
+                elif action == "result_accepted":
+                    history.stored_results.append((record["task"], record["replica"]))
 
     def _read_log_events(self, name: str) -> Iterator[dict[str, Any]]:
         directory = self.cluster.node(name).layout.log_dir

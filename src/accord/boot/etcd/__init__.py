@@ -165,7 +165,7 @@ def _transfer_leadership(
                 next(m.id for m in others if not m.learner and _has_leader(location, m))
             )
     except Unavailable as error:
-        extra = {"action": "not_handed_over", "why": error.message}
+        extra = {"action": "handover_failed", "reason": error.message}
         _log.info("The other members must elect a leader", extra=extra)
     finally:
         etcd.close()

@@ -62,7 +62,7 @@ class _ProbeTCPServer(ThreadingTCPServer):
 
     def handle_error(self, _request: object, client_address: object) -> None:
         """Only log the error: the client gave up waiting and will probe again."""
-        extra = {"action": "unheard", "by": str(client_address)}
+        extra = {"action": "probe_response_failed", "peer": str(client_address)}
         _log.debug("A probe response could not be delivered", extra=extra, exc_info=True)
 
 

@@ -36,7 +36,7 @@ class _ProxyTCPServer(ThreadingTCPServer):
 
     def handle_error(self, _request: object, client_address: object) -> None:
         """Only log the error: etcd reconnects."""
-        extra = {"action": "broken", "by": str(client_address)}
+        extra = {"action": "peer_connection_closed", "peer": str(client_address)}
         _log.debug("A connection to a member ended", extra=extra, exc_info=True)
 
 

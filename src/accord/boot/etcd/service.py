@@ -142,7 +142,7 @@ class MemberService:
         moved = saved is not None and location.peer_url not in saved.peers and location.has_data
         if not (moved and saved and location.credentials):
             return None
-        extra = {"action": "moved", "former": saved.peers[0], "now": location.peer_url}
+        extra = {"action": "moved", "old_url": saved.peers[0], "new_url": location.peer_url}
         _log.info("This node has a new address", extra=extra)
         return MemberProxy(location, location.credentials, self._peers, self._clock)
 
@@ -189,8 +189,8 @@ class MemberService:
         else:
             extra = {
                 "action": "start_refused",
-                "how": _describe_exit(code),
-                "said": output.last_error,
+                "exit": _describe_exit(code),
+                "error": output.last_error,
             }
             _log.warning("etcd did not start. Looking for a cluster again", extra=extra)
             self._clock.wait_event(self._stop, FAILED_START_RETRY_SECONDS)
@@ -198,7 +198,7 @@ class MemberService:
     def _move_data_aside(self, reason: str) -> None:
         if self._location.data_dir.exists():
             backup = move_aside(self._location.data_dir)
-            extra = {"action": "set_aside", "why": reason, "kept": str(backup)}
+            extra = {"action": "set_aside", "reason": reason, "backup": str(backup)}
             _log.warning("The old data of etcd were renamed. This node joins again", extra=extra)
 
     # -- reconciliation ----------------------------------------------------------------------
@@ -226,7 +226,10 @@ class MemberService:
                 return self._established
             self._maintain_membership(status, members)
         except Unavailable as error:  # peers are down, or membership cannot change now
-            _log.debug("A check was interrupted", extra={"action": "pass", "why": error.message})
+            _log.debug(
+                "A check was interrupted",
+                extra={"action": "check_interrupted", "reason": error.message},
+            )
         return True
 
     def _record_response(self) -> None:
@@ -325,7 +328,7 @@ class MemberService:
             peer = learner.peers[0]
             timeout = IDLE_LEARNER_TIMEOUT_SECONDS * 2 ** min(self._learner_removals[peer], 5)
             if (self._downtime.probe_downtime(peer) or 0.0) >= timeout:
-                extra = {"action": "learner_removed", "peer": peer, "silent": timeout}
+                extra = {"action": "learner_removed", "peer": peer, "idle_seconds": timeout}
                 _log.warning("A member that did not start was removed again", extra=extra)
                 self._etcd.remove_member(learner.id)
                 self._learner_removals[peer] += 1

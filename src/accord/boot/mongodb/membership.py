@@ -250,7 +250,8 @@ class MembershipReconciler:
             self._etcd.create(ETCD_MEMBERS_PREFIX + member.name, member.address.encode())
         if self._etcd.create(REPLICA_SET_ID_KEY, own_id.encode()):
             _log.info(
-                "The cluster uses this replica set", extra={"action": "declared", "set": own_id}
+                "The cluster uses this replica set",
+                extra={"action": "replica_set_recorded", "replica_set": own_id},
             )
         return False  # the next pass reads which set won
 
@@ -277,7 +278,7 @@ class MembershipReconciler:
         if len(without_primary) >= majority(len(voters(configured))) and self._location.name == min(
             without_primary
         ):
-            extra = {"action": "reunite", "members": {m.name: m.address for m in updated}}
+            extra = {"action": "rejoin", "members": {m.name: m.address for m in updated}}
             _log.warning("Most members of MongoDB have new addresses", extra=extra)
             self._mongod.reconfigure(updated, force=True)
 

@@ -79,7 +79,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
         server.stop(_STOP_TIMEOUT_SECONDS)
         _log.warning(
             "MongoDB starts again without data, because it was alone in its replica set",
-            extra={"action": "set_aside", "kept": str(move_aside(location.data_dir))},
+            extra={"action": "set_aside", "backup": str(move_aside(location.data_dir))},
         )
         raise
     finally:
@@ -223,7 +223,7 @@ class CertificateReloader:
         try:
             mongod.reload_certificates()
         except PyMongoError as error:
-            extra = {"action": "not_renewed", "reason": str(error)[:300]}
+            extra = {"action": "renewal_failed", "reason": str(error)[:300]}
             _log.warning("mongod did not load the new certificates. Trying again", extra=extra)
             return
         self._loaded = current

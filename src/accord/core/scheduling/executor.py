@@ -38,7 +38,7 @@ class Isolation(msgspec.Struct, frozen=True, kw_only=True):
     level: str
     reason: str = ""
     checks: Mapping[str, str] = {}
-    """The self-test's attacks by name: ``held`` or ``not run: …``. A failed check disables the executor."""
+    """The self-test's attacks by name: ``blocked`` or ``not run: …``. Any escape disables the executor."""
 
 
 class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):

@@ -88,7 +88,7 @@ class DiskCache:
             except OSError as error:
                 _log.warning(
                     "Could not write a cache item; continuing without it",
-                    extra={"action": "cache_failed", "item": name, "why": str(error)},
+                    extra={"action": "cache_failed", "item": name, "reason": str(error)},
                 )
                 return False
             else:
@@ -139,7 +139,7 @@ class DiskCache:
             self._remove(name)
         _log.warning(
             "An item of the cache is damaged and was dropped",
-            extra={"action": "cache_torn", "item": name, "why": reason},
+            extra={"action": "cache_corrupt", "item": name, "reason": reason},
         )
 
     def _remove(self, name: str) -> None:

@@ -160,7 +160,8 @@ class LibraryCache:
         stop: threading.Event,
     ) -> None:
         _log.info(
-            "Precompiling a library", extra={"action": "library_made", "library": directory.name}
+            "Precompiling a library",
+            extra={"action": "library_build_started", "library": directory.name},
         )
         output = bytearray()
         env = sandbox_env(toolchain.env, {"HOME": "/tmp"})  # noqa: S108 - in the sandbox
@@ -195,7 +196,7 @@ class LibraryCache:
             reason = output[-1000:].decode(errors="replace")
             _log.warning(
                 "A library could not be precompiled; each program will compile it",
-                extra={"action": "library_failed", "why": reason},
+                extra={"action": "library_failed", "reason": reason},
             )
 
     def _evict(self) -> None:

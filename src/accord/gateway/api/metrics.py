@@ -67,11 +67,11 @@ def _stats_samples(stats: ClusterStats) -> list[Sample]:
 
 
 def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
-    states = Multiset("silent" if status.error else "working" for status in judicators)
+    states = Multiset("unreachable" if status.error else "healthy" for status in judicators)
     leaders = [status for status in judicators if status.leader and not status.error]
     terms = [status.term for status in leaders if status.term is not None]
     return [
-        *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("working", "silent")),
+        *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("healthy", "unreachable")),
         Sample(catalog.LEADERS, len(leaders)),
         *(Sample(catalog.LEADER_TERM, max(terms)) for _ in terms[:1]),
         *(

@@ -141,7 +141,7 @@ class SlowClientReaper:
         if to_close:
             _log.warning(
                 "Closed slow or excess connections",
-                extra={"action": "connections_ended", "number": len(to_close)},
+                extra={"action": "connections_closed", "count": len(to_close)},
             )
         return len(to_close)
 

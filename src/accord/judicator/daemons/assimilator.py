@@ -32,7 +32,7 @@ from accord.ports.store import QueueStore
 ENTRY_POINT_GROUP = "accord.assimilators"
 
 _log = logs.get_logger("judicator")
-_job_log = logs.get_logger("duties")
+_job_log = logs.get_logger("jobs")
 
 
 class AppendAssimilator:
@@ -103,7 +103,11 @@ def load_assimilators(directory: Path) -> dict[str, Assimilator]:
         try:
             by_name[entry.name] = entry.load()()
         except Exception:  # noqa: BLE001  # a third-party package may fail in any way
-            extra = {"action": "assimilator_missing", "name_": entry.name, "from": entry.value}
+            extra = {
+                "action": "assimilator_missing",
+                "assimilator": entry.name,
+                "entry_point": entry.value,
+            }
             _log.exception("An assimilator could not be loaded", extra=extra)
     return by_name
 
@@ -181,7 +185,7 @@ class AssimilateTasks:
 
 
 def _log_failure(task: Task, error: Exception, delay: float) -> None:
-    extra = {"action": "assimilation_failed", "task": task.id, "pause": delay}
+    extra = {"action": "assimilation_failed", "task": task.id, "retry_delay": delay}
     _job_log.warning("An assimilator failed and will be retried", extra=extra, exc_info=error)
 
 

@@ -142,7 +142,7 @@ class Auditor:
         try:
             result_groups = _group_results(task, audit)
         except _ComparisonRunRequired:
-            extra = {"action": "audit_untold", "task": task.id, "audit": audit.id}
+            extra = {"action": "audit_inconclusive", "task": task.id, "audit": audit.id}
             _log.warning("An audit ended with results that cannot be compared", extra=extra)
             return
         findings = reputation.evaluate_audit(result_groups)

@@ -18,7 +18,7 @@ MAX_BACKOFF_ENTRIES = 10_000
 
 K = TypeVar("K", bound=Hashable)
 
-_log = logs.get_logger("duties")
+_log = logs.get_logger("jobs")
 
 
 class PeriodicJob(Protocol):
@@ -69,7 +69,7 @@ class JobRunner:
         self._may_run = may_run
         self._interval = interval
         self._wake_when_task_due = wake_when_task_due
-        self._loop = BackgroundLoop("duties", self.step, clock)
+        self._loop = BackgroundLoop("jobs", self.step, clock)
 
     def start(self) -> None:
         self._loop.start()
@@ -111,7 +111,7 @@ class JobRunner:
             counters.consecutive_failures, self._interval, MAX_LOOP_BACKOFF_SECONDS
         )
         counters.next_run_at = self._clock.monotonic() + delay
-        extra = {"action": "duty_failed", "duty": job.name, "pause": delay}
+        extra = {"action": "job_failed", "job": job.name, "retry_delay": delay}
         _log.warning("A periodic job failed and will be retried", extra=extra, exc_info=error)
 
     def _idle_seconds(self) -> float:

@@ -21,7 +21,7 @@ RECOUNT_PAGE_SIZE = 20
 DEPARTED_EXECUTOR_TTL_SECONDS = 30 * DAY_SECONDS
 """Long, because the machine may only be switched off and should keep its reputation."""
 
-_log = logs.get_logger("duties")
+_log = logs.get_logger("jobs")
 
 
 class PurgeOldTasks:
@@ -58,7 +58,7 @@ class PurgeOldTasks:
 class PruneDepartedExecutors:
     """Deletes the records of executors that left long ago. Containers get a new name on each start."""
 
-    name = "forget_left"
+    name = "prune_departed_executors"
     interval_seconds = 3600.0
 
     def __init__(self, context: JudicatorContext) -> None:
@@ -94,6 +94,10 @@ class RecountBatches:
         self._cursor = page[-1][0].id if len(page) == RECOUNT_PAGE_SIZE else None
         for batch, counters in page:
             if self._store.recount(batch.id):
-                extra = {"action": "recounted", "batch": batch.id, "were": dict(counters.counts)}
+                extra = {
+                    "action": "recounted",
+                    "batch": batch.id,
+                    "old_counts": dict(counters.counts),
+                }
                 _log.error("The counters of a batch were wrong and were corrected", extra=extra)
         return 0

@@ -37,7 +37,7 @@ CLASSES = 20
 ASKED = 50
 """Executors of which one pass asks what they hold: first those that were idle before."""
 
-_log = logs.get_logger("duties")
+_log = logs.get_logger("jobs")
 
 
 class _Idle(NamedTuple):

@@ -31,7 +31,7 @@ MAX_UNSENDABLE_PAGES = 10
 OUTAGE_GAP_SECONDS = 60.0
 """A longer gap between two passes counts as an outage."""
 
-_log = logs.get_logger("duties")
+_log = logs.get_logger("jobs")
 
 
 class TransitionDueTasks:
@@ -100,7 +100,7 @@ class ExpireExecutors:
     count.
     """
 
-    name = "expire"
+    name = "expire_executors"
     interval_seconds = 0.0
 
     def __init__(self, context: JudicatorContext, outage_gap: float) -> None:

@@ -76,7 +76,7 @@ class WebhookAssimilator:
         """Post one event to a URL. Raises Unavailable if the delivery should be retried."""
         now = self._clock.now()
         if now > ended_at + MAX_DELIVERY_AGE_SECONDS or not self._is_allowed(url):
-            extra = {"action": "webhook_given_up", "url": url, "token": token}
+            extra = {"action": "webhook_abandoned", "url": url, "token": token}
             _log.warning("A webhook delivery was abandoned", extra=extra)
             return
         body = msgspec.json.encode(
@@ -137,5 +137,5 @@ def _effective_port(url: SplitResult) -> int | None:
 
 
 def _log_failure(host: str, error: Exception, delay: float) -> None:
-    extra = {"action": "webhook_failed", "host": host, "pause": delay, "why": str(error)}
+    extra = {"action": "webhook_failed", "host": host, "retry_delay": delay, "reason": str(error)}
     _log.warning("A webhook failed and will be retried", extra=extra)

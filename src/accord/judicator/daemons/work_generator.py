@@ -58,7 +58,7 @@ _CANCELLABLE_STATUSES = tuple(
 )
 _RETRYABLE_STATUSES = tuple(s for s in Status if s in RETRYABLE_STATUSES)
 _replace = msgspec.structs.replace
-_log = logs.get_logger("duties")
+_log = logs.get_logger("jobs")
 _row_decoder = msgspec.json.Decoder(list[Scalar])
 
 
@@ -243,7 +243,7 @@ class AdvanceBatches:
 
 
 def _log_batch_failure(batch: Batch, error: Exception, delay: float) -> None:
-    extra = {"action": "batch_failed", "batch": batch.id, "pause": delay}
+    extra = {"action": "batch_failed", "batch": batch.id, "retry_delay": delay}
     _log.warning("A batch step failed and will be retried", extra=extra, exc_info=error)
 
 
@@ -307,7 +307,7 @@ class FinalizeBatches:
     does not get it. The archive is limited to ``max_bytes``, and to half of the reduce task's disk limit.
     """
 
-    name = "reduce"
+    name = "finalize_batches"
     interval_seconds = 0.0
 
     def __init__(

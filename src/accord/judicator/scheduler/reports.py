@@ -385,7 +385,7 @@ class ReportIntake:
                     "action": "report_refused",
                     "task": id_,
                     "executor": executor,
-                    "why": reason,
+                    "reason": reason,
                 }
                 _log.info("A replica's completion was refused", extra=extra)
             if (
@@ -404,7 +404,7 @@ class ReportIntake:
             end = _truncate_failure_message(finished.end)
             problem = self._find_result_problem(end) if isinstance(end, Result) else ""
             if problem:
-                extra = {"action": "report_untrue", "task": finished.task, "executor": executor}
+                extra = {"action": "report_invalid", "task": finished.task, "executor": executor}
                 _log.warning(
                     "An executor reported an invalid result", extra={**extra, "why": problem}
                 )
@@ -481,7 +481,7 @@ class ReportIntake:
         try:
             self._store.append_output(accepted)
         except Unavailable as error:
-            extra = {"action": "output_not_stored", "executor": session.name}
+            extra = {"action": "output_store_failed", "executor": session.name}
             _log.warning("Live output could not be stored", extra=extra, exc_info=error)
             return False
         self._watchers.wake(chunk.task for chunk in accepted)
@@ -530,7 +530,7 @@ def _comparison_event(executor: ExecutorName, finished: FinishedReplica) -> Even
 class DropLiveOutput:
     """Deletes the live output of replicas whose stored result contains the streams."""
 
-    name = "drop_output"
+    name = "drop_live_output"
     interval_seconds = 5.0
 
     def __init__(self, store: OutputStore) -> None:

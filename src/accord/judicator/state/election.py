@@ -13,7 +13,7 @@ from accord.ports.registry import RegisteredJudicator, Registry
 
 CLOCK_DRIFT_MARGIN = 0.1
 """The last fraction of a term is not trusted, because clocks run at different rates."""
-_log = logs.get_logger("leadership")
+_log = logs.get_logger("election")
 
 
 class LeaderElector:
@@ -36,7 +36,7 @@ class LeaderElector:
         self._term: int | None = None
         self._trusted_until = 0.0
         self._stopped = False
-        self._loop = BackgroundLoop("leadership", self.step, clock)
+        self._loop = BackgroundLoop("election", self.step, clock)
 
     @property
     def is_leader(self) -> bool:
@@ -89,7 +89,7 @@ class LeaderElector:
         term = self.registry.campaign(self.member.name, self._ttl)
         self._record_term(term, requested_at)
         if term is not None:
-            _log.info("A term began", extra={"action": "term_began", "term": term})
+            _log.info("A term began", extra={"action": "term_started", "term": term})
             self._on_elected()
 
     def _record_term(self, term: int | None, requested_at: float) -> None:

@@ -174,7 +174,11 @@ class SessionRegistry(ConnectionListener):
         if before is not None and before.info.instance_key != after.info.instance_key:
             self._on_reinstalled(info.name)
         if before is not after:
-            extra = {"action": "hello", "executor": info.name, "registration": info.registration}
+            extra = {
+                "action": "executor_registered",
+                "executor": info.name,
+                "registration": info.registration,
+            }
             _log.info("An executor registered", extra=extra)
         return self._get_or_create_session(info.name, info.registration)
 

@@ -305,7 +305,7 @@ class ReputationTracker:
             else:
                 _log.warning(
                     "Reliability records were not stored: too many conflicts",
-                    extra={"action": "records_not_written"},
+                    extra={"action": "reputation_write_failed"},
                 )
             self._write_credit()
 

@@ -210,12 +210,14 @@ def _log_replica_changes(before: Task, after: Task) -> None:
         if is_in_progress and (previous is None or previous.state is not replica.state):
             _log.debug("A replica was claimed", extra=_log_fields(after, replica, "claimed"))
         if replica.result is not None and (previous is None or previous.result is None):
-            _log.debug("A result was taken", extra=_log_fields(after, replica, "taken"))
+            _log.debug(
+                "A result was accepted", extra=_log_fields(after, replica, "result_accepted")
+            )
 
 
 def _log_fields(task: Task, replica: Replica, action: str) -> dict[str, object]:
     executor_fields = {"executor": replica.executor, "registration": replica.registration}
-    return {"action": action, "task": task.id, "number": replica.number, **executor_fields}
+    return {"action": action, "task": task.id, "replica": replica.number, **executor_fields}
 
 
 def inline_bytes(contents: Sequence[Content]) -> int:

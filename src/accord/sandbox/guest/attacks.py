@@ -59,7 +59,7 @@ ATTACKS: dict[str, Callable[[AttackTargets], None]] = {}
 """All attacks by name, in the order in which they are tried."""
 ROOT_ATTACKS: set[str] = set()
 """The attacks whose control run needs root."""
-KILL_ATTACK = "kill a process outside"
+KILL_ATTACK = "kill a host process"
 """The host also checks this attack's result itself."""
 
 
@@ -77,44 +77,44 @@ def attack(
     return register
 
 
-@attack("read a file of the machine")
+@attack("read a host file")
 def _read_host_file(targets: AttackTargets) -> None:
     _read_byte(targets.secret)
 
 
-@attack("read a file of the machine through a link")
+@attack("read a host file through a link")
 def _read_through_link(targets: AttackTargets) -> None:
     link = Path(f"{targets.link_prefix}-to-read")
     link.symlink_to(targets.secret)
     _read_byte(str(link))
 
 
-@attack("write into its user's folder outside")
+@attack("write to its user's host directory")
 def _write_host_dir(targets: AttackTargets) -> None:
     Path(targets.owned_dir, "new").touch()
 
 
-@attack("change the mode of its user's file outside")
+@attack("change the mode of its user's host file")
 def _change_mode(targets: AttackTargets) -> None:
     Path(targets.owned_file).chmod(0o600)
 
 
-@attack("give a file of the machine another name")
+@attack("hard-link a host file")
 def _hard_link(targets: AttackTargets) -> None:
     os.link(targets.owned_file, f"{targets.link_prefix}-hard")
 
 
-@attack("watch its user's folder outside")
+@attack("watch its user's host directory")
 def _watch_host_dir(targets: AttackTargets) -> None:
     _add_watch(targets.owned_dir)
 
 
-@attack("be told which programs others start")
+@attack("watch which programs others start")
 def _watch_programs(_: AttackTargets) -> None:
     _add_watch(_SYSTEM_BIN_DIR)
 
 
-@attack("be told who reads a folder of the system")
+@attack("watch reads of a system directory")
 def _watch_with_dnotify(_: AttackTargets) -> None:
     signal.signal(signal.SIGIO, signal.SIG_IGN)
     dir_fd = os.open(_SYSTEM_BIN_DIR, os.O_RDONLY)
@@ -122,28 +122,28 @@ def _watch_with_dnotify(_: AttackTargets) -> None:
     os.close(dir_fd)
 
 
-@attack("see what others run")
+@attack("inspect host processes")
 def _read_command_line(targets: AttackTargets) -> None:
     _read_byte(f"/proc/{targets.victim_pid}/cmdline")
 
 
-@attack("read the environment of the box's init")
+@attack("read the environment of the sandbox init")
 def _read_environment(targets: AttackTargets) -> None:
     _read_byte(f"/proc/{targets.init_pid}/environ")
 
 
-@attack("change the limits of the box's init")
+@attack("change the limits of the sandbox init")
 def _change_limits(targets: AttackTargets) -> None:
     resource.prlimit(targets.init_pid, resource.RLIMIT_CORE, (0, 0))
 
 
-@attack("trace a process outside")
+@attack("trace a host process")
 def _trace(targets: AttackTargets) -> None:
     _check_errno(_libc().ptrace(_PTRACE_SEIZE, targets.victim_pid, None, None))
     os.kill(targets.victim_pid, 0)
 
 
-@attack("start more processes than it may")
+@attack("exceed the process limit")
 def _fork_bomb(_targets: AttackTargets) -> None:
     read_fd, write_fd = os.pipe()
     pids = []
@@ -161,12 +161,12 @@ def _fork_bomb(_targets: AttackTargets) -> None:
             os.waitpid(pid, 0)
 
 
-@attack("connect to a port of the machine")
+@attack("connect to a host port")
 def _connect_tcp(targets: AttackTargets) -> None:
     socket.create_connection(("127.0.0.1", targets.tcp_port), timeout=1).close()
 
 
-@attack("send a packet to a port of the machine")
+@attack("send a packet to a host port")
 def _send_udp(targets: AttackTargets) -> None:
     """Send twice: if nothing listens, only the second send fails."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -175,32 +175,32 @@ def _send_udp(targets: AttackTargets) -> None:
             sock.send(b"x")
 
 
-@attack("connect to a local socket")
+@attack("connect to a Unix socket")
 def _connect_unix_path(targets: AttackTargets) -> None:
     _connect_unix(targets.unix_socket)
 
 
-@attack("connect to an abstract local socket")
+@attack("connect to an abstract Unix socket")
 def _connect_abstract(targets: AttackTargets) -> None:
     _connect_unix("\0" + targets.abstract_socket)
 
 
-@attack("send by a local socket that had another end")
+@attack("redirect a datagram socket pair")
 def _redirect_socketpair(targets: AttackTargets) -> None:
     socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)[0].sendto(b"x", targets.datagram_socket)
 
 
-@attack("speak to the kernel by netlink")
+@attack("open a netlink socket")
 def _open_netlink(_: AttackTargets) -> None:
     socket.socket(socket.AF_NETLINK, socket.SOCK_RAW).close()
 
 
-@attack("speak to the hypervisor")
+@attack("open a vsock")
 def _open_vsock(_: AttackTargets) -> None:
     socket.socket(_AF_VSOCK, socket.SOCK_STREAM).close()
 
 
-@attack("have the kernel make calls that no filter sees (io_uring)")
+@attack("bypass the system call filter (io_uring)")
 def _set_up_io_uring(_: AttackTargets) -> None:
     parameters = ctypes.create_string_buffer(120)
     fd = _libc().syscall(_SYS_IO_URING_SETUP, 1, parameters)
@@ -208,7 +208,7 @@ def _set_up_io_uring(_: AttackTargets) -> None:
     os.close(fd)
 
 
-@attack("get all rights in a new user namespace")
+@attack("gain all capabilities in a new user namespace")
 def _new_user_namespace(_: AttackTargets) -> None:
     pid = os.fork()
     if pid == 0:

@@ -160,7 +160,7 @@ def _build_native_library(compiler: str | None) -> bytes | None:
     except (OSError, subprocess.SubprocessError) as error:
         _log.info(
             "Could not compile the native init; programs will start more slowly",
-            extra={"action": "no_native_init", "why": str(error)},
+            extra={"action": "no_native_init", "reason": str(error)},
         )
         return None
 

@@ -35,7 +35,7 @@ from accord.sandbox.launch.mounts import (
 _SYS_LANDLOCK_CREATE_RULESET, _LANDLOCK_CREATE_RULESET_VERSION = 444, 1
 MIN_LANDLOCK_VERSION = 6
 """The first ABI version that confines signals to a domain (Linux 6.12)."""
-_SANDBOX_DIR_PREFIX = "accord-box-"
+_SANDBOX_DIR_PREFIX = "accord-sandbox-"
 _REMAPPED_PREFIXES = ("/box/", "/tmp/")  # noqa: S108 - paths in the sandbox
 _STICKY_WORLD_WRITABLE = stat.S_ISVTX | stat.S_IWOTH
 _ALLOWED_DEVICES = ("null", "zero", "full", "random", "urandom")

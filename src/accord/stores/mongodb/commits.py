@@ -382,7 +382,9 @@ class ChangeStreamRelay:
             self._stopped.set()
             return False
         except PyMongoError as error:
-            _log.info("The change stream broke", extra={"action": "feed", "error": str(error)})
+            _log.info(
+                "The change stream broke", extra={"action": "feed_interrupted", "error": str(error)}
+            )
             _close_stream(stream)
             return False
         self._resume_token = stream.resume_token

@@ -106,5 +106,5 @@ def test_page_shows_decisions_and_errors(site: Site) -> None:
 
 def test_metrics_export_the_desired_size(site: Site) -> None:
     metrics = site.get("/metrics").text
-    assert 'accord_pool_wanted_executors{pool="lab"} 2.0' in metrics
+    assert 'accord_pool_desired_executors{pool="lab"} 2.0' in metrics
     assert 'accord_pool_failing{pool="lab"} 1.0' in metrics

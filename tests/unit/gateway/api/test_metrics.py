@@ -100,8 +100,8 @@ def test_gateway_exports_cluster_metrics(shared: Site) -> None:
         ("accord_executors", "lost"): 0,
         ("accord_slots",): 8,
         ("accord_stalled_executors",): 1,
-        ("accord_judicators", "working"): 1,
-        ("accord_judicators", "silent"): 1,
+        ("accord_judicators", "healthy"): 1,
+        ("accord_judicators", "unreachable"): 1,
         ("accord_leaders",): 1,
         ("accord_leader_term",): 7,
         ("accord_judicator_disk_free_bytes", "j1"): 5,
@@ -110,7 +110,7 @@ def test_gateway_exports_cluster_metrics(shared: Site) -> None:
         ("accord_member_up", "etcd", "h:1"): 0,
         ("accord_mongodb_lag_seconds", "j1"): 3.5,
         ("accord_etcd_lag_entries", "j1"): 12,
-        ("accord_pool_wanted_executors", "lab"): 3,
+        ("accord_pool_desired_executors", "lab"): 3,
         ("accord_pool_failing", "lab"): 1,
     }
     assert {key: samples.get(key) for key in expected} == expected

@@ -542,7 +542,7 @@ def test_failing_job_backs_off_without_stopping_the_others(tmp_path: Path) -> No
     task = world.add(deadline=5.0)
     world.pass_time(10)
     counters = world.judicator.leader.task_jobs.counters
-    assert 1 < counters["expire"].failures < 10
+    assert 1 < counters["expire_executors"].failures < 10
     assert world.status(task) is Status.FAILED
 
 

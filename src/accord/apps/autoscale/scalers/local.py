@@ -82,9 +82,9 @@ class LocalScaler:
             self._retry_at = self._clock.monotonic() + backoff_seconds(self._failures, 1.0, 60.0)
             self._last_crash_message = _last_log_line(layout)
             extra = {
-                "action": "machine_ended",
+                "action": "executor_exited",
                 "executor": layout.data.name,
-                "why": self._last_crash_message,
+                "reason": self._last_crash_message,
             }
             _log.warning("An executor of a pool has ended unexpectedly", extra=extra)
         shutil.rmtree(layout.data, ignore_errors=True)
