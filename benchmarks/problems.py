@@ -13,12 +13,14 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
 import msgspec
 from tests.support.samples import succeeded
 
 from accord.apps.problems.handler import ENTRY_PREFIX, version_key
 from accord.apps.problems.model import GroupSummary, ProblemVersion, build_entry
+from accord.boot.data_dir import DataLayout
 from accord.client import Client
 from accord.config import Settings
 from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
@@ -80,6 +82,7 @@ def make_submission(number: int, version: ProblemVersion) -> Task:
 
 
 def fill_store(data: str, problem_count: int) -> None:
+    DataLayout(Path(data)).create_dirs()
     with open_storage(Settings(data=data)) as (store, blobs), ThreadPoolExecutor(16) as pool:
         versions = list(pool.map(partial(store_problem, store, blobs), range(problem_count)))
         submissions_per_problem = USERS * ATTEMPTS

@@ -178,8 +178,7 @@ class Site:
             Token(
                 id=TokenId(f"{user}-{role}"),
                 user=UserName(user),
-                role=Role.SUBMITTER if role is Role.TEACHER else role,
-                teacher=role is Role.TEACHER,
+                role=role,
                 hash=hashlib.sha256(secret.encode()).hexdigest(),
                 created=0.0,
                 course=course,

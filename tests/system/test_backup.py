@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.boot.data_dir import DataLayout
 from accord.config import Settings
 from accord.stores.factory import open_storage
 from tests.support.running_server import clean_env
@@ -30,6 +31,7 @@ def peak_memory_kib(*arguments: str) -> int:
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 def test_a_million_tasks_pass_through_little_memory(tmp_path: Path) -> None:
+    DataLayout(tmp_path / "old").create_dirs()
     with open_storage(Settings(data=str(tmp_path / "old"))) as (store, _):
         for first in range(0, MILLION, 2000):
             store.add([succeeded(n) if n % 2 else task(n) for n in range(first, first + 2000)])

@@ -13,9 +13,14 @@ import msgspec
 from accord.boot import pidfile
 from accord.boot.pidfile import PidFile
 from accord.config import Settings
+from accord.core.model.errors import Corrupt
 
 _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
 """Subdirectories that the services create."""
+_FORMAT_MARKER_NAME = "format-2"
+"""An empty file, created before any data. Directories in the pre-release format do not have it."""
+_DATA_FILES = ("store/accord.db", "executor/instance_key", "run/boot.lock", "logs/boot.log")
+"""A directory that has one of these has been used by a server or node."""
 
 
 def make_private_dir(directory: Path) -> None:
@@ -62,20 +67,45 @@ class DataLayout(msgspec.Struct, frozen=True):
         """One log for each service, and Boot's own."""
         return self.data / "logs"
 
+    def check_format(self) -> None:
+        """Raise Corrupt if the directory holds data in the pre-release format. Writes nothing."""
+        # In this order, because another process may be creating the marker and then the data.
+        has_data = any((self.data / name).exists() for name in _DATA_FILES)
+        if has_data and not (self.data / _FORMAT_MARKER_NAME).exists():
+            raise Corrupt(
+                f"The data directory {self.data} is in a pre-release format that this Accord cannot read. "
+                "It was not changed. Choose another directory with --data, or move this one away to start "
+                "empty. To read its data, use the Accord that wrote it."
+            )
+
     def create_dirs(self) -> None:
         """Create the directories and make existing ones private: they hold programs, secrets and keys.
 
-        Every command calls this before it opens the store or starts a service.
+        Every command calls this before it opens the store or starts a service. Raises Corrupt like
+        ``check_format``.
         """
+        self.check_format()
         existing = [
             directory for name in _SERVICE_SUBDIRS if (directory := self.data / name).is_dir()
         ]
         make_private_dir(self.data)
+        self._mark_format()
         owner = os.geteuid() or self.data.stat().st_uid
         for directory in (self.run_dir, self.log_dir, *existing):
             directory.mkdir(exist_ok=True, mode=0o700)
             for path in (directory, *directory.iterdir()):
                 _restrict_to_owner(path, owner)
+
+    def _mark_format(self) -> None:
+        try:
+            (self.data / _FORMAT_MARKER_NAME).touch(0o600, exist_ok=False)
+        except FileExistsError:
+            return
+        fd = os.open(self.data, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            os.fsync(fd)  # data that outlived its marker in a power failure would be refused
+        finally:
+            os.close(fd)
 
     def pid_file(self, service: str) -> PidFile:
         return PidFile(self.run_dir / f"{service}.pid")

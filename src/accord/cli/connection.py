@@ -86,6 +86,18 @@ def data_dir_layout(data: Path | None) -> DataLayout:
 
 
 def load_settings(config: Path | None, data: Path | None, overrides: Mapping[str, Any]) -> Settings:
+    """Return ``merge_settings`` for a command that uses the data directory.
+
+    Raises Corrupt if the directory is in the pre-release format.
+    """
+    settings = merge_settings(config, data, overrides)
+    DataLayout(Path(settings.data)).check_format()
+    return settings
+
+
+def merge_settings(
+    config: Path | None, data: Path | None, overrides: Mapping[str, Any]
+) -> Settings:
     """Merge the config file, environment variables and options. The data directory is made absolute."""
     settings = load(config, os.environ, overrides)
     data_dir = data or (Path(settings.data) if settings.data else default_data_dir())

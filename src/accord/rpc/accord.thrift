@@ -419,7 +419,6 @@ struct Token {
   7: optional double revoked
   8: optional string note
   9: optional string course
-  10: optional bool teacher
 }
 
 /** The token, not set where there is none. */

@@ -57,13 +57,18 @@ _HEADER_NAME, _TRAILER_NAME = "accord.json", "end.json"
 _RECORDS_PREFIX, _USERS_PREFIX, _BLOBS_PREFIX = "records/", "users/", "blobs/"
 
 
-class BackupHeader(msgspec.Struct, frozen=True, kw_only=True):
-    """The first member of the archive."""
+class _FormatHeader(msgspec.Struct, frozen=True, kw_only=True):
+    """The header fields that every format has."""
 
     format: int
     version: str
     """The version of Accord that wrote the backup."""
-    made: float
+
+
+class BackupHeader(_FormatHeader, frozen=True, kw_only=True):
+    """The first member of the archive."""
+
+    created: float
     """Seconds since the epoch."""
 
 
@@ -84,6 +89,7 @@ class _RecordChunk(msgspec.Struct, frozen=True):
 
 
 _read_record_chunk = Decoder(_RecordChunk)
+_format_decoder = msgspec.json.Decoder(_FormatHeader)
 _header_decoder = msgspec.json.Decoder(BackupHeader)
 _contents_decoder = msgspec.json.Decoder(BackupContents)
 
@@ -97,7 +103,9 @@ def write_backup(store: Store, blobs: BlobStore, out: IO[bytes], version: str) -
     ):
         archive.add(
             _HEADER_NAME,
-            msgspec.json.encode(BackupHeader(format=FORMAT_VERSION, version=version, made=created)),
+            msgspec.json.encode(
+                BackupHeader(format=FORMAT_VERSION, version=version, created=created)
+            ),
         )
         record_counts: Counter[str] = Counter()
         chunks = chunk_by_size(
@@ -211,12 +219,17 @@ def _scan_archive(path: Path) -> tuple[BackupHeader | None, BackupContents | Non
 
 def _parse_header(path: Path, data: bytes) -> BackupHeader:
     try:
-        header = _header_decoder.decode(data)
+        header = _format_decoder.decode(data)
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{path} is not an Accord backup.") from error
     if header.format > FORMAT_VERSION:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
-    return header
+    if header.format < FORMAT_VERSION:
+        raise Corrupt(
+            f"{path} is in a pre-release format that this Accord cannot read. Nothing was restored. "
+            "To read its data, restore it with the Accord that wrote it."
+        )
+    return _header_decoder.decode(data)
 
 
 def _iter_members(path: Path) -> Iterator[tuple[str, int, IO[bytes]]]:

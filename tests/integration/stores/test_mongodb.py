@@ -22,6 +22,7 @@ from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import ChangeNotice, Chunk, ReplicaProgress
 from accord.stores.mongodb import schema, tasks
+from accord.stores.mongodb.backup import RestoreMarker
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.output import REPLICAS_PER_DELETE
 from accord.stores.mongodb.store import MongoStore
@@ -290,11 +291,24 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
     try:
         collection.update_one({"_id": "schema"}, {"$set": {"version": 99}})  # it can live with ours
         MongoStore(replica_set.client, SystemClock(), database=NAME).close()
-        collection.update_one({"_id": "schema"}, {"$set": {"needs": 98}})
+        collection.update_one({"_id": "schema"}, {"$set": {"min_version": 98}})
         with pytest.raises(Corrupt, match="Upgrade this one"):
             MongoStore(replica_set.client, SystemClock(), database=NAME)
     finally:
         collection.replace_one({"_id": "schema"}, original)
+
+
+def test_pre_release_database_is_refused_and_left_untouched(replica_set):
+    database = replica_set.client["old"]
+    document = {"_id": "schema", "version": 2, "needs": 1}
+    database["schema"].insert_one(document)
+    with pytest.raises(Corrupt, match=r"pre-release format.*new cluster"):
+        MongoStore(replica_set.client, SystemClock(), database="old")
+    with pytest.raises(Corrupt, match="pre-release format"):
+        RestoreMarker(replica_set.client, "old").acquire()
+    assert database.list_collection_names() == ["schema"]
+    assert list(database["schema"].find()) == [document]
+    replica_set.client.drop_database("old")
 
 
 def test_judicators_that_start_together_make_one_schema(replica_set):

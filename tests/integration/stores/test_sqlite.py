@@ -299,47 +299,13 @@ def test_a_failing_write_fails_alone(recorder):
     assert rows == [(1,), (2,), (3,)]
 
 
-@pytest.fixture
-def schema_until(tmp_path, monkeypatch):
-    """Makes stores whose schema ends with a step. The columns that are written today are there at once."""
-    first, nothing = tmp_path / "first.sql", tmp_path / "nothing.sql"
-    first.write_text("".join(load_migrations()[step].read_text() for step in (1, 4)))
-    nothing.write_text("")
-    steps = {**load_migrations(), 1: first, 4: nothing}
-
-    def until(last):
-        known = {step: sql for step, sql in steps.items() if step <= last}
-        monkeypatch.setattr("accord.stores.sqlite.store.load_migrations", lambda: known)
-
-    return until
-
-
-def test_what_a_former_version_has_stored_is_counted(path, schema_until):
-    schema_until(1)
-    store = SqliteStore(path, FakeClock())
-    store.add([task(1), task(2)])
-    store.put_batch(batch(1))
-    store.close()
-    schema_until(4)
-    store = SqliteStore(path, FakeClock())
-    sizes = [len(encode(one)) for one in (task(1), task(2), batch(1))]
-    assert store.usage_by_user() == {task().user: sum(sizes)}
-    store.purge([task_id(1)])
-    assert store.usage_by_user() == {task().user: sum(sizes[1:])}
-    store.close()
-
-
-def test_live_output_counts_as_stored_until_it_is_dropped(path, schema_until):
+def test_live_output_counts_as_stored_until_it_is_dropped(path):
     def output(number):
         return [Chunk(task=task_id(number), number=0, stream="stdout", offset=0, data=b"x" * 1000)]
 
-    schema_until(2)
     store = SqliteStore(path, FakeClock())
     store.add([task(1), task(2), task(3)])
     store.append_output(output(1))
-    store.close()
-    schema_until(4)
-    store = SqliteStore(path, FakeClock())
     user, sizes = task().user, [len(encode(task(n))) for n in (1, 2, 3)]
     assert store.usage_by_user() == {user: sum(sizes) + 1000}
     store.append_output(output(2) + output(3) + output(3) + output(4))
@@ -531,6 +497,31 @@ def test_newer_schema_is_rejected_with_advice(path):
     with pytest.raises(Corrupt, match=r"version 99.*Upgrade this one"):
         SqliteStore(path, FakeClock())
     assert open_files(path) == 0
+
+
+def test_pre_release_database_is_refused_and_left_untouched(path):
+    path.parent.mkdir()
+    db = sqlite3.connect(path)
+    db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE schema (version, applied);")
+    db.close()
+    before = path.read_bytes()
+    with pytest.raises(Corrupt, match=r"pre-release format.*another data directory"):
+        SqliteStore(path, FakeClock())
+    assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
+
+
+def test_a_new_migration_is_applied_to_an_existing_store(path, tmp_path, monkeypatch):
+    store = SqliteStore(path, FakeClock())
+    store.add([task(1)])
+    store.close()
+    script = tmp_path / "next.sql"
+    script.write_text("CREATE TABLE copied AS SELECT id FROM tasks;")
+    steps = {**load_migrations(), max(load_migrations()) + 1: script}
+    monkeypatch.setattr("accord.stores.sqlite.store.load_migrations", lambda: steps)
+    SqliteStore(path, FakeClock()).close()
+    db = connect(path, writable=False)
+    assert db.execute("SELECT id FROM copied").fetchall() == [(task_id(1),)]
+    db.close()
 
 
 def test_non_database_file_is_rejected(path):

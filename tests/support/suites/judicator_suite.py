@@ -1582,7 +1582,7 @@ class _Courses:
         assert (first.course.people, list(first.tokens)) == ((ANN, BOB), [ANN])
         token = judicator.authenticate(hash_token(first.tokens[ANN]))
         assert token is not None
-        assert (token.user, token.effective_role, token.can_see_machines) == (
+        assert (token.user, token.role, token.can_see_machines) == (
             ANN,
             Role.SUBMITTER,
             False,

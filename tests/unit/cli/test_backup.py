@@ -34,6 +34,7 @@ def stored_task_ids(data: Path) -> set[TaskId]:
 @pytest.fixture
 def backup(tmp_path: Path) -> Path:
     """A backup of a server with tasks and one blob."""
+    DataLayout(tmp_path / "old").create_dirs()
     with open_storage(Settings(data=str(tmp_path / "old"))) as (store, blobs):
         store.add([task(n) if n % 2 else succeeded(n) for n in range(TASK_COUNT)])
         blobs.put([b"x" * 100_000])
@@ -50,6 +51,7 @@ def test_a_backup_is_restored_on_another_machine(backup, tmp_path, capsys):
     accord("restore", backup, "--data", new)
     assert "is restored: 1,200 tasks, 0 batches and 1 files" in capsys.readouterr().out
     assert stored_task_ids(new) == stored_task_ids(tmp_path / "old")
+    DataLayout(new).create_dirs()
     with open_storage(Settings(data=str(new))) as (store, blobs):
         assert len(list(blobs.digests())) == 1
         store.add([task(TASK_COUNT)])

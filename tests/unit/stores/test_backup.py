@@ -53,7 +53,7 @@ def file(parts, tmp_path):
 def test_restore_recovers_all_records_blobs_and_counters(parts, file):
     store, blobs = parts
     header, contents = backup.verify_backup(file)
-    assert (header.version, header.made) == ("1.2", store.now())
+    assert (header.version, header.created) == ("1.2", store.now())
     assert (contents.records["task"], contents.blobs, contents.bytes) == (800, 5, 10_000)
     new_store, new_blobs = MemoryStore(FakeClock()), MemoryBlobs(FakeClock())
     backup.restore_backup(file, new_store, new_blobs)
@@ -116,6 +116,16 @@ def test_a_backup_of_a_newer_format_names_the_version_that_made_it(parts, tmp_pa
     monkeypatch.undo()
     with pytest.raises(Corrupt, match=r"9\.1.*Upgrade"):
         backup.verify_backup(path)
+
+
+def test_pre_release_backup_is_refused(tmp_path):
+    header = b'{"format":1,"version":"0.1.0","made":1.0}'
+    member = tarfile.TarInfo("accord.json")
+    member.size = len(header)
+    with tarfile.open(tmp_path / "old", "w:gz") as tar:
+        tar.addfile(member, io.BytesIO(header))
+    with pytest.raises(Corrupt, match="pre-release format"):
+        backup.verify_backup(tmp_path / "old")
 
 
 def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):

@@ -135,10 +135,15 @@ def restore(
             service.restore_backup(file, store, blobs, proceed)
             if settings.node.role:
                 _copy_node_records_to_etcd(settings, store)
-    created = datetime.fromtimestamp(header.made, UTC).isoformat(" ", "seconds")
+    created = datetime.fromtimestamp(header.created, UTC).isoformat(" ", "seconds")
     if json:
         print_json(
-            {"file": str(file), "made": created, "restored": not check, **_content_counts(contents)}
+            {
+                "file": str(file),
+                "created": created,
+                "restored": not check,
+                **_content_counts(contents),
+            }
         )
     else:
         outcome = "is complete and contains" if check else "is restored:"

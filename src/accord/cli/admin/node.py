@@ -12,7 +12,13 @@ from msgspec.structs import replace
 from typer import Argument, Context, Exit, Option, Typer
 
 from accord.cli.admin.up import JUDICATOR_SETTING_GROUPS
-from accord.cli.connection import data_dir_layout, default_data_dir, load_settings, print_progress
+from accord.cli.connection import (
+    data_dir_layout,
+    default_data_dir,
+    load_settings,
+    merge_settings,
+    print_progress,
+)
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS_NO_HELP, run_with_setting_options
@@ -119,9 +125,10 @@ def join(context: Context) -> None:
         setting_values.setdefault("node", {})["role"] = EXECUTOR
         if token:
             setting_values["node"]["join"] = token
-        settings = load_settings(config, data, setting_values)
+        settings = merge_settings(config, data, setting_values)
         if settings.data == str(default_data_dir()):  # a local server may be using it
             settings = replace(settings, data=f"{settings.data}-joined")
+        data_dir_layout(Path(settings.data)).check_format()
         settings = with_node_defaults(_with_node_name(settings))
         name = settings.node.name
         ready_message = f"{name} runs tasks now. Ctrl-C stops it, and accord join starts it again"

@@ -107,8 +107,7 @@ def create_token(
     token = Token(
         id=token_id,
         user=user,
-        role=Role.SUBMITTER if role is Role.TEACHER else role,
-        teacher=role is Role.TEACHER,
+        role=role,
         hash=hash_token(secret),
         created=now,
         expires=now + ttl_seconds if ttl_seconds else None,
@@ -125,7 +124,7 @@ def list_tokens(json: Json = False, data: Data = None, config: Config = None) ->
         now = store.now()
         stored = store.tokens()
     rows = [
-        (token.id, token.user, token.effective_role, _describe_validity(token, now), token.note)
+        (token.id, token.user, token.role, _describe_validity(token, now), token.note)
         for token in stored
     ]
     columns = ("id", "user", "role", "state", "note")

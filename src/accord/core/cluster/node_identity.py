@@ -13,10 +13,7 @@ from accord.core.model.errors import Forbidden, Invalid
 JUDICATOR, EXECUTOR, GATEWAY = "judicator", "executor", "gateway"
 ROLES = (JUDICATOR, EXECUTOR, GATEWAY)
 PUBLIC_ROLE = "public"
-"""The role in the certificates and tokens of volunteers' executors, which get only public tasks.
-
-Older versions do not know this role, and so reject these executors.
-"""
+"""The role in the certificates and tokens of volunteers' executors, which get only public tasks."""
 
 _SCHEME = "accord://"
 _MAX_NAME_CHARS = 128

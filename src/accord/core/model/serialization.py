@@ -25,7 +25,8 @@ import msgspec
 
 from accord.core.model.errors import Corrupt, Invalid
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+"""Version 1 was the pre-release format, which nothing reads."""
 
 T = TypeVar("T")
 _Map = dict[str, Any]

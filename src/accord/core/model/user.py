@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from typing import Annotated
 
 import msgspec
 
 from accord.core.model.errors import Invalid, StorageFull
 from accord.core.model.ids import TokenId, UserName
-from accord.core.model.serialization import constraint
 from accord.core.model.units import format_size
 
 AUDIT_USER = UserName("accord-audits")
@@ -60,8 +58,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
 
     id: TokenId
     user: UserName
-    role: Annotated[Role, constraint(enum=("admin", "submitter", "reader"))]
-    """``submitter`` for a teacher, because the previous version has no teacher role."""
+    role: Role
     hash: str
     created: float
     expires: float | None = None
@@ -69,17 +66,11 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""
     course: str = ""
     """The course that issued it or that its user is in. Such a token cannot see the machines."""
-    teacher: bool = False
-    """True for a submitter who is a teacher."""
-
-    @property
-    def effective_role(self) -> Role:
-        return Role.TEACHER if self.teacher else self.role
 
     @property
     def can_see_machines(self) -> bool:
         """True if its user may see which machines run the programs, and how."""
-        return not self.teacher and not self.course
+        return self.role is not Role.TEACHER and not self.course
 
     def is_valid(self, now: float) -> bool:
         """Return whether it is neither revoked nor expired at ``now``."""

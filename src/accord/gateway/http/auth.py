@@ -190,7 +190,7 @@ def _authenticate(services: Services) -> Caller:
     token = _request_token(services)
     if token is None:
         raise Unauthenticated
-    return Caller(user=token.user, role=token.effective_role, sees_machines=token.can_see_machines)
+    return Caller(user=token.user, role=token.role, sees_machines=token.can_see_machines)
 
 
 def _request_token(services: Services) -> Token | None:

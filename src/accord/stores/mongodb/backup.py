@@ -19,6 +19,7 @@ from accord.stores.mongodb.schema import (
     RESTORE_MARKER_ID,
     SCHEMA,
     is_restore_in_progress,
+    read_schema,
 )
 from accord.stores.records import dump_records
 
@@ -83,7 +84,7 @@ class RestoreMarker:
 
     Judicators do not run while it exists, so an interrupted restore never exposes partial data. The marker
     identifies its owner: a new restore takes over from an earlier one, which may still be running. All
-    methods are idempotent and may raise Unavailable.
+    methods are idempotent and may raise Unavailable; ``acquire`` also raises Corrupt.
     """
 
     def __init__(self, client: Client, database: str = DATABASE_NAME) -> None:
@@ -96,6 +97,7 @@ class RestoreMarker:
 
     def acquire(self) -> None:
         """Set the marker. Running judicators notice it within seconds and exit."""
+        read_schema(self._database)  # refuses a database in the pre-release format
         update = {"$set": self._own_marker}
         self._database.write(
             lambda: self._schema.update_one({"_id": RESTORE_MARKER_ID}, update, upsert=True)

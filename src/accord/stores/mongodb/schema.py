@@ -103,7 +103,7 @@ def _create_collections(database: Database) -> None:
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
-MIGRATIONS: Migrations = {1: _create_collections, 2: _create_collections}
+MIGRATIONS: Migrations = {1: _create_collections}
 """For each schema version, the function that migrates to it from the previous one."""
 
 
@@ -112,29 +112,40 @@ def migrate_schema(
 ) -> None:
     """Apply pending migrations.
 
-    Raises Corrupt if an incompatible newer Accord wrote the schema, and Unavailable during a restore
-    unless the caller is ``restoring``.
+    Raises Corrupt if the schema is in the pre-release format or an incompatible newer Accord wrote it, and
+    Unavailable during a restore unless the caller is ``restoring``.
     """
     if not restoring and is_restore_in_progress(database):
         raise Unavailable(
             "A backup is being restored, or a restore was interrupted. Wait for 'accord restore' to "
             "finish, or run it again."
         )
-    schema = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
+    schema = read_schema(database)
     current, latest = schema.get("version", 0), max(steps)
-    if schema.get("needs", 0) > latest:
+    if schema.get("min_version", 0) > latest:
         raise Corrupt(
             f"The database's schema is version {current}, but this Accord knows versions up to "
             f"{latest}: a newer Accord wrote it. Upgrade this one."
         )
     for version in sorted(v for v in steps if v > current):
         database.write(lambda version=version: steps[version](database), MIGRATION_TIMEOUT_SECONDS)  # type: ignore[misc]  # binds the loop variable
-        change = {"$max": {"version": version, "needs": MIN_COMPATIBLE_VERSION}}
+        change = {"$max": {"version": version, "min_version": MIN_COMPATIBLE_VERSION}}
         database.write(
             lambda change=change: database[SCHEMA].update_one(  # type: ignore[misc]  # as above
                 {"_id": SCHEMA}, change, upsert=True
             )
         )
+
+
+def read_schema(database: Database) -> Mapping[str, Any]:
+    """Return the schema document, empty for a new database. Raises Corrupt for the pre-release format."""
+    schema = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
+    if schema and "min_version" not in schema:
+        raise Corrupt(
+            "The MongoDB database is in a pre-release format that this Accord cannot read. It was not "
+            "changed. Create a new cluster, with an empty data directory for each node."
+        )
+    return schema
 
 
 def is_restore_in_progress(database: Database) -> bool:

@@ -13,7 +13,7 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from importlib import resources
 from importlib.resources.abc import Traversable
 from pathlib import Path
@@ -24,6 +24,8 @@ import msgspec
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.ports.clock import Clock
 
+APPLICATION_ID = int.from_bytes(b"Acrd")
+"""Marks the file header. Databases in the pre-release format do not have it."""
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to wait for another process's write."""
 WAL_CHECKPOINT_BYTES = 64 << 20
@@ -58,6 +60,23 @@ def lock_directory(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
+def check_format(path: Path) -> None:
+    """Raise Corrupt if the file is a database in the pre-release format. Writes nothing."""
+    try:
+        # An ordinary connection would create a write-ahead log, or checkpoint an existing one.
+        uri = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
+        with closing(sqlite3.connect(uri, uri=True)) as db:
+            (pages,) = db.execute("PRAGMA page_count").fetchone()
+            (application_id,) = db.execute("PRAGMA application_id").fetchone()
+    except sqlite3.Error:  # missing, damaged or being checkpointed: the real connection decides
+        return
+    if pages and application_id != APPLICATION_ID:
+        raise Corrupt(
+            f"The store {path} is in a pre-release format that this Accord cannot read. It was not "
+            "changed. Use another data directory."
+        )
+
+
 def connect(path: Path, *, writable: bool) -> sqlite3.Connection:
     """Return an autocommit connection, to be used by one thread at a time. Commits are fsynced."""
     if writable:
@@ -67,6 +86,9 @@ def connect(path: Path, *, writable: bool) -> sqlite3.Connection:
         path, timeout=BUSY_TIMEOUT_SECONDS, isolation_level=None, check_same_thread=False
     )
     try:
+        if writable and not path.stat().st_size:
+            # Before WAL mode is on, so that the mark is in the file itself from the start.
+            db.execute(f"PRAGMA application_id={APPLICATION_ID}")
         for pragma in _pragmas(path, writable=writable):
             db.execute(f"PRAGMA {pragma}")
     except sqlite3.Error:

@@ -39,6 +39,7 @@ from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.database import (
     Ballast,
     ReaderPool,
+    check_format,
     connect,
     json_array,
     load_migrations,
@@ -63,8 +64,8 @@ STORED_BYTES_SQL = "SELECT user, bytes FROM stored WHERE bytes"
 class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteRecordStore, Store):
     """Implements task and batch writes, which share commits, and inherits the rest of ``Store``.
 
-    The constructor raises Corrupt if the file is not a database or has a newer schema, and Unavailable if
-    it cannot be opened.
+    The constructor raises Corrupt if the file is not a database or has an unsupported format, and
+    Unavailable if it cannot be opened.
     """
 
     def __init__(self, path: Path, clock: Clock, feed_capacity: int = FEED_CAPACITY) -> None:
@@ -283,6 +284,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
 def _open_and_migrate(path: Path, clock: Clock) -> sqlite3.Connection:
     try:
         with lock_directory(path.parent), ExitStack() as on_error:
+            check_format(path)
             db = connect(path, writable=True)
             on_error.callback(db.close)
             migrate(db, clock, load_migrations())

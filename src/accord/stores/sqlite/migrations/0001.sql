@@ -19,6 +19,10 @@ CREATE TABLE tasks (
   labels TEXT,                      -- JSON object, NULL for none
   blobs TEXT,                       -- JSON list of digests, NULL for none
   dead TEXT,                        -- the group of a dead letter, NULL for all others
+  problem TEXT,                     -- NULL unless the task is a submission to a problem
+  problem_version INTEGER,          -- the version that judges it
+  points REAL,                      -- NULL until there is a verdict
+  retry_of TEXT,
   summary BLOB NOT NULL,
   document BLOB NOT NULL
 );
@@ -37,6 +41,9 @@ CREATE INDEX tasks_batch ON tasks (batch, id, add_time, name) WHERE batch IS NOT
 CREATE INDEX tasks_batch_status ON tasks (batch, status, id) WHERE batch IS NOT NULL;
 CREATE INDEX tasks_slow ON tasks (batch, wall, id) WHERE wall IS NOT NULL;
 CREATE INDEX tasks_dead ON tasks (dead, id, user) WHERE dead IS NOT NULL;
+-- Covers everything that a scoreboard reads.
+CREATE INDEX tasks_problem ON tasks
+  (problem, id, user, problem_version, status, points, retry_of) WHERE problem IS NOT NULL;
 
 -- Requirement classes by number, so that a million index entries need not spell them.
 CREATE TABLE classes (id INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
@@ -141,3 +148,40 @@ CREATE TABLE credit (
   kind TEXT NOT NULL,               -- user or owner
   name TEXT NOT NULL, amount REAL NOT NULL, PRIMARY KEY (kind, name)
 );
+
+-- Bytes of the documents of tasks and batches by user, kept by triggers as what else follows from rows.
+CREATE TABLE stored (user TEXT PRIMARY KEY, bytes INTEGER NOT NULL) WITHOUT ROWID;
+
+CREATE TRIGGER task_stored AFTER INSERT ON tasks BEGIN
+  INSERT INTO stored VALUES (new.user, length(new.document))
+    ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;
+END;
+CREATE TRIGGER task_restored AFTER UPDATE OF document ON tasks BEGIN
+  UPDATE stored SET bytes = bytes + length(new.document) - length(old.document)
+    WHERE user = new.user;
+END;
+CREATE TRIGGER task_removed AFTER DELETE ON tasks BEGIN
+  UPDATE stored SET bytes = bytes - length(old.document) WHERE user = old.user;
+END;
+
+CREATE TRIGGER batch_stored AFTER INSERT ON batches BEGIN
+  INSERT INTO stored VALUES (new.user, length(new.document))
+    ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;
+END;
+CREATE TRIGGER batch_restored AFTER UPDATE OF document ON batches BEGIN
+  UPDATE stored SET bytes = bytes + length(new.document) - length(old.document)
+    WHERE user = new.user;
+END;
+CREATE TRIGGER batch_removed AFTER DELETE ON batches BEGIN
+  UPDATE stored SET bytes = bytes - length(old.document) WHERE user = old.user;
+END;
+
+-- Live output counts as stored by the user of its task: a cancelled task keeps it.
+CREATE TRIGGER output_stored AFTER INSERT ON output BEGIN
+  UPDATE stored SET bytes = bytes + new.stop - new.start
+    WHERE user = (SELECT user FROM tasks WHERE id = new.task);
+END;
+CREATE TRIGGER output_removed AFTER DELETE ON output BEGIN
+  UPDATE stored SET bytes = bytes - (old.stop - old.start)
+    WHERE user = (SELECT user FROM tasks WHERE id = old.task);
+END;
