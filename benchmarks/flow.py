@@ -49,7 +49,7 @@ class DelayedJudicator:
         self.reports = 0
 
     def report(self, report: Report) -> ReportResponse:
-        self.reports += bool(report.poll or report.complete)  # heartbeats are not counted
+        self.reports += bool(report.poll or report.finished)  # heartbeats are not counted
         time.sleep(self._round_trip / 2)
         try:
             return self._inner.report(report)

@@ -77,7 +77,7 @@ def make_submission(number: int, version: ProblemVersion) -> Task:
     task = succeeded(number, user=user)
     replica = task.replicas[0]
     result = replace(replica.result, points=float(number % 21)) if replica.result else None
-    spec = replace(task.spec, tests=version.tests)
+    spec = replace(task.spec, case_pack=version.tests)
     return replace(task, spec=spec, replicas=(replace(replica, result=result),))
 
 

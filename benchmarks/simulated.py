@@ -193,7 +193,7 @@ class SimulatedExecutor:
             for a in assignments
         )
         if completions:
-            stored = self._report(poll=False, complete=completions).stored
+            stored = self._report(poll=False, finished=completions).acknowledged
             assert len(stored) == len(completions)
 
     def heartbeat(self) -> None:

@@ -500,7 +500,7 @@ def test_a_batch_waits_for_a_task_and_a_task_for_a_batch(server):
     batch = accord(server, *sweep, "--after", "last").stdout.decode().strip()
     last = ("submit", "-", "-l", "bash", "--after", "last:end", "--wait", "--json")
     result = json.loads(accord(server, *last, stdin=b"echo done").stdout)
-    assert result["spec"]["after"] == [{"id": batch, "on": "end", "folder": ""}]
+    assert result["spec"]["after"] == [{"id": batch, "on": "end", "directory": ""}]
     results = accord(server, "batch", "results", batch).stdout.splitlines()
     assert [json.loads(line)["stdout"] for line in results] == ["42\n", "48\n"]
 

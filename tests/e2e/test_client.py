@@ -141,7 +141,7 @@ def test_result_has_an_attestation_and_cluster_a_public_key(client):
 def test_a_task_waits_for_another_and_finds_its_files(server, client):
     first = client.submit("cat > a.txt", language="bash", outputs=["*.txt"], live_input=True)
     second = client.submit("echo $(($(cat in/a.txt) * 7))", language="bash", after=[
-        {"id": first.id, "folder": "in"}
+        {"id": first.id, "directory": "in"}
     ])  # fmt: skip
     third = client.submit("exit 1", language="bash", after=second.id)
     last = client.submit("echo never", language="bash", after=third.id)

@@ -38,7 +38,7 @@ def test_only_the_debug_service_reports_timings(server):
     status, task = debug.get(f"/api/v1/tasks/{task_id}")
     timings = task.pop("debug")
     assert (status, task) == (200, plain)
-    assert min(timings["task"][part] for part in ("waiting", "fetching", "running")) > 0
+    assert min(timings["task"][part] for part in ("pending", "fetching", "running")) > 0
     assert [event["event"] for event in timings["replicas"]] == ["ready", "sent", "success"]
     [call] = timings["calls"]
     assert 0 < call["store"] <= call["inside"] <= call["seconds"]

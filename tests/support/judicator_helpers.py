@@ -85,7 +85,7 @@ class FakeExecutor:
         """Poll, listing every replica that is assigned and not yet delivered."""
         holds = tuple(self.held.values())
         response = self.report(
-            **{"poll": True, "vacant": vacant, "wait": wait, "holds": holds} | fields
+            **{"poll": True, "vacant": vacant, "wait": wait, "held_replicas": holds} | fields
         )
         for assignment in response.assign:
             held = HeldReplica(
@@ -117,8 +117,8 @@ class FakeExecutor:
             )
             for assignment in assignments
         )
-        response = self.report(poll=False, complete=complete)
-        for key in response.stored:
+        response = self.report(poll=False, finished=complete)
+        for key in response.acknowledged:
             self.held.pop(key, None)
         return response
 

@@ -41,7 +41,7 @@ def batch(number: int = 1, **changes: Any) -> Batch:
         "user": UserName("alice"),
         "source": BatchSource.LIST,
         "created": START_TIME + number,
-        "changed": START_TIME + number,
+        "last_added_at": START_TIME + number,
     }
     return Batch(**fields | changes)
 

@@ -77,7 +77,9 @@ class Executor:
 
     def take(self, wait: float = 20.0) -> Assignment:
         """The next replica to run."""
-        response = self._report(poll=True, vacant=1, wait=wait, holds=tuple(self._held.values()))
+        response = self._report(
+            poll=True, vacant=1, wait=wait, held_replicas=tuple(self._held.values())
+        )
         assignment: Assignment = response.assign[0]
         key = (assignment.task.id, assignment.number)
         self._held[key] = HeldReplica(
@@ -87,7 +89,7 @@ class Executor:
 
     def cancelled(self) -> list[tuple[TaskId, int]]:
         """Poll and return the replicas that the judicator wants killed."""
-        response = self._report(poll=True, wait=20.0, holds=tuple(self._held.values()))
+        response = self._report(poll=True, wait=20.0, held_replicas=tuple(self._held.values()))
         return list(response.cancel)
 
     def report_phase(self, job: Assignment, phase: Phase) -> None:
@@ -114,7 +116,7 @@ class Executor:
             killed=killed,
         )
         self._held.pop((job.task.id, job.number), None)
-        self._report(poll=False, complete=(finished,))
+        self._report(poll=False, finished=(finished,))
 
 
 class Site:

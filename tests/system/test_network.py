@@ -56,6 +56,6 @@ def test_crawler_outputs_are_checked_and_network_failures_retried(connected):
 
     newest = connected.get("/api/v1/tasks?limit=2")[1]["items"]
     retried, malformed = (connected.get(f"/api/v1/tasks/{item['id']}")[1] for item in newest)
-    assert (malformed["status"], malformed["feedback"]["where"]) == ("format_error", "line 3")
+    assert (malformed["status"], malformed["feedback"]["location"]) == ("format_error", "line 3")
     assert "network_fail" in [replica["error"] for replica in retried["replicas"]]
     assert retried["status"] == "success"

@@ -84,7 +84,7 @@ WRONG_EXPECTATIONS: list[dict[str, Any]] = [
     {"counts": {"success": 63}},
     {"reduce": "run_failed"},
     {"first_line": "64 of 64"},
-    {"kept": ("mandelbrot.png", "other.png")},
+    {"outputs": ("mandelbrot.png", "other.png")},
 ]
 
 

@@ -36,15 +36,15 @@ class _FormatViolation(Exception):
     def __init__(
         self,
         message: str,
-        where: str = "",
+        location: str = "",
         *,
         expected: str | None = None,
-        found: str | None = None,
+        actual: str | None = None,
         quoted: bool = True,
     ) -> None:
         super().__init__(message)
         self.difference: Difference = make_feedback(
-            message, where, expected=expected, found=found, quoted=quoted
+            message, location, expected=expected, actual=actual, quoted=quoted
         )
 
 
@@ -66,7 +66,7 @@ def _decode(output: bytes, encoding: str = "utf-8") -> str:
         raise _FormatViolation(
             f"Line {line} is not {encoding} text ({error.reason})",
             f"line {line}",
-            found=repr(output[error.start : error.end][:20])[2:-1],
+            actual=repr(output[error.start : error.end][:20])[2:-1],
         ) from error
 
 
@@ -113,9 +113,9 @@ def _json_syntax_violation(text: str) -> _FormatViolation:
         json.loads(text)
     except json.JSONDecodeError as error:
         context_text = text[max(0, error.pos - 20) : error.pos + 20]
-        where = f"line {error.lineno}, column {error.colno}"
-        message = f"The output is not JSON. {error.msg} at {where}"
-        return _FormatViolation(message, where, found=excerpt(context_text.encode()))
+        location = f"line {error.lineno}, column {error.colno}"
+        message = f"The output is not JSON. {error.msg} at {location}"
+        return _FormatViolation(message, location, actual=excerpt(context_text.encode()))
     except (ValueError, RecursionError):
         return _FormatViolation("The JSON is nested too deeply, or has numbers that are too long")
     return _FormatViolation("The output has NaN or Infinity, which are not JSON")
@@ -126,14 +126,14 @@ def _check_regex(options: Mapping[str, Any], output: bytes) -> None:
     pattern, text = _compile_pattern(options), _decode(output)
     if options.get("per", "line") == "whole":
         if not pattern.fullmatch(text) and not pattern.fullmatch(text.rstrip("\r\n")):
-            raise _FormatViolation("The output does not match the pattern", found=excerpt(output))
+            raise _FormatViolation("The output does not match the pattern", actual=excerpt(output))
         return
     for number, line in _numbered_lines(text):
         if not pattern.fullmatch(line):
             raise _FormatViolation(
                 f"Line {number} does not match the pattern",
                 f"line {number}",
-                found=excerpt(line.encode()),
+                actual=excerpt(line.encode()),
             )
     if not text:
         raise _FormatViolation("The output is empty")
@@ -153,13 +153,13 @@ def _check_csv(options: Mapping[str, Any], output: bytes) -> None:
         if header != columns:
             message = "Line 1 must have the names of the columns"
             raise _FormatViolation(
-                message, "line 1", expected=_format_row(columns), found=_format_row(header)
+                message, "line 1", expected=_format_row(columns), actual=_format_row(header)
             )
         for row in reader:
             if row and len(row) != len(columns):
                 fields = "1 field" if len(row) == 1 else f"{len(row)} fields"
                 message = f"Line {reader.line_num} has {fields}, not {len(columns)}"
-                raise _FormatViolation(message, f"line {reader.line_num}", found=_format_row(row))
+                raise _FormatViolation(message, f"line {reader.line_num}", actual=_format_row(row))
     except csv.Error as error:
         raise _FormatViolation(
             f"The output is not a CSV table: {error}", f"line {reader.line_num}"
@@ -177,12 +177,12 @@ def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
         raise ValueError("The pattern needs a group for the number, such as page(\\d+).")
     expected, end = options.get("start", 1), options.get("end")
     for match in pattern.finditer(text):
-        where = f"line {text.count(chr(10), 0, match.start()) + 1}"
-        number = _parse_number(match.group(1), where)
+        location = f"line {text.count(chr(10), 0, match.start()) + 1}"
+        number = _parse_number(match.group(1), location)
         if number != expected or (end is not None and number > end):
             expected_text = None if end is not None and expected > end else str(expected)
             message = _describe_sequence_error(number, expected, options.get("start", 1), end)
-            raise _FormatViolation(message, where, expected=expected_text, found=str(number))
+            raise _FormatViolation(message, location, expected=expected_text, actual=str(number))
         expected += 1
     if expected == options.get("start", 1):
         raise _FormatViolation(
@@ -194,14 +194,14 @@ def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
         )
 
 
-def _parse_number(text: str | None, where: str) -> int:
+def _parse_number(text: str | None, location: str) -> int:
     try:
         return int(text or "")
     except ValueError as error:
         raise _FormatViolation(
-            f"{where.capitalize()} has a match that is not a number",
-            where,
-            found=excerpt((text or "").encode()),
+            f"{location.capitalize()} has a match that is not a number",
+            location,
+            actual=excerpt((text or "").encode()),
         ) from error
 
 
@@ -228,7 +228,7 @@ def _check_urls(options: Mapping[str, Any], output: bytes) -> None:
             problem = "does not match the pattern"
         if problem:
             raise _FormatViolation(
-                f"Line {number} {problem}", f"line {number}", found=excerpt(line.encode())
+                f"Line {number} {problem}", f"line {number}", actual=excerpt(line.encode())
             )
     if not count:
         raise _FormatViolation("The output has no URL")
@@ -257,12 +257,12 @@ def _check_size(options: Mapping[str, Any], output: bytes) -> None:
     if len(output) < min_bytes:
         expected = f"at least {min_bytes} bytes"
         raise _FormatViolation(
-            "The output is too short", expected=expected, found=size, quoted=False
+            "The output is too short", expected=expected, actual=size, quoted=False
         )
     if max_bytes is not None and len(output) > max_bytes:
         expected = f"at most {max_bytes} bytes"
         raise _FormatViolation(
-            "The output is too long", expected=expected, found=size, quoted=False
+            "The output is too long", expected=expected, actual=size, quoted=False
         )
 
 

@@ -1,9 +1,9 @@
 """The built-in checker's entry point: ``main.py CHECKS``, run in a sandbox's work directory.
 
-CHECKS is a JSON file with a list of ``{"type", "options", "output", "answer"}``. The last two are paths;
+CHECKS is a JSON file with a list of ``{"type", "options", "output", "expected"}``. The last two are paths;
 ``answer``, the expected output, is optional. The program prints one JSON object, ``{}`` if all checks
 pass. Otherwise ``check`` is the index of the first that fails, along with the feedback fields, or
-``invalid`` (why the check can never be run), or ``unable`` (why this Python cannot run it).
+``invalid`` (why the check can never be run), or ``unsupported`` (why this Python cannot run it).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def run_checks(checks: list[dict[str, Any]], directory: Path) -> dict[str, Any]:
         try:
             mismatch = _run_check(check, directory)
         except UnsupportedPython as error:
-            return {"check": index, "unable": str(error)}
+            return {"check": index, "unsupported": str(error)}
         except ValueError as error:  # an invalid pattern, schema or expected output
             return {"check": index, "invalid": str(error)}
         if mismatch is not None:
@@ -37,8 +37,8 @@ def run_checks(checks: list[dict[str, Any]], directory: Path) -> dict[str, Any]:
 
 def _run_check(check: dict[str, Any], directory: Path) -> dict[str, str] | None:
     output = (directory / check["output"]).read_bytes()
-    if check["type"] in DIFF_FUNCTIONS and "answer" in check:
-        expected = (directory / check["answer"]).read_bytes()
+    if check["type"] in DIFF_FUNCTIONS and "expected" in check:
+        expected = (directory / check["expected"]).read_bytes()
         return first_difference(check["type"], check["options"], expected, output)
     return FORMAT_CHECKERS[check["type"]](check["options"], output)
 

@@ -53,7 +53,7 @@ class Replica(_ApiModel):
     """True if its result is the task's result."""
     digest: str | None = None
     """SHA-256 of its standard output; ``Client.file`` with ``replica`` has the bytes."""
-    kept: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    output_digests: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """SHA-256 of each output file, by path."""
     exit_code: int | None = None
     signal: int | None = None
@@ -61,7 +61,7 @@ class Replica(_ApiModel):
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None
-    written: int | None = None
+    bytes_written: int | None = None
     credit: float = 0.0
     sent_time: str = ""
     """ISO 8601 in UTC, as is ``received_time``."""
@@ -77,10 +77,10 @@ class Feedback(_ApiModel):
     check: str = ""
     """The type of the check, such as ``json`` or ``tokens``."""
     message: str = ""
-    where: str = ""
+    location: str = ""
     """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
-    found: str | None = None
+    actual: str | None = None
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -176,7 +176,7 @@ class Task(_ApiModel):
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None
-    written: int | None = None
+    bytes_written: int | None = None
     add_time: str = ""
     """ISO 8601 in UTC, as are the two below."""
     start_time: str = ""

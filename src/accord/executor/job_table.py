@@ -104,7 +104,9 @@ class Job:
     @property
     def needs_upload(self) -> bool:
         """True if the result's blobs must be uploaded before the result is pushed."""
-        return self.spooled is not None and bool(self.spooled.files) and self.uploaded_at is None
+        return (
+            self.spooled is not None and bool(self.spooled.blob_files) and self.uploaded_at is None
+        )
 
     @property
     def is_ready_to_push(self) -> bool:

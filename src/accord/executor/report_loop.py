@@ -174,7 +174,7 @@ class Poller:
                 sequence=self._sequence,
                 poll=True,
                 hello=None if self._state.is_registered else self._state.info,
-                holds=self._jobs.held_replicas(),
+                held_replicas=self._jobs.held_replicas(),
                 vacant=self._jobs.tasks_to_request(),
                 memory=self._jobs.memory_to_offer(),
                 wait=wait,
@@ -190,7 +190,9 @@ class Poller:
             self._handle_failure(report, error)
             return
         self._state.last_poll_response_at = self._clock.monotonic()
-        self._jobs.record_round_trip(self._state.last_poll_response_at - start - response.held)
+        self._jobs.record_round_trip(
+            self._state.last_poll_response_at - start - response.held_seconds
+        )
         self._backoff.reset()
         self._state.set_registered(registered=True)
         self._apply_response(report, response)
@@ -277,7 +279,7 @@ class Pusher:
             registration=self._state.info.registration,
             sequence=self._sequence,
             poll=False,
-            complete=push.complete,
+            finished=push.complete,
             progress=push.progress,
             output=push.output,
             draining=self._jobs.draining,
@@ -382,7 +384,7 @@ class Outbox:
     def handle_response(self, push: Push, response: ReportResponse) -> None:
         """Settle the stored results, and record the delivered phases and output."""
         stored = {(finished.task, finished.number) for finished in push.complete}.intersection(
-            response.stored
+            response.acknowledged
         )
         for key in stored:
             self._spool.remove(key)

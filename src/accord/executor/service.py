@@ -87,7 +87,7 @@ class Uploader:
         return None
 
     def _upload_files(self, job: Job) -> None:
-        files = job.spooled.files if job.spooled else {}
+        files = job.spooled.blob_files if job.spooled else {}
         for digest, name in files.items():
             self._upload_blob(digest, self._spool.file_path(job.key, name))
         with self._jobs.changed:

@@ -42,9 +42,9 @@ class SpoolEntry(msgspec.Struct, frozen=True, kw_only=True):
     """A spooled result, and the names of the files that hold its blobs."""
 
     finished: FinishedReplica
-    files: Mapping[Digest, str] = {}
+    blob_files: Mapping[Digest, str] = {}
     """File names in the replica's directory, by digest."""
-    size: int = 0
+    blob_bytes: int = 0
     """Total size of the files in bytes."""
 
     @property
@@ -78,7 +78,7 @@ class Spool:
         """Write a result to disk. Its ``files`` must be in the replica's directory. Raises OSError."""
         names = {digest: path.name for digest, path in files.items()}
         size = sum(path.stat().st_size for path in files.values())
-        entry = SpoolEntry(finished=finished, files=names, size=size)
+        entry = SpoolEntry(finished=finished, blob_files=names, blob_bytes=size)
         if names:
             _fsync_directory(self.replica_directory(entry.key))
         self._write(self._entry_path(entry.key), serialization.encode(entry))
@@ -99,7 +99,7 @@ class Spool:
             if path.is_dir() and path.name not in live_stems and path.name != "torn":
                 _remove_tree(path)
         with self._lock:
-            self._sizes = {entry.key: entry.size for entry in entries}
+            self._sizes = {entry.key: entry.blob_bytes for entry in entries}
             self._total_bytes = sum(self._sizes.values())
         return entries
 
@@ -157,7 +157,7 @@ class Spool:
             raise Corrupt(
                 f"The entry does not belong to the replica in its file name, {path.name}."
             )
-        for name in entry.files.values():
+        for name in entry.blob_files.values():
             if not self.file_path(entry.key, name).is_file():
                 raise Corrupt(f"Its file {name} is missing.")
         return entry

@@ -162,8 +162,8 @@ class _ExecutorGuard(ExecutorCalls):
         if report.executor != self._name:
             raise Forbidden(f"The executor {self._name} cannot report for {report.executor}.")
         if self._owner:
-            complete = self._access.reject_foreign_blobs(self._owner, report.complete)
-            report = _replace(report, complete=complete)
+            complete = self._access.reject_foreign_blobs(self._owner, report.finished)
+            report = _replace(report, finished=complete)
         if report.hello is not None:  # the certificate decides whose executor it is
             owner = self._owner or report.hello.owner
             hello = _replace(report.hello, owner=owner, public=bool(self._owner))

@@ -180,7 +180,7 @@ class ReplicaMetrics:
     def _note(self, was: Replica, replica: Replica, now: float) -> None:
         if replica.state is _RUNNING:
             if was.state is _UNSENT:  # else it is looked for once more, to be stopped
-                self._waited(now - was.since)
+                self._waited(now - was.ready_time)
         elif replica.outcome is not None:
             self._outcomes.add(replica.outcome)
             if replica.result is not None:
@@ -273,7 +273,9 @@ def _work_seconds(
 ) -> float | None:
     """Return the seconds of work in a call; None for a call that may have waited on purpose."""
     if isinstance(result, ReportResponse):
-        return seconds - result.held if result.held <= seconds else seconds  # else it was parked
+        return (
+            seconds - result.held_seconds if result.held_seconds <= seconds else seconds
+        )  # else it was parked
     if arguments and isinstance(arguments[0], ParkablePoll) and arguments[0].parking.continuation:
         return None  # it counts when it is answered
     return None if call.waits and arguments[-1] else seconds

@@ -65,11 +65,11 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     poll: bool
     hello: ExecutorInfo | None = None
     """Sent with the first report of a registration, and again after NotRegistered."""
-    complete: tuple[FinishedReplica, ...] = ()
+    finished: tuple[FinishedReplica, ...] = ()
     progress: tuple[HeldReplica, ...] = ()
     """On a push: phases that changed."""
     output: tuple[Chunk, ...] = ()
-    holds: tuple[HeldReplica, ...] = ()
+    held_replicas: tuple[HeldReplica, ...] = ()
     """On a poll: the complete list of replicas that the executor holds."""
     vacant: int = 0
     """How many more replicas it accepts: free slots plus prefetch."""
@@ -92,13 +92,13 @@ class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
 
     sequence: int
     """Echoes the report's sequence number."""
-    stored: tuple[tuple[TaskId, int], ...] = ()
-    """Acknowledges replicas in ``complete``: they are stored or no longer needed, so do not resend them."""
+    acknowledged: tuple[tuple[TaskId, int], ...] = ()
+    """Acknowledges replicas in ``finished``: they are stored or no longer needed, so do not resend them."""
     output_stored: bool = True
     assign: tuple[Assignment, ...] = ()
     cancel: tuple[tuple[TaskId, int], ...] = ()
     """Replicas to kill (or forget) and to report as killed."""
-    held: float = 0.0
+    held_seconds: float = 0.0
     """Seconds for which the judicator held the poll because it had nothing to send."""
 
 

@@ -68,7 +68,7 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     cpu_time: float
     peak_memory: int
     processes: int = 0
-    written: int = 0
+    bytes_written: int = 0
     """Bytes that its processes passed to ``write`` and similar system calls; 0 if not measured."""
     limit: str | None = None
     """The field of Limits that was hit. If several were, the first in docs/reference/limits.md."""

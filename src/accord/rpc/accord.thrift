@@ -177,9 +177,9 @@ struct StepResult {
   /** Of a compile step: taken from an earlier run of the same step for the same user. */
   12: optional bool cached
   /** Bytes that its processes wrote, wherever to. */
-  13: optional i64 written
+  13: optional i64 bytes_written
   /** The exception that ended a Python program: a msgpack ExceptionInfo of accord.core. */
-  14: optional binary raised
+  14: optional binary exception_info
 }
 
 /** What a check found amiss with an output. */
@@ -187,9 +187,9 @@ struct Feedback {
   /** The type of the check. */
   1: required string check
   2: required string message
-  3: optional string where
+  3: optional string location
   4: optional string expected
-  5: optional string found
+  5: optional string actual
 }
 
 /** The end of a replica that the box ran to a verdict, whichever. */
@@ -197,8 +197,8 @@ struct Result {
   1: required Verdict verdict
   2: optional StepResult compile
   3: optional StepResult execute
-  /** Kept output files by relative path. */
-  4: optional map<string, Content> kept
+  /** Output files by relative path. */
+  4: optional map<string, Content> output_files
   5: optional list<string> dropped_output_files
   /** Why the verdict is WRONG_ANSWER or FORMAT_ERROR. */
   6: optional Feedback feedback
@@ -209,7 +209,7 @@ struct Result {
   /** The points, where the tests lie apart from the task. */
   9: optional double points
   /** A msgpack document of SpilledCases of accord.core. */
-  10: optional binary many
+  10: optional binary spilled_cases
 }
 
 /** The end of a replica that could not be run. */
@@ -226,7 +226,7 @@ struct ReplicaRef {
 }
 
 /**
- * The end of a replica; repeated until ReportResponse.stored names it. Neither result nor failure: it was
+ * The end of a replica; repeated until ReportResponse.acknowledged names it. Neither result nor failure: it was
  * killed on request and its box is empty (killed), or is handed back before it began (not started).
  */
 struct FinishedReplica {
@@ -287,7 +287,7 @@ struct ExecutorInfo {
   /** Whether tasks that ask for the network get it there. */
   16: optional bool network
   /** Whether it belongs to a stranger; what an executor says of this does not count. */
-  17: optional bool strangers
+  17: optional bool is_public
 }
 
 /** How an executor stands with one class of tasks. */
@@ -343,10 +343,10 @@ struct Report {
   4: required bool poll
   /** First in a registration, and after a Fault of code "not_registered". */
   5: optional ExecutorInfo hello
-  6: optional list<FinishedReplica> complete
+  6: optional list<FinishedReplica> finished
   7: optional list<HeldReplica> progress
   8: optional list<Chunk> output
-  9: optional list<HeldReplica> holds
+  9: optional list<HeldReplica> held_replicas
   10: optional i32 vacant
   11: optional double wait
   12: optional bool draining
@@ -365,14 +365,14 @@ struct Assignment {
 struct ReportResponse {
   /** Echo of the report's. */
   1: required i64 sequence
-  /** The replicas of `complete` that need not be repeated. */
-  2: optional list<ReplicaRef> stored
+  /** The replicas of `finished` that need not be repeated. */
+  2: optional list<ReplicaRef> acknowledged
   3: required bool output_stored
   4: optional list<Assignment> assign
   /** Replicas to kill (or forget) and to report as killed. */
   5: optional list<ReplicaRef> cancel
   /** Seconds for which the poll was held because there was nothing to tell. */
-  6: optional double held
+  6: optional double held_seconds
 }
 
 /** A piece of the live input of a program. */

@@ -132,7 +132,7 @@ class ThriftReader:
             raise MalformedMessage(_TRUNCATED_MESSAGE) from None
         except BadValue as error:
             if error.limit:
-                raise TooLarge(f"{error.path}: {error}", bound=error.limit) from error
+                raise TooLarge(f"{error.path}: {error}", limit=error.limit) from error
             raise Invalid(f"{error.path}: {error}", field=error.path) from error
         if end != len(self._data):
             raise MalformedMessage(f"{len(self._data) - end} bytes too many")
@@ -146,7 +146,7 @@ class ThriftReader:
             raise TooLarge(
                 f"A message may have {MAX_REQUEST_ELEMENTS} elements (fields, list elements, map entries) "
                 "at most. Send it in parts.",
-                bound=MAX_REQUEST_ELEMENTS,
+                limit=MAX_REQUEST_ELEMENTS,
             )
 
     def length_error(self, size: int, end: int, limit: int) -> Exception:
@@ -209,7 +209,7 @@ def _type_mismatch_error(actual: object, expected: object) -> BadValue:
 
 def _too_many_error(count: int, max_count: int) -> Invalid:
     return Invalid(
-        f"{count} are too many at once; at most {max_count} are allowed.", most=max_count
+        f"{count} are too many at once; at most {max_count} are allowed.", limit=max_count
     )
 
 

@@ -100,12 +100,12 @@ class ThriftChannel(Channel):
                 ReportResponse, self._call_with_failover(_REPORT, (report,), report.wait)[1]
             )
         except TooLarge:
-            if report.poll or len(report.complete) <= 1:
+            if report.poll or len(report.finished) <= 1:
                 raise
-        half = len(report.complete) // 2
-        first = _replace(report, complete=report.complete[:half], progress=(), output=())
+        half = len(report.finished) // 2
+        first = _replace(report, finished=report.finished[:half], progress=(), output=())
         return _merge_responses(
-            self._report(first), self._report(_replace(report, complete=report.complete[half:]))
+            self._report(first), self._report(_replace(report, finished=report.finished[half:]))
         )
 
     def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
@@ -208,7 +208,9 @@ class RemoteJudicator(JudicatorStub):
 
 def _merge_responses(first: ReportResponse, second: ReportResponse) -> ReportResponse:
     return _replace(
-        second, stored=first.stored + second.stored, cancel=first.cancel + second.cancel
+        second,
+        acknowledged=first.acknowledged + second.acknowledged,
+        cancel=first.cancel + second.cancel,
     )
 
 

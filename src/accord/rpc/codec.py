@@ -70,7 +70,7 @@ def _check_value_count(data: bytes, allowance: int = BASE_VALUE_ALLOWANCE) -> No
     while seen < declared:
         if declared > max_values:
             raise TooLarge(
-                f"A document of this size may hold {max_values} values.", bound=max_values
+                f"A document of this size may hold {max_values} values.", limit=max_values
             )
         try:
             offset, children = _scan_value(data, offset)
@@ -127,7 +127,12 @@ _RESPONSE_DOCUMENTS = (
 """Limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (tuple[CaseResult, ...], SpilledCases, ExceptionInfo)
 """Sent as one document each, because their many fields would count against a report's element limit."""
-_THRIFT_FIELD_NAMES = {"inline": "data", "next": "cursor", "public": "strangers"}
+_THRIFT_FIELD_NAMES = {
+    "exception": "exception_info",
+    "inline": "data",
+    "next": "cursor",
+    "public": "is_public",
+}
 """Wire names of fields whose names are reserved words in Thrift."""
 _INT64_RANGE = range(-(1 << 63), 1 << 63)
 
@@ -279,7 +284,7 @@ def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
             raise TooLarge(
                 f"This {type_.__name__} has {len(data)} bytes; at most {MAX_DOCUMENT_BYTES} are allowed. "
                 "Put large files into blobs.",
-                bound=MAX_DOCUMENT_BYTES,
+                limit=MAX_DOCUMENT_BYTES,
             )
         return data
 

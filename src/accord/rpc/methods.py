@@ -132,7 +132,7 @@ def check_frame_size(data: bytes) -> bytes:
         raise TooLarge(
             f"This makes a message of {len(data)} bytes; at most {MAX_FRAME_BYTES} are sent at once. "
             "Ask for less, or send it in parts.",
-            bound=MAX_FRAME_BYTES,
+            limit=MAX_FRAME_BYTES,
         )
     return data
 

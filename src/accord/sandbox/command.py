@@ -359,7 +359,7 @@ class CommandRun:
             cpu_time=cpu,
             peak_memory=peak_memory,
             processes=total.processes,
-            written=total.written_bytes,
+            bytes_written=total.written_bytes,
             limit=_limit_to_report(self._exceeded_limits),
             killed=self._stopped,
             stdout_truncated=output.truncated[0],

@@ -43,7 +43,7 @@ def next_version(record: Versioned) -> Versioned:
 
 def idle_since(batch: Batch) -> float | None:
     """Return the timestamp that ``stale_batches`` compares, or None if the batch cannot go stale."""
-    return batch.changed if batch.closed is None and not batch.stays_open else None
+    return batch.last_added_at if batch.closed is None and not batch.stays_open else None
 
 
 def copy_blob(chunks: Iterable[bytes], write: Callable[[bytes], None]) -> tuple[Digest, int]:

@@ -18,4 +18,4 @@ def test_checker_runs_without_site_packages(tmp_path):
     (tmp_path / "asked").write_text(json.dumps(checks))
     command = [sys.executable, "-I", "-S", str(main), "asked"]
     completed = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
-    assert json.loads(completed.stdout)["where"] == "line 1"
+    assert json.loads(completed.stdout)["location"] == "line 1"

@@ -74,7 +74,7 @@ PAGES = "http://c.example/1/page{}.png\n"
 
 
 @pytest.mark.parametrize(
-    ("good", "bad", "check", "where", "message"),
+    ("good", "bad", "check", "location", "message"),
     [
         (
             '{"name": "Bo", "at": [1, 2.5]}',
@@ -103,12 +103,12 @@ PAGES = "http://c.example/1/page{}.png\n"
     ],
 )
 def test_malformed_output_is_a_format_error_with_its_location(
-    cluster, good, bad, check, where, message
+    cluster, good, bad, check, location, message
 ):
     assert status_of(run_task(cluster, spec_printing(good, check))[0]) is Status.SUCCESS
     status, feedback = run_for_feedback(cluster, spec_printing(bad, check))
     assert status is Status.FORMAT_ERROR
-    assert (feedback.check, feedback.where) == (type_tag(check), where)
+    assert (feedback.check, feedback.location) == (type_tag(check), location)
     assert message in feedback.message
 
 
@@ -127,7 +127,7 @@ def test_large_output_is_compared_in_a_sandbox(cluster):
     spec = a_spec(execute=execute, expected=ExpectedTokens(text=inline_content(numbers.encode())))
     status, feedback = run_for_feedback(cluster, spec)
     assert status is Status.WRONG_ANSWER
-    assert (feedback.where, feedback.expected, feedback.found) == ("word 4322", "4321", "x")
+    assert (feedback.location, feedback.expected, feedback.actual) == ("word 4322", "4321", "x")
 
 
 def test_a_file_that_the_program_wrote_is_checked(cluster):
@@ -137,7 +137,7 @@ def test_a_file_that_the_program_wrote_is_checked(cluster):
         check=(a_check("csv", file="people.csv", columns=["name", "age"]),),
     )
     status, feedback = run_for_feedback(cluster, spec)
-    assert (status, feedback.where) == (Status.FORMAT_ERROR, "line 3")
+    assert (status, feedback.location) == (Status.FORMAT_ERROR, "line 3")
 
 
 CHECKER_SCRIPT = """
@@ -311,7 +311,7 @@ def test_cases_run_in_isolation_and_are_scored(cluster):
     assert score_of(task.spec, result) == (7, 11)
     wrong = result.cases[1].feedback
     assert wrong is not None
-    assert (wrong.expected, wrong.found) == ("7", "0")
+    assert (wrong.expected, wrong.actual) == ("7", "0")
     assert result.execute is not None
     assert inline_slice(result.execute.stdout, result.cases[3].stdout) == b"11\n"
 

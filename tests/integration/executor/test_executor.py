@@ -213,9 +213,9 @@ def test_input_data_and_output_files_pass_through_the_sandbox(cluster):
         execute=a_step(command=text), data=inline_content(packed.getvalue()), outputs=("out/*",)
     )
     _, result = run_task(cluster, spec)
-    assert list(result.kept) == ["out/count"]
+    assert list(result.output_files) == ["out/count"]
     assert result.dropped_output_files == ("out/link",)
-    output_file = result.kept["out/count"]
+    output_file = result.output_files["out/count"]
     assert cluster.judicator.read_blob(output_file.digest, 0, 10) == b"3\n"
 
 

@@ -183,7 +183,7 @@ def test_task_diagnostics_show_timings_and_replica_events(debug):
 
     spent = diagnostics["task"]
     assert (spent["fetching"], spent["running"], spent["compiling"]) == (0.25, 0.5, 0)
-    assert spent["earlier"] > 0
+    assert spent["earlier_attempts"] > 0
     events = [(e["replica"], e["executor"], e["event"]) for e in diagnostics["replicas"]]
     assert events == [
         (0, "box1", "ready"),
@@ -193,7 +193,7 @@ def test_task_diagnostics_show_timings_and_replica_events(debug):
         (1, "box1", "sent"),
         (1, "box1", "success"),
     ]
-    assert diagnostics["replicas"][2]["why"] == "internal_fail: No box."
+    assert diagnostics["replicas"][2]["description"] == "internal_fail: No box."
     assert "task-running;dur=500.000" in response.headers["Server-Timing"]
 
 

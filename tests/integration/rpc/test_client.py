@@ -474,7 +474,7 @@ def test_sixty_greenlets_wait_at_the_same_time():
 def test_oversized_push_is_split():
     """A restarted executor may have many results to deliver; here each has many output files."""
     output_files = {f"file {n}": inline_content(b"x") for n in range(4_000)}
-    end = Result(verdict=Verdict.OK, kept=output_files)
+    end = Result(verdict=Verdict.OK, output_files=output_files)
     complete = tuple(
         FinishedReplica(task=ID, number=n, registration=RegistrationId("s1"), end=end)
         for n in range(10)
@@ -483,13 +483,15 @@ def test_oversized_push_is_split():
 
     def report(report: Report) -> ReportResponse:
         delivered.append(report)
-        return ReportResponse(sequence=5, stored=tuple((f.task, f.number) for f in report.complete))
+        return ReportResponse(
+            sequence=5, acknowledged=tuple((f.task, f.number) for f in report.finished)
+        )
 
     service = ScriptedHandler(report=report)
     with serving(service) as server, remote_client(server.address) as client:
-        response = client.report(a_report(sequence=5, complete=complete))
-    assert response.stored == tuple((ID, n) for n in range(10))
-    assert sum((r.complete for r in delivered), ()) == complete
+        response = client.report(a_report(sequence=5, finished=complete))
+    assert response.acknowledged == tuple((ID, n) for n in range(10))
+    assert sum((r.finished for r in delivered), ()) == complete
     assert {r.sequence for r in delivered} == {5}
 
 
@@ -498,7 +500,7 @@ def test_oversized_poll_is_not_split():
         HeldReplica(task=ID, number=n, registration=RegistrationId("s1")) for n in range(20_000)
     )
     with serving() as server, remote_client(server.address) as client, pytest.raises(TooLarge):
-        client.report(a_report(poll=True, holds=holds))
+        client.report(a_report(poll=True, held_replicas=holds))
 
 
 def test_ipv6_addresses_are_understood():

@@ -141,7 +141,7 @@ def test_time_spent_unread_counts_as_hold_time(parking_harness: ParkingHarness) 
     parking = PollParking(None)
     parking.unread_seconds = 0.25
     poll = ParkablePoll(**asdict(a_report(poll=True, wait=0.25)), parking=parking)
-    assert parking_harness.service.report(poll).held == 0.25
+    assert parking_harness.service.report(poll).held_seconds == 0.25
 
 
 def test_pipelined_call_is_served_after_the_parked_poll(parking_harness: ParkingHarness) -> None:

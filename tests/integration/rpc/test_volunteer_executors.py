@@ -29,7 +29,7 @@ from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_ta
 from tests.support.tls_credentials import issue_credentials
 
 HIDDEN = CasePackRef(
-    pack=Content(digest=Digest("0" * 64), size=1), number=1, points=1.0, problem="sum"
+    pack=Content(digest=Digest("0" * 64), size=1), case_count=1, points=1.0, problem="sum"
 )
 TWO_OWNER_QUORUM = Redundancy(min_quorum=2, target_replicas=2, distinct="owner", adaptive=True)
 
@@ -143,9 +143,9 @@ def test_volunteer_cannot_finish_or_update_an_unassigned_task(lab: Lab, private:
         held = HeldReplica(**replica_key)
         for end in ends:
             liar.report(
-                poll=False, complete=(FinishedReplica(**replica_key, **end),), progress=(held,)
+                poll=False, finished=(FinishedReplica(**replica_key, **end),), progress=(held,)
             )
-        response = liar.poll(vacant=9, holds=(held,))
+        response = liar.poll(vacant=9, held_replicas=(held,))
         assert response.assign == ()
     chunk = Chunk(task=private.id, number=0, stream="stdout", offset=0, data=b"lies")
     liar.report(poll=False, output=(chunk,))
@@ -205,9 +205,9 @@ def test_volunteer_cannot_fill_the_disk(lab: Lab) -> None:
         ({"execute": a_step(env={"KEY": Secret(secret="hunter2")})}, "cannot have secrets"),
         (
             {
-                "tests": CasePackRef(
+                "case_pack": CasePackRef(
                     pack=Content(digest=Digest("0" * 64), size=1),
-                    number=1,
+                    case_count=1,
                     points=1.0,
                     problem="sum",
                 )

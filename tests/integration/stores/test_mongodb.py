@@ -79,7 +79,7 @@ def test_feed_delivers_other_writers_changes_in_order_once(stores):
 
 def test_all_judicators_are_notified_when_a_batch_is_due(stores):
     numbers = range(30)
-    new = batch(closed=START_TIME, total=30, taken=30)
+    new = batch(closed=START_TIME, total=30, generated=30)
     stores[0].put_batch(new)
     stores[0].add_to_batch(new, [task(n, batch=BATCH_ID) for n in numbers])
     feeds = [store.feed() for store in stores]
@@ -93,7 +93,7 @@ def test_all_judicators_are_notified_when_a_batch_is_due(stores):
 
 def test_batch_becomes_due_even_if_its_last_writer_crashed(stores, replica_set, monkeypatch):
     store, other, _ = stores
-    store.put_batch(batch(closed=START_TIME, total=1, taken=1))
+    store.put_batch(batch(closed=START_TIME, total=1, generated=1))
     store.add([task(1, batch=BATCH_ID)])
     assert other.due_batches(9) == []
     with monkeypatch.context() as dying:
@@ -370,7 +370,7 @@ def test_a_task_of_an_older_version_is_read_and_becomes_one_of_this(stores, repl
     store, *_ = stores
     store.add([task(1)])
     older = msgspec.to_builtins(task(1), builtin_types=(bytes,))
-    assert not older.keys() & {"barred", "disputed_by", "comparison", "parameters"}
+    assert not older.keys() & {"excluded_executors", "disputed_by", "comparison", "parameters"}
     write_as_other_version(replica_set, "tasks", task_id(1), older)
     assert store.get([task_id(1)]) == {task_id(1): task(1)}
     assert store.apply([task(1)]) == [True]

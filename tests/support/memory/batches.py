@@ -103,9 +103,9 @@ class Batches:
         batches = [
             batch
             for batch in self._by_id.values()
-            if batch.closed is None and not batch.stays_open and batch.changed < before
+            if batch.closed is None and not batch.stays_open and batch.last_added_at < before
         ]
-        return sorted(batches, key=lambda batch: (batch.changed, batch.id))
+        return sorted(batches, key=lambda batch: (batch.last_added_at, batch.id))
 
     def search(self, query: BatchQuery) -> Iterator[BatchId]:
         """Those that match, newest first."""

@@ -218,7 +218,7 @@ class BatchStoreSuite:
             cushion=5,
             reduce=new,
             total=9,
-            taken=4,
+            generated=4,
             row_offset=17,
             closed=START_TIME + 0.1,
             retry_before=START_TIME + 0.3,
@@ -460,7 +460,11 @@ class BatchStoreSuite:
 
     def test_a_closed_batch_is_due_once_none_of_its_tasks_is_open(self) -> None:
         self.store_batch(
-            task(1, batch=BATCH_ID), task(2, batch=BATCH_ID), closed=START_TIME, total=2, taken=2
+            task(1, batch=BATCH_ID),
+            task(2, batch=BATCH_ID),
+            closed=START_TIME,
+            total=2,
+            generated=2,
         )
         self.store.apply([succeeded(1, batch=BATCH_ID), task(2, batch=BATCH_ID, replicas=RUNNING)])
         assert self.due_batch_numbers() == []
@@ -470,13 +474,13 @@ class BatchStoreSuite:
         assert rows == [self.store.batches([BATCH_ID])[BATCH_ID]]
 
     def test_a_purge_may_make_a_batch_due(self) -> None:
-        self.store_batch(task(1, batch=BATCH_ID), closed=START_TIME, total=1, taken=1)
+        self.store_batch(task(1, batch=BATCH_ID), closed=START_TIME, total=1, generated=1)
         self.store.purge([batch_task_id(BATCH_ID, 1)])
         assert self.due_batch_numbers() == [1]
 
     def test_batch_with_more_to_generate_is_due_once_few_tasks_are_pending(self) -> None:
         new = [task(n, batch=BATCH_ID) for n in range(4)]
-        self.store_batch(*new, closed=START_TIME, total=9, taken=4, cushion=4)
+        self.store_batch(*new, closed=START_TIME, total=9, generated=4, cushion=4)
         self.store.apply([task(0, batch=BATCH_ID, replicas=RUNNING)])
         assert self.due_batch_numbers() == []
         self.store.apply([task(1, batch=BATCH_ID, replicas=RUNNING)])
@@ -509,7 +513,7 @@ class BatchStoreSuite:
         self.store.put_batch(batch(1))
         self.store.put_batch(batch(2, closed=START_TIME))
         self.store.put_batch(batch(3, stays_open=True))
-        self.store.put_batch(batch(4, changed=START_TIME + 50))
+        self.store.put_batch(batch(4, last_added_at=START_TIME + 50))
         assert self.store.stale_batches(START_TIME + 50, 9) == [batch(1)]
         assert self.store.stale_batches(START_TIME + 1, 9) == []
         assert len(self.store.stale_batches(START_TIME + 51, 1)) == 1
@@ -557,7 +561,10 @@ class BatchStoreSuite:
 
     def test_recount_fixes_wrong_counters_and_returns_whether_it_did(self) -> None:
         self.store_batch(
-            *(succeeded(n, batch=BATCH_ID) for n in range(2)), closed=START_TIME, total=2, taken=2
+            *(succeeded(n, batch=BATCH_ID) for n in range(2)),
+            closed=START_TIME,
+            total=2,
+            generated=2,
         )
         correct = self.store.batches([BATCH_ID])[BATCH_ID][1]
         assert correct.ended == {int(START_TIME // THROUGHPUT_BUCKET_SECONDS): 2}
@@ -728,7 +735,7 @@ class BatchStoreSuite:
     def test_feed_reports_a_batch_whose_last_task_finished(self) -> None:
         ids = [batch_task_id(BATCH_ID, n) for n in (1, 2)]
         self.store_batch(
-            *(task(n, batch=BATCH_ID) for n in (1, 2)), closed=START_TIME, total=2, taken=2
+            *(task(n, batch=BATCH_ID) for n in (1, 2)), closed=START_TIME, total=2, generated=2
         )
         first, second = (partial(self.store.apply, [succeeded(n, batch=BATCH_ID)]) for n in (1, 2))
         assert self.notices_from(first) == [ChangeNotice(task=ids[0])]
@@ -739,7 +746,7 @@ class BatchStoreSuite:
 
     def test_feed_reports_a_batch_that_needs_more_tasks(self) -> None:
         new = [task(n, batch=BATCH_ID) for n in range(2)]
-        self.store_batch(*new, closed=START_TIME, total=9, taken=2, cushion=2)
+        self.store_batch(*new, closed=START_TIME, total=9, generated=2, cushion=2)
         notices = self.notices_from(
             partial(self.store.apply, [task(0, batch=BATCH_ID, replicas=RUNNING)])
         )
@@ -753,7 +760,7 @@ class BatchStoreSuite:
         assert self.notices_from(partial(self.store.apply, [reduce_task])) == expected
 
     def test_batch_write_is_readable_when_its_notice_arrives(self) -> None:
-        self.store_batch(task(1, batch=BATCH_ID), closed=START_TIME, total=1, taken=1)
+        self.store_batch(task(1, batch=BATCH_ID), closed=START_TIME, total=1, generated=1)
         feed = self.store.feed()
         join = in_background(lambda: (feed.next(60), self.counts(), self.due_batch_numbers())[1:])
         self.clock.wait_for_waiters(1)

@@ -100,7 +100,7 @@ class BatchSuite:
         assert view.batch == batch
         assert view.counters.counts == {Status.PENDING: 3}
         assert view.status is BatchStatus.RUNNING
-        assert "0 of 3" in view.why
+        assert "0 of 3" in view.explanation
 
     def test_batch_tasks_are_listed_by_index(self, judicator: Judicator) -> None:
         batch_id = create_closed_batch(judicator, 5)
@@ -284,7 +284,7 @@ class BatchSuite:
         batch = judicator.create_batch(a_sweep(2, reduce=reduce))
         assignments = sorted(wait_for_assignments(machine, 2), key=lambda a: a.task.id)
         output_files = {"out/a.txt": inline_content(b"kept")}
-        machine.finish(assignments[0], end=a_result(b"zero\n", kept=output_files))
+        machine.finish(assignments[0], end=a_result(b"zero\n", output_files=output_files))
         machine.finish(assignments[1], end=a_result(b"", verdict=Verdict.RUNTIME_ERROR))
         (reduce_run,) = wait_for_assignments(machine, 1)
         assert reduce_run.task.name == "sum up"
@@ -304,7 +304,7 @@ class BatchSuite:
         assert (view.batch.reduce_task, view.reduce_status) == (reduce_run.task.id, Status.SUCCESS)
         assert view.counters.counts == {Status.SUCCESS: 1, Status.RUN_FAILED: 1}
         (listed,) = judicator.batches(BatchQuery()).items
-        assert (listed.reduce_status, listed.why) == (view.reduce_status, view.why)
+        assert (listed.reduce_status, listed.explanation) == (view.reduce_status, view.why)
 
     def test_batch_results_are_read_in_order(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)

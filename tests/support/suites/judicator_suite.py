@@ -561,7 +561,7 @@ class _Working:
             assert (view.status, view.phases) == (status, {assignment.number: phase})
         clock.advance(1)
         response = machine.finish(assignment, end=a_result(b"out"))
-        assert response.stored == ((task.id, assignment.number),)
+        assert response.acknowledged == ((task.id, assignment.number),)
         view = judicator.get(task.id)
         assert view.status is Status.SUCCESS
         replica = view.task.replica(assignment.number)
@@ -676,7 +676,7 @@ class _LongPolling:
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         clock.advance(LONG_POLL_SECONDS)
-        assert poll.result() == ReportResponse(sequence=2, held=LONG_POLL_SECONDS)
+        assert poll.result() == ReportResponse(sequence=2, held_seconds=LONG_POLL_SECONDS)
 
     def test_poll_returns_available_work_immediately_and_may_prefetch(
         self, judicator: Judicator
@@ -686,7 +686,7 @@ class _LongPolling:
         judicator.add([a_task_request() for _ in range(5)])
         response = machine.poll(vacant=2 * machine.info.slots)
         assert len(response.assign) == 2 * machine.info.slots
-        assert response.held < LONG_POLL_SECONDS / 2
+        assert response.held_seconds < LONG_POLL_SECONDS / 2
 
     def test_new_work_wakes_only_as_many_polls_as_it_can_fill(
         self, judicator: Judicator, clock: FakeClock
@@ -766,7 +766,9 @@ class _Cancelling:
         assert judicator.cancel(task.id).status is Status.CANCELLING
         assert judicator.cancel(task.id).status is Status.CANCELLING
         assert machine.poll().cancel == ((task.id, assignment.number),)
-        assert machine.finish(assignment, killed=True).stored == ((task.id, assignment.number),)
+        assert machine.finish(assignment, killed=True).acknowledged == (
+            (task.id, assignment.number),
+        )
         assert judicator.get(task.id).status is Status.CANCELLED
         assert machine.poll().cancel == ()
 
@@ -803,7 +805,7 @@ class _Cancelling:
             task=task.id, number=assignment.number, registration=assignment.registration
         )
         assert machine.poll().cancel == (key,)
-        assert machine.finish(assignment).stored == (key,)
+        assert machine.finish(assignment).acknowledged == (key,)
 
 
 class _Idempotency:
@@ -827,7 +829,7 @@ class _Idempotency:
         clock.advance(1)
         first = machine.finish(assignment, end=a_result(b"first"))
         second = machine.finish(assignment, end=a_result(b"second"))
-        assert first.stored == second.stored == ((task.id, assignment.number),)
+        assert first.acknowledged == second.acknowledged == ((task.id, assignment.number),)
         replica = judicator.get(task.id).task.replica(assignment.number)
         assert replica is not None
         assert replica.result == a_result(b"first")
@@ -851,7 +853,7 @@ class _Idempotency:
             except Superseded:  # a push that was overtaken on the way
                 continue
         assert responses
-        assert all(set(response.stored) == keys for response in responses)
+        assert all(set(response.acknowledged) == keys for response in responses)
         for assignment in assignments:
             view = judicator.get(assignment.task.id)
             assert view.status is Status.SUCCESS
@@ -863,7 +865,9 @@ class _Idempotency:
         finished = FinishedReplica(
             task=UNKNOWN_TASK_ID, number=0, registration=RegistrationId("s1"), end=a_result()
         )
-        assert machine.report(poll=False, complete=(finished,)).stored == ((UNKNOWN_TASK_ID, 0),)
+        assert machine.report(poll=False, finished=(finished,)).acknowledged == (
+            (UNKNOWN_TASK_ID, 0),
+        )
 
     def test_executor_cannot_report_for_another(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
@@ -894,7 +898,7 @@ class _Idempotency:
         assert restarted.poll().cancel == ()
         assert judicator.get(gone.task.id).status is Status.RETRYING
         assert judicator.get(spooled.task.id).status is Status.RUNNING
-        assert restarted.finish(spooled).stored == (key,)
+        assert restarted.finish(spooled).acknowledged == (key,)
         assert judicator.get(spooled.task.id).status is Status.SUCCESS
 
 
@@ -1701,7 +1705,7 @@ def a_version(judicator: Judicator, name: str = "sum", **changes: Any) -> Proble
     upload = f"user/{TINA}/{name}"
     judicator.write_blob(upload, 0, f"tests of {name}".encode())
     digest, size = judicator.commit_blob(upload, TINA)
-    tests = CasePackRef(pack=Content(digest=digest, size=size), number=2, points=5.0)
+    tests = CasePackRef(pack=Content(digest=digest, size=size), case_count=2, points=5.0)
     fields: dict[str, Any] = {
         "name": ProblemName(name),
         "number": 0,
@@ -1709,7 +1713,7 @@ def a_version(judicator: Judicator, name: str = "sum", **changes: Any) -> Proble
         "created": 0.0,
         "audience": Audience(everybody=True),
         "groups": (),
-        "tests": tests,
+        "case_pack": tests,
     }
     return ProblemVersion(**fields | changes)
 

@@ -261,7 +261,7 @@ class RedundancySuite:
             language="python",
         )
         task = add_redundant_task(judicator, comparator=program)
-        run_replica(first, a_result(b"a", kept={"x/y": inline_content(b"kept")}))
+        run_replica(first, a_result(b"a", output_files={"x/y": inline_content(b"kept")}))
         run_replica(second, b"b")
         (assignment,) = third.take()
         spec = assignment.task.spec
@@ -395,7 +395,7 @@ class RedundancySuite:
         third.finish(assignment, end=a_comparison_result([[0, 1]]))
         version = judicator.get(task.id).task.version
         response = third.finish(assignment, end=a_comparison_result([[0], [1]]))
-        assert response.stored == ((task.id, -1),)
+        assert response.acknowledged == ((task.id, -1),)
         assert judicator.get(task.id).task.version == version
 
     def test_cancel_completes_once_the_comparison_run_is_killed(self, judicator: Judicator) -> None:

@@ -564,11 +564,11 @@ def bytes_written_include_all_processes(provider: SandboxProvider) -> None:
         " setsid sh -c 'head -c 100000 /dev/zero > /dev/null'; wait"
     )
     with open_sandbox(provider) as sandbox:
-        before = bash(sandbox, "true").ran.written
+        before = bash(sandbox, "true").ran.bytes_written
         result = bash(sandbox, program).ran
-    if os.geteuid() == 0 or result.written:  # only root can read init's I/O counters
+    if os.geteuid() == 0 or result.bytes_written:  # only root can read init's I/O counters
         assert before < 10_000
-        assert 600_000 <= result.written < 610_000, result
+        assert 600_000 <= result.bytes_written < 610_000, result
 
 
 # -- termination-----------------------------------------------------------------------------

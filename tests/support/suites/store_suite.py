@@ -69,9 +69,9 @@ FEED_CAPACITY = 50
 def _a_submission(number: int, problem: str = "a", user: str = "alice", **changes: Any) -> Task:
     """A submission to a problem."""
     pack = Content(digest=Digest("e" * 64), size=9)
-    tests = CasePackRef(pack=pack, number=2, points=2.0, problem=problem, version=2)
+    tests = CasePackRef(pack=pack, case_count=2, points=2.0, problem=problem, version=2)
     new = task(number, user=UserName(user), **changes)
-    return msgspec.structs.replace(new, spec=msgspec.structs.replace(new.spec, tests=tests))
+    return msgspec.structs.replace(new, spec=msgspec.structs.replace(new.spec, case_pack=tests))
 
 
 def queue_key(item: Task) -> str:
@@ -138,7 +138,7 @@ class StoreSuite(BatchStoreSuite):
     def test_every_field_of_a_task_is_read_back(self) -> None:
         content = Content(digest=Digest("a" * 64), size=3, inline=b"\x00\xff\n")
         step = StepResult(signal=9, wall_time=1.5, limit="wall", stdout=content)
-        result = Result(verdict=Verdict.TIME_LIMIT, execute=step, kept={"a/ü": content})
+        result = Result(verdict=Verdict.TIME_LIMIT, execute=step, output_files={"a/ü": content})
         full = task(
             name="Größe 'x' \N{SNOWMAN}",
             labels={"app": "a b", "": "\x00"},
@@ -806,13 +806,13 @@ class StoreSuite(BatchStoreSuite):
         step = Step(command="true", limits=DEFAULT_EXECUTE_LIMITS)
         waits = {"spec": Spec(execute=step, after=after), "replicas": ()}
         waiting = [task(n, **waits) for n in (3, 4, 5)]
-        self.store.add([task(1, awaited=True), succeeded(2, awaited=True), *waiting])
+        self.store.add([task(1, has_dependents=True), succeeded(2, has_dependents=True), *waiting])
         assert task_ids(self.store.tasks_held_by(NOTIFY_DEPENDENTS_HOLDER)) == [task_id(2)]
         assert task_ids(self.store.tasks_held_by(dependency_holder(task_id(1)))) == [
             task_id(n) for n in (3, 4, 5)
         ]
         assert len(self.store.tasks_held_by(dependency_holder(task_id(1)), 2)) == 2
-        notified = task(3, **waits, ended=(DependencyOutcome(id=task_id(1)),))
+        notified = task(3, **waits, dependency_outcomes=(DependencyOutcome(id=task_id(1)),))
         self.store.apply([notified, succeeded(2)])
         assert task_ids(self.store.tasks_held_by(dependency_holder(task_id(1)))) == [
             task_id(4),
@@ -1153,7 +1153,7 @@ class StoreSuite(BatchStoreSuite):
         blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abcd"]
         spec = msgspec.structs.replace(task().spec, data=blob[0])
         step = StepResult(exit_code=0, stdout=blob[1], stderr=inline)
-        result = Result(verdict=Verdict.OK, execute=step, kept={"x": blob[2]})
+        result = Result(verdict=Verdict.OK, execute=step, output_files={"x": blob[2]})
         self.store.add([task(1), task(2, spec=spec), task(3, spec=spec), task(4)])
         assert set(self.store.blob_digests()) == {blob[0].digest}
         self.store.apply([succeeded(4, replicas=(ended(0, result),))])

@@ -191,8 +191,8 @@ class Examples:
             task=task_id, number=assignment.number, registration=assignment.registration, started=True,
             result=types.Result(verdict=types.Verdict.OK, execute=step),
         )  # fmt: skip
-        push = types.Report(executor=name, registration="s", sequence=2, poll=False, complete=[end])
-        (stored,) = self.client.report(push).stored
+        push = types.Report(executor=name, registration="s", sequence=2, poll=False, finished=[end])
+        (stored,) = self.client.report(push).acknowledged
         assert (stored.task, stored.number) == (task_id, assignment.number)
         return task_id
 
@@ -301,7 +301,7 @@ class Examples:
         pack = {"digest": blob.digest, "size": blob.size}
         version = {
             "name": name, "number": 0, "owner": "ann", "created": 0.0, "groups": [],
-            "tests": {"pack": pack, "number": 1, "points": 1.0},
+            "tests": {"pack": pack, "case_count": 1, "points": 1.0},
         }  # fmt: skip
         stored = msgpack.decode(self.client.put_problem(msgpack.encode(version)))
         assert stored["number"] == 1

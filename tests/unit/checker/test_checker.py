@@ -49,7 +49,7 @@ def test_well_formed_output_passes(type_, options, output):
 
 
 @pytest.mark.parametrize(
-    ("type_", "options", "output", "where", "message"),
+    ("type_", "options", "output", "location", "message"),
     [
         ("json", {}, b"NaN", "", "NaN"),
         ("json", {}, b"\xff", "line 1", "utf-8"),
@@ -83,10 +83,10 @@ def test_well_formed_output_passes(type_, options, output):
         ("encoding", {"name": "ascii"}, b"a\n\xc3\xa9", "line 2", "ascii"),
     ],
 )
-def test_malformed_output_is_reported_with_its_location(type_, options, output, where, message):
+def test_malformed_output_is_reported_with_its_location(type_, options, output, location, message):
     feedback = FORMAT_CHECKERS[type_](options, output)
     assert feedback is not None
-    assert feedback.get("where", "") == where
+    assert feedback.get("location", "") == location
     assert message in feedback["message"]
 
 
@@ -111,7 +111,7 @@ def test_invalid_check_is_blamed_on_its_author(type_, options, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("type_", "expected", "found", "where", "pair"),
+    ("type_", "expected", "actual", "location", "pair"),
     [
         ("exact", b"a\nb ", b"a\nb\n", "line 2", ("b ", "b\\n")),
         ("exact", b"a\nb", b"a\n", "line 2", ("b", "")),
@@ -131,10 +131,13 @@ def test_invalid_check_is_blamed_on_its_author(type_, options, tmp_path):
         ("lines", b"\xff", b"\xfe", "line 1", (r"\xff", r"\xfe")),
     ],
 )
-def test_first_difference_is_reported(type_, expected, found, where, pair):
-    feedback = first_difference(type_, {}, expected, found)
+def test_first_difference_is_reported(type_, expected, actual, location, pair):
+    feedback = first_difference(type_, {}, expected, actual)
     assert feedback is not None
-    assert (feedback["where"], (feedback.get("expected"), feedback.get("found"))) == (where, pair)
+    assert (feedback["location"], (feedback.get("expected"), feedback.get("actual"))) == (
+        location,
+        pair,
+    )
 
 
 @pytest.mark.parametrize("depth", [1, 400])
@@ -147,7 +150,7 @@ def test_feedback_is_small_and_encodable_for_any_json_keys(depth, tmp_path):
     (tmp_path / "answer").write_text(value % 2)
     for check in (
         {"type": "json", "options": {"schema": {**tree, "$ref": "#/$defs/a"}}},
-        {"type": "json", "options": {}, "answer": "answer"},
+        {"type": "json", "options": {}, "expected": "answer"},
     ):
         feedback = run_checks([{**check, "output": "o"}], tmp_path)
         assert feedback["message"]

@@ -43,7 +43,7 @@ AGREED = certificate(
         comparator=NumbersComparator(rel=1e-6),
         done_time=NOW + 5,
         replicas=tuple(
-            a_finished_replica(n, result=a_result(text, kept=KEPT), executor=f"e{n}")
+            a_finished_replica(n, result=a_result(text, output_files=KEPT), executor=f"e{n}")
             for n, text in enumerate((b"7\n", b"8\n", b"7.0\n"))
         ),
     )

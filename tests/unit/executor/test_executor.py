@@ -63,7 +63,7 @@ def test_stored_result_is_removed_from_the_spool(cluster):
     cluster.executor({"/bin/echo": HELLO}, pushes=line)
     task_id = cluster.add()
     cluster.done(task_id)
-    line.wait_for(lambda: any((task_id, 0) in orders.stored for _, orders in line.answered))
+    line.wait_for(lambda: any((task_id, 0) in orders.acknowledged for _, orders in line.answered))
     cluster.close()
     assert list((cluster.root / "e1" / "spool").iterdir()) == []
 
@@ -106,7 +106,7 @@ def test_many_tasks_each_run_once(cluster):
 
 def add_latency(report: Report, orders: ReportResponse) -> ReportResponse:
     """Make the response look as if the round trip took one second."""
-    return msgspec.structs.replace(orders, held=orders.held - 1.0)
+    return msgspec.structs.replace(orders, held_seconds=orders.held_seconds - 1.0)
 
 
 def test_short_runs_are_batched_in_polls_and_pushes(cluster):
@@ -120,7 +120,7 @@ def test_short_runs_are_batched_in_polls_and_pushes(cluster):
     assert sum(batch_sizes) == 60
     assert max(batch_sizes) > 4
     assert len(batch_sizes) <= 30
-    assert sum(bool(report.complete) for report, _ in pushes.answered) < 60
+    assert sum(bool(report.finished) for report, _ in pushes.answered) < 60
 
 
 def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
@@ -136,7 +136,7 @@ def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
     max_prefetch = 2 * MAX_PREFETCH_PER_SLOT
     rest = [cluster.add() for _ in range(max_prefetch + 3)]
     polls.wait_for(
-        lambda: len({held.task for held in polls.sent[-1].holds} & {*rest}) == max_prefetch
+        lambda: len({held.task for held in polls.sent[-1].held_replicas} & {*rest}) == max_prefetch
     )
     waiting = {held.task for held in executor._jobs.held_replicas()} - {*slow}
     assert len(waiting) == max_prefetch
@@ -158,7 +158,9 @@ def test_long_runs_are_not_prefetched(cluster, monkeypatch):
         "accord.core.scheduling.executor.SHORT_RUN_SECONDS", 0.0
     )  # all runs are long
     polls = cluster.line()
-    polls.altered = lambda report, orders: msgspec.structs.replace(orders, held=orders.held + 1.0)
+    polls.altered = lambda report, orders: msgspec.structs.replace(
+        orders, held_seconds=orders.held_seconds + 1.0
+    )
     cluster.executor({"/bin/echo": HELLO}, slots=2, polls=polls)
     for task_id in [cluster.add() for _ in range(20)]:
         cluster.done(task_id)
@@ -177,7 +179,7 @@ def test_inputs_and_long_outputs_travel_as_blobs(cluster):
     task = cluster.done(cluster.add(spec=a_spec(execute=step, outputs=("*.bin",))))
     result = task.replicas[0].result
     assert result.execute.stdout.digest == digest
-    kept = result.kept["out.bin"]
+    kept = result.output_files["out.bin"]
     assert cluster.judicator.read_blob(kept.digest, 0, 1 << 20) == long[:70_000]
 
 
@@ -213,11 +215,11 @@ def test_an_assignment_lost_on_its_way_is_sent_again_and_run_once(cluster):
 
 def test_a_result_whose_acknowledgement_was_lost_is_repeated_and_taken_once(cluster):
     pushes = cluster.line()
-    pushes.lost = once(lambda report, orders: bool(report.complete))
+    pushes.lost = once(lambda report, orders: bool(report.finished))
     _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     task_id = cluster.add()
     task = cluster.done(task_id)
-    pushes.wait_for(lambda: sum(bool(r.complete) for r, _ in pushes.answered) == 2)
+    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.answered) == 2)
     version = cluster.judicator.get(task_id).task.version
     assert version == task.version
     assert runs_of(sandbox, "/bin/echo") == 1
@@ -225,11 +227,11 @@ def test_a_result_whose_acknowledgement_was_lost_is_repeated_and_taken_once(clus
 
 def test_a_result_that_the_store_failed_on_is_repeated(cluster):
     pushes = cluster.line()
-    failed = once(lambda report, orders: bool(report.complete))
+    failed = once(lambda report, orders: bool(report.finished))
 
     def cut(report: Report) -> Report:
         if failed(report, ReportResponse(sequence=0)):
-            return msgspec.structs.replace(report, complete=())
+            return msgspec.structs.replace(report, finished=())
         return report
 
     pushes.cut = cut
@@ -296,7 +298,7 @@ def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
     under_way, go_on = threading.Event(), threading.Event()
 
     def altered(report: Report, orders: ReportResponse) -> ReportResponse:
-        if report.complete and not under_way.is_set():
+        if report.finished and not under_way.is_set():
             under_way.set()
             assert go_on.wait(TIMEOUT_SECONDS)
         return orders
@@ -312,7 +314,7 @@ def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
     go_on.set()
     for task_id in [first, *slow]:
         cluster.done(task_id)
-    carried = [{f.task for f in report.complete} for report, _ in pushes.answered]
+    carried = [{f.task for f in report.finished} for report, _ in pushes.answered]
     assert [tasks for tasks in carried if tasks] == [{first}, {*slow}]
 
 
@@ -521,8 +523,8 @@ def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     executor, sandbox = cluster.executor(
         acts, slots=2, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS
     )
-    pushes.lost = lambda report, orders: bool(report.complete)
-    pushes.cut = lambda report: msgspec.structs.replace(report, complete=())
+    pushes.lost = lambda report, orders: bool(report.finished)
+    pushes.cut = lambda report: msgspec.structs.replace(report, finished=())
     ids = [cluster.add(**a_program("say", str(n))) for n in range(6)]
     sandbox.wait_for(lambda s: len(s.runs) == 6)
     executor.stop()
@@ -532,8 +534,8 @@ def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     _, second = cluster.executor(acts, polls=polls, pushes=replay)
     outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
     assert outputs == [str(n).encode() for n in range(6)]
-    assert {held.task for held in polls.sent[0].holds} == {*ids}
-    replay.wait_for(lambda: {k for _, o in replay.answered for k, _ in o.stored} == {*ids})
+    assert {held.task for held in polls.sent[0].held_replicas} == {*ids}
+    replay.wait_for(lambda: {k for _, o in replay.answered for k, _ in o.acknowledged} == {*ids})
     assert second.runs == []
 
 
@@ -612,7 +614,7 @@ def test_idle_executor_sends_a_heartbeat_every_third_of_a_lease(cluster):
     cluster.executor({}, polls=polls, pushes=pushes, lease=0.15, poll=TIMEOUT_SECONDS)
     pushes.wait_for(lambda: len(pushes.answered) >= 3)  # not held up by the first poll either
     assert polls.sent[0].hello is not None
-    assert all(not (r.complete or r.progress or r.output) for r, _ in pushes.answered)
+    assert all(not (r.finished or r.progress or r.output) for r, _ in pushes.answered)
 
 
 def test_completed_polls_replace_heartbeats(cluster):
@@ -727,7 +729,7 @@ def test_short_program_costs_one_push(cluster):
     pushes = cluster.line()
     cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     cluster.done(cluster.add())
-    carried = [r for r, _ in pushes.answered if r.complete or r.output or r.progress]
+    carried = [r for r, _ in pushes.answered if r.finished or r.output or r.progress]
     assert len(carried) == 1
 
 
@@ -786,7 +788,7 @@ def test_unserializable_result_is_an_error_and_frees_the_slot(cluster):
 
 def test_report_loop_survives_an_internal_error(cluster):
     pushes = cluster.line()
-    failed = once(lambda report, orders: bool(report.complete))
+    failed = once(lambda report, orders: bool(report.finished))
 
     def lost(report: Report, orders: ReportResponse) -> bool:
         if failed(report, orders):
@@ -796,7 +798,7 @@ def test_report_loop_survives_an_internal_error(cluster):
     pushes.lost = lost
     cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     cluster.done(cluster.add())
-    pushes.wait_for(lambda: sum(bool(r.complete) for r, _ in pushes.answered) == 2)
+    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.answered) == 2)
 
 
 def test_verdicts_reach_the_task(cluster):

@@ -59,7 +59,7 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
     spool.put(finished, files)
     reopened = Spool(tmp_path / "spool")
     (entry,) = reopened.restore()
-    (name,) = entry.files.values()
+    (name,) = entry.blob_files.values()
     assert reopened.file_path(entry.key, name).read_bytes() == b"y" * 100_000
 
 

@@ -80,7 +80,7 @@ def test_without_the_app_a_submission_to_a_problem_is_rejected(kernel):
     user = kernel.token("ada", Role.SUBMITTER)
     response = kernel.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=user)
     assert response.status_code == 404
-    for field, value in (("problem", "sum"), ("tests", {"problem": "sum"})):
+    for field, value in (("problem", "sum"), ("case_pack", {"problem": "sum"})):
         response = kernel.post("/api/v1/tasks", json={**PROGRAM, field: value}, token=user)
         assert response.status_code == 422
         assert field in response.json["detail"]

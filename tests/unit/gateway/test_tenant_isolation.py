@@ -49,7 +49,9 @@ def hers(site) -> dict[str, str]:
     failure = Failure(error_class=ErrorClass.BAD_INPUT, message=MARKER, started=True)
     site.executor.finish(site.executor.take(), failure)
     done = site.submit(alice, **document)
-    site.executor.finish(site.executor.take(), a_result(kept={MARKER: inline_content(LARGE)}))
+    site.executor.finish(
+        site.executor.take(), a_result(output_files={MARKER: inline_content(LARGE)})
+    )
     template = {**document, "execute": {"command": f"echo {MARKER}"}}
     batch = site.post(
         "/api/v1/batches",

@@ -261,8 +261,8 @@ def test_a_result_that_lost_every_race_is_not_acknowledged(world: JudicatorHarne
     task = world.add()
     (assigned,) = machine.take()
     world.store.losing = MAX_CAS_ATTEMPTS
-    assert machine.finish(assigned).stored == ()
-    assert machine.finish(assigned).stored == ((task.id, 0),)
+    assert machine.finish(assigned).acknowledged == ()
+    assert machine.finish(assigned).acknowledged == ((task.id, 0),)
 
 
 def test_a_result_that_the_store_failed_on_is_not_acknowledged(world: JudicatorHarness) -> None:
@@ -272,7 +272,7 @@ def test_a_result_that_the_store_failed_on_is_not_acknowledged(world: JudicatorH
     world.store.before["apply"] = raise_unavailable
     with pytest.raises(Unavailable):
         machine.finish(assigned)
-    assert len(machine.finish(assigned).stored) == 1
+    assert len(machine.finish(assigned).acknowledged) == 1
 
 
 def test_output_that_cannot_be_stored_does_not_keep_a_result_from_being_taken(
@@ -286,9 +286,9 @@ def test_output_that_cannot_be_stored_does_not_keep_a_result_from_being_taken(
     finished = FinishedReplica(
         task=task.id, number=0, registration=assigned.registration, end=a_result()
     )
-    orders = machine.report(poll=False, output=(chunk,), complete=(finished,))
+    orders = machine.report(poll=False, output=(chunk,), finished=(finished,))
     assert orders == ReportResponse(
-        sequence=orders.sequence, stored=((task.id, 0),), output_stored=False
+        sequence=orders.sequence, acknowledged=((task.id, 0),), output_stored=False
     )
 
 
@@ -297,7 +297,7 @@ def test_results_of_one_report_are_stored_in_one_call(world: JudicatorHarness) -
     world.judicator.add([a_task_request() for _ in range(50)])
     assigned = machine.take(50)
     world.store.applied.clear()
-    assert len(machine.finish(*assigned).stored) == 50
+    assert len(machine.finish(*assigned).acknowledged) == 50
     assert world.store.applied == [50]
 
 
@@ -312,14 +312,14 @@ def test_oversized_result_moves_to_the_blob_store(world: JudicatorHarness) -> No
         f"out/{n:03d}": a_result(bytes([n]) * MAX_INLINE_STREAM_BYTES).contents()[0]
         for n in range(30)
     }
-    machine.finish(assignment, end=a_result(b"small", kept=files))
+    machine.finish(assignment, end=a_result(b"small", output_files=files))
     result = world.judicator.get(task.id).task.replicas[0].result
     assert result is not None
     inline = [c for c in result.contents() if c.inline is not None]
     assert sum(c.size for c in inline) <= MAX_INLINE_TOTAL_BYTES
     assert a_result(b"small").contents()[0] in inline
     for n in range(30):
-        file = result.kept[f"out/{n:03d}"]
+        file = result.output_files[f"out/{n:03d}"]
         data = file.inline or world.judicator.read_blob(file.digest, 0, 1 << 20)
         assert data == bytes([n]) * MAX_INLINE_STREAM_BYTES
 
@@ -350,8 +350,8 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: Judicat
                 for a in orders.assign
             ]
             for _ in range(2):
-                done = machine.report(poll=False, complete=(*ended, *killed))
-            for key in done.stored:
+                done = machine.report(poll=False, finished=(*ended, *killed))
+            for key in done.acknowledged:
                 machine.held.pop(key, None)
             accepted[number] += [a.task.id for a in orders.assign]
 

@@ -177,7 +177,7 @@ def test_push_and_poll_may_reach_different_judicators(pair: Pair) -> None:
     pair.add()
     (assigned,) = machine.take()
     switch_to(machine, pair.second)
-    assert machine.finish(assigned).stored == ((assigned.task.id, assigned.number),)
+    assert machine.finish(assigned).acknowledged == ((assigned.task.id, assigned.number),)
     switch_to(machine, pair.first)
     assert machine.poll(vacant=2).cancel == ()
 

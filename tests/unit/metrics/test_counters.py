@@ -79,7 +79,7 @@ class Service(Channel):
 
     def send(self, call, arguments):
         self._clock.advance(6.0)
-        return ReportResponse(sequence=1, held=5.0) if call.name == "report" else None
+        return ReportResponse(sequence=1, held_seconds=5.0) if call.name == "report" else None
 
 
 def test_the_time_for_which_a_judicator_held_a_call_does_not_count():

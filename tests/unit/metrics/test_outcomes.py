@@ -67,9 +67,9 @@ def test_a_run_whose_verdict_is_tried_again_is_neither_a_success_nor_our_failure
     machine = world.machine(network=True)
     world.add(network=True)
     refused = ExceptionInfo(
-        type="ConnectionRefusedError", kinds=("ConnectionRefusedError", "OSError")
+        type="ConnectionRefusedError", classes=("ConnectionRefusedError", "OSError")
     )
-    step = StepResult(exit_code=1, wall_time=0.5, raised=refused)
+    step = StepResult(exit_code=1, wall_time=0.5, exception=refused)
     finish_after(world, machine, 1.0, a_result(verdict=Verdict.RUNTIME_ERROR, execute=step))
     found = told(world.judicator.collect_metrics())
     assert found["accord_replicas_total retried"] == 1

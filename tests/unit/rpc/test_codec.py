@@ -139,7 +139,8 @@ def test_idl_structs_match_the_port_structs(type_):
     wire = {spec[1] for spec in getattr(THRIFT_MODULE, type_.__name__).thrift_spec.values()}
     ours = {f.name for f in msgspec.structs.fields(type_)}
     renamed = {"inline": {"data"}, "next": {"cursor"}, "end": {"result", "failure"}}
-    renamed["public"] = {"strangers"}  # a keyword in many languages
+    renamed["public"] = {"is_public"}  # a keyword in many languages
+    renamed["exception"] = {"exception_info"}  # a keyword in Thrift
     assert wire == set().union(*(renamed.get(name, {name}) for name in ours))
 
 
@@ -242,8 +243,8 @@ def test_binary_output_round_trips():
     blob = bytes(range(256)) * 10
     end = Result(verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=inline_content(blob)))
     finished = FinishedReplica(task=ID, number=0, registration=RegistrationId("s1"), end=end)
-    (decoded,) = round_trip("report", a_report(complete=(finished,)))
-    assert decoded.complete[0].end.execute.stdout.inline == blob
+    (decoded,) = round_trip("report", a_report(finished=(finished,)))
+    assert decoded.finished[0].end.execute.stdout.inline == blob
 
 
 # -- bad values ---------------------------------------------------------------------------
@@ -283,28 +284,31 @@ def error_for_message(message: bytes) -> AccordError | None:
         (a_wire_report(registration="s" * 129), "report.registration"),
         (a_wire_report(wait=float("nan")), "report.wait"),
         (a_wire_report(wait=float("inf")), "report.wait"),
-        (a_wire_report(holds=[a_wire_held(), a_wire_held(task="1")]), "report.holds[1].task"),
-        (a_wire_report(holds=[a_wire_held(phase=99)]), "report.holds[0].phase"),
-        (a_wire_report(holds=[a_wire_held(number=None)]), "report.holds[0].number"),
+        (
+            a_wire_report(held_replicas=[a_wire_held(), a_wire_held(task="1")]),
+            "report.held_replicas[1].task",
+        ),
+        (a_wire_report(held_replicas=[a_wire_held(phase=99)]), "report.held_replicas[0].phase"),
+        (a_wire_report(held_replicas=[a_wire_held(number=None)]), "report.held_replicas[0].number"),
         (
             a_wire_report(
-                complete=[
+                finished=[
                     THRIFT_MODULE.FinishedReplica(
                         task=ID,
                         number=0,
                         registration="s",
                         started=True,
                         result=THRIFT_MODULE.Result(
-                            verdict=1, kept={"a": THRIFT_MODULE.Content(digest="x", size=1)}
+                            verdict=1, output_files={"a": THRIFT_MODULE.Content(digest="x", size=1)}
                         ),
                     )
                 ]
             ),
-            "report.complete[0].result.kept.a.digest",
+            "report.finished[0].result.output_files.a.digest",
         ),
         (
             a_wire_report(
-                complete=[
+                finished=[
                     THRIFT_MODULE.FinishedReplica(
                         task=ID,
                         number=0,
@@ -315,7 +319,7 @@ def error_for_message(message: bytes) -> AccordError | None:
                     )
                 ]
             ),
-            "report.complete[0].failure",
+            "report.finished[0].failure",
         ),
     ],
 )
@@ -395,25 +399,25 @@ def test_many_tasks_are_refused_on_both_sides(name, about):
     arguments = [*about.values(), [a_new_task()] * 101, *([True] if about else [])]
     with pytest.raises(Invalid) as raised:
         METHODS[name].encode_request(1, arguments)
-    assert raised.value.fields["most"] == 100
+    assert raised.value.fields["limit"] == 100
     payload = getattr(THRIFT_MODULE.Judicator, f"{name}_args")(**about)
     payload.tasks = [serialization.encode(a_new_task())] * 101
     payload.close = True
     error = error_for_payload(payload, name)
     assert isinstance(error, Invalid)
-    assert error.fields["most"] == 100
+    assert error.fields["limit"] == 100
 
 
 def test_oversized_task_error_names_the_limit():
     with pytest.raises(TooLarge) as raised:
         METHODS["add"].encode_request(1, [[a_new_task(name="x" * (1 << 20))]])
-    assert raised.value.fields["bound"] == 1 << 20
+    assert raised.value.fields["limit"] == 1 << 20
 
 
 def test_oversized_message_error_names_the_limit():
     with pytest.raises(TooLarge) as raised:
         METHODS["write_blob"].encode_request(1, ["up", 0, b"x" * MAX_FRAME_BYTES])
-    assert raised.value.fields["bound"] == MAX_FRAME_BYTES
+    assert raised.value.fields["limit"] == MAX_FRAME_BYTES
 
 
 def test_oversized_blob_chunk_error_names_the_limit():
@@ -422,13 +426,13 @@ def test_oversized_blob_chunk_error_names_the_limit():
     )
     error = error_for_payload(payload, "write_blob")
     assert isinstance(error, TooLarge)
-    assert error.fields["bound"] == 1 << 20
+    assert error.fields["limit"] == 1 << 20
 
 
 def test_oversized_string_error_names_the_limit():
     error = error_for_payload(THRIFT_MODULE.Judicator.explain_args(id="0" * 100_000), "explain")
     assert isinstance(error, TooLarge)
-    assert error.fields["bound"] == 1 << 16
+    assert error.fields["limit"] == 1 << 16
 
 
 @pytest.mark.parametrize(
@@ -587,7 +591,7 @@ VALID_MESSAGES = [
         1,
         [
             a_report(
-                holds=(
+                held_replicas=(
                     HeldReplica(
                         task=ID, number=1, registration=RegistrationId("s"), phase=Phase.RUNNING
                     ),

@@ -131,7 +131,7 @@ def _run_code_response(task: Task, fetch_files: list[str]) -> dict[str, Any]:
     result = result_of(task)
     if result is None:
         return {"status": "SandboxError", "message": explain_missing_result(task), "files": {}}
-    outputs = {path: result.kept.get(path.removeprefix("./")) for path in fetch_files}
+    outputs = {path: result.output_files.get(path.removeprefix("./")) for path in fetch_files}
     return {
         **_execution_info(result),
         "executor_pod_name": None,

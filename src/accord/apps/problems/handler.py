@@ -231,7 +231,7 @@ class ProblemHandler(ProblemCalls):
             items={
                 task_id: tuple(case.verdict for case in result.cases)
                 for task_id, result in results.items()
-                if result and not result.many
+                if result and not result.spilled_cases
             }
         )
 
@@ -259,7 +259,7 @@ class ProblemHandler(ProblemCalls):
         return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
 
     def _has_files(self, task: Task) -> bool:
-        contents = replace(task.spec, tests=None).contents
+        contents = replace(task.spec, case_pack=None).contents
         blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
 

@@ -230,7 +230,7 @@ def build_entry(
         title=version.title,
         version=version.number,
         latest_version=max(version.number, previous.latest_version if previous else 0),
-        case_count=tests.number,
+        case_count=tests.case_count,
         points=tests.points,
         opens=version.opens,
         closes=version.closes,
@@ -289,7 +289,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         else version.requires,
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
-        tests=version.tests,
+        case_pack=version.tests,
     )
 
 

@@ -27,13 +27,13 @@ class SubmissionPolicy(TaskPolicy):
     """Teachers see the submissions to their problems; only they may remove or repeat counted attempts."""
 
     def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
-        tests = task.spec.tests
+        tests = task.spec.case_pack
         return tests is not None and teaches_problem(
             caller, ProblemName(tests.problem), tests.owner
         )
 
     def check_purge(self, caller: Caller, task: Task) -> None:
-        tests = task.spec.tests
+        tests = task.spec.case_pack
         if tests and _has_attempt_limit(caller, tests.problem):
             raise _attempt_locked_error(tests.problem, "purge")
 

@@ -273,7 +273,7 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("time", format_seconds(task.wall_time)),
         ("CPU time", format_seconds(task.cpu_time)),
         ("memory", format_size(task.peak_memory)),
-        ("written", format_size(task.written)),
+        ("written", format_size(task.bytes_written)),
         ("added", task.add_time),
         ("done", task.done_time),
         ("runs", len(task.replicas)),

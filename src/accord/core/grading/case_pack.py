@@ -99,13 +99,13 @@ def make_pack_ref(
     case_limits = [case.limits for case in tests.cases if case.limits]
     return CasePackRef(
         pack=pack,
-        number=len(tests.cases),
+        case_count=len(tests.cases),
         points=max_points(tests),
         limits=fieldwise_max(case_limits) if case_limits else None,
         check_seconds=max_check_seconds(
             (*tests.check, tests.expected) if tests.expected else tests.check, tests.interactor
         ),
-        beside=tests.interactor.execute.limits.memory if tests.interactor else 0,
+        interactor_memory=tests.interactor.execute.limits.memory if tests.interactor else 0,
         problem=problem,
         version=version,
     )
@@ -160,7 +160,7 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
 
     For a problem, the submitter's own checks are discarded: their checker could leak hidden test cases.
     """
-    if spec.tests and spec.tests.problem:
+    if spec.case_pack and spec.case_pack.problem:
         spec = replace(spec, check=(), expected=None, interactor=None)
     source, expected = spec.source, tests.expected or spec.expected
     if tests.files:
@@ -175,7 +175,7 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
         check=tests.check or spec.check,
         expected=expected,
         interactor=tests.interactor or spec.interactor,
-        tests=None,
+        case_pack=None,
     )
 
 

@@ -71,16 +71,16 @@ def max_passes(spec: Spec) -> int:
 
 def number_of_cases(spec: Spec) -> int:
     """Return the number of test cases, inline or in a pack; 0 for a task without test cases."""
-    return spec.tests.number if spec.tests else len(spec.cases)
+    return spec.case_pack.case_count if spec.case_pack else len(spec.cases)
 
 
 def limits_per_run(spec: Spec) -> tuple[Limits, ...]:
     """Return the limits of each run of the execute step. For a pack, these are upper bounds."""
-    if spec.tests:
-        default, case_limits = spec.execute.limits, spec.tests.limits
+    if spec.case_pack:
+        default, case_limits = spec.execute.limits, spec.case_pack.limits
         return (
             fieldwise_max((default, case_limits)) if case_limits else default,
-        ) * spec.tests.number
+        ) * spec.case_pack.case_count
     if not spec.cases:
         return (spec.execute.limits,)
     return tuple(case.limits or spec.execute.limits for case in spec.cases)
@@ -111,8 +111,8 @@ def case_points(case: Case, run: CaseResult) -> float:
 
 def score_of(spec: Spec, result: Result | None) -> tuple[float, float] | None:
     """Return (points earned, maximum points), or None if the task has no test cases."""
-    if spec.tests:
-        return (result.points or 0.0) if result else 0.0, spec.tests.points
+    if spec.case_pack:
+        return (result.points or 0.0) if result else 0.0, spec.case_pack.points
     if not spec.cases:
         return None
     earned = sum(points_per_case(spec, result)) if result else 0.0
@@ -174,12 +174,12 @@ def combine_case_results(
         exit_code=steps[deciding].exit_code,
         signal=steps[deciding].signal,
         limit=steps[deciding].limit,
-        raised=steps[deciding].raised,
+        exception=steps[deciding].exception,
         wall_time=sum(step.wall_time for step in steps),
         cpu_time=sum(step.cpu_time for step in steps),
         peak_memory=max(step.peak_memory for step in steps),
         processes=max(step.processes for step in steps),
-        written=sum(step.written for step in steps),
+        bytes_written=sum(step.bytes_written for step in steps),
         stdout=stdout,
         stderr=stderr,
         stdout_truncated=any(step.stdout_truncated for step in steps),
@@ -196,14 +196,14 @@ def combine_case_results(
 
 def count_cases(result: Result) -> tuple[int, int]:
     """Return (test cases run, test cases passed)."""
-    if result.many:
-        return result.many.ran, result.many.right
+    if result.spilled_cases:
+        return result.spilled_cases.ran, result.spilled_cases.passed
     return len(result.cases), sum(case.verdict is Verdict.OK for case in result.cases)
 
 
 def spec_index_of(cases: Sequence[CaseResult], index: int) -> int:
     """Return the zero-based index in the spec of the test case whose result is ``cases[index]``."""
-    spec_index = cases[index].place
+    spec_index = cases[index].index
     return index if spec_index is None else spec_index
 
 
@@ -216,16 +216,16 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
     """Return a result that refers to ``file`` for its test cases, and keeps only some inline, failures
     first.
     """
-    indexed = [replace(case, place=index) for index, case in enumerate(cases)]
+    indexed = [replace(case, index=index) for index, case in enumerate(cases)]
     inline = sorted(indexed, key=lambda case: case.verdict is Verdict.OK)[:MAX_INLINE_CASES]
     verdicts = hashlib.sha256(" ".join(case.verdict for case in cases).encode())
     spilled = SpilledCases(
         ran=len(cases),
-        right=sum(case.verdict is Verdict.OK for case in cases),
+        passed=sum(case.verdict is Verdict.OK for case in cases),
         verdicts=Digest(verdicts.hexdigest()),
         file=file,
     )
-    return replace(result, cases=limit_total_feedback(inline), many=spilled)
+    return replace(result, cases=limit_total_feedback(inline), spilled_cases=spilled)
 
 
 def limit_total_feedback(
@@ -247,5 +247,5 @@ def drop_oversized_feedback(feedback: Feedback | None) -> Feedback | None:
 def _feedback_chars(feedback: Feedback | None) -> int:
     if feedback is None:
         return 0
-    texts = (feedback.message, feedback.where, feedback.expected, feedback.found)
+    texts = (feedback.message, feedback.location, feedback.expected, feedback.actual)
     return sum(len(text) for text in texts if text)

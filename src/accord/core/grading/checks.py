@@ -164,7 +164,7 @@ def encode_checker_input(checks: Sequence[Check]) -> bytes:
                 "options": check.options,
                 "output": output_path(check.config),
                 **(
-                    {"answer": expected_output_path(index)}
+                    {"expected": expected_output_path(index)}
                     if check.expected_output is not None
                     else {}
                 ),
@@ -191,7 +191,7 @@ def check_seconds_per_run(spec: Spec) -> float:
     deadline.
     """
     inline_seconds = max_check_seconds(checks_of(spec), spec.interactor)
-    return inline_seconds + (spec.tests.check_seconds if spec.tests else 0.0)
+    return inline_seconds + (spec.case_pack.check_seconds if spec.case_pack else 0.0)
 
 
 def max_check_seconds(
@@ -252,8 +252,8 @@ def _parse_report(check: Check, report: Mapping[str, str]) -> CheckResult:
         raise Invalid(
             f"The check {check.type} does not work: {report['invalid']}", field=check.field
         )
-    if "unable" in report:
-        raise SandboxError(report["unable"])
+    if "unsupported" in report:
+        raise SandboxError(report["unsupported"])
     feedback = Feedback(
         check=check.type, **{name: text[:MAX_FEEDBACK_CHARS] for name, text in report.items()}
     )

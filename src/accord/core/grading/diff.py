@@ -19,7 +19,7 @@ _CHARS_NEEDING_QUOTES = frozenset(" ,:;.")
 
 if TYPE_CHECKING:  # Python 3.8 cannot evaluate these
     Difference = dict[str, str]
-    """The fields of a Feedback except ``check``; ``where``, ``expected`` and ``found`` may be absent."""
+    """The fields of a Feedback except ``check``; ``location``, ``expected`` and ``actual`` may be absent."""
     DiffFunction = Callable[[Mapping[str, Any], bytes, bytes], Difference | None]
 
 
@@ -30,7 +30,7 @@ def first_difference(
     correct.
 
     >>> first_difference("tokens", {}, b"1 2\n3\n", b"1 2 4")
-    {'message': 'Word 3 differs: expected 3, got 4.', 'where': 'word 3', 'expected': '3', 'found': '4'}
+    {'message': 'Word 3 differs: expected 3, got 4.', 'location': 'word 3', 'expected': '3', 'actual': '4'}
     >>> first_difference("numbers", {"abs": 0.1}, b"1 2", b"1.05 2")
     >>> first_difference("tokens", {"ignore_case": True}, b"YES", b"Yes")
     """
@@ -41,27 +41,27 @@ def first_difference(
 
 def make_feedback(
     message: str,
-    where: str = "",
+    location: str = "",
     *,
     expected: str | None = None,
-    found: str | None = None,
+    actual: str | None = None,
     quoted: bool = True,
 ) -> Difference:
     """Build feedback whose message is a complete sentence.
 
-    >>> make_feedback("Line 2 differs", "line 2", expected="a b", found="")["message"]
+    >>> make_feedback("Line 2 differs", "line 2", expected="a b", actual="")["message"]
     'Line 2 differs: expected “a b”, got “”.'
     """
-    values = {"expected": expected, "found": found}
+    values = {"expected": expected, "actual": actual}
     parts = {name: text for name, text in values.items() if text is not None}
     omit_quotes = not quoted or all(
         text and not set(text) & _CHARS_NEEDING_QUOTES for text in parts.values()
     )
     details = ", ".join(
-        f"{'got' if name == 'found' else name} {text if omit_quotes else f'“{text}”'}"
+        f"{'got' if name == 'actual' else name} {text if omit_quotes else f'“{text}”'}"
         for name, text in parts.items()
     )
-    return {"message": f"{message}{details and ': '}{details}.", "where": where, **parts}
+    return {"message": f"{message}{details and ': '}{details}.", "location": location, **parts}
 
 
 def excerpt(text: bytes | str) -> str:
@@ -107,7 +107,7 @@ def _diff_exact(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
         f"Line {line} differs (byte {offset + 1} of the output)",
         f"line {line}",
         expected=excerpt(lines[0].replace(b"\\", rb"\\")),
-        found=excerpt(lines[1].replace(b"\\", rb"\\")),
+        actual=excerpt(lines[1].replace(b"\\", rb"\\")),
     )
 
 
@@ -148,15 +148,15 @@ def _first_mismatch(
     same: Callable[[bytes, bytes], bool],
 ) -> Difference | None:
     for number, (expected, actual) in enumerate(pairs, start=1):
-        name, where = f"{unit.capitalize()} {number}", f"{unit} {number}"
+        name, location = f"{unit.capitalize()} {number}", f"{unit} {number}"
         if actual is None:
-            return make_feedback(f"{name} is missing", where, expected=excerpt(expected or b""))
+            return make_feedback(f"{name} is missing", location, expected=excerpt(expected or b""))
         if expected is None:
             message = f"The output is too long. {name} should not be there"
-            return make_feedback(message, where, found=excerpt(actual))
+            return make_feedback(message, location, actual=excerpt(actual))
         if not same(expected, actual):
             return make_feedback(
-                f"{name} differs", where, expected=excerpt(expected), found=excerpt(actual)
+                f"{name} differs", location, expected=excerpt(expected), actual=excerpt(actual)
             )
     return None
 
@@ -166,7 +166,7 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
     if expected_value is compare.NOT_JSON:
         raise ValueError("The expected output is not one JSON value.")
     if actual_value is compare.NOT_JSON:
-        return make_feedback("The output is not one JSON value", found=excerpt(actual))
+        return make_feedback("The output is not one JSON value", actual=excerpt(actual))
     stack = [("$", expected_value, actual_value)]
     while stack:  # iterative, because untrusted JSON may be nested deeply
         path, left, right = stack.pop()
@@ -174,7 +174,7 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
         if children is None:
             location, values = (
                 shorten_json_path(path),
-                {"expected": _describe_json(left), "found": _describe_json(right)},
+                {"expected": _describe_json(left), "actual": _describe_json(right)},
             )
             return make_feedback(
                 f"The value at {location} differs", location, quoted=False, **values

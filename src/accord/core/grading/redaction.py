@@ -28,19 +28,19 @@ replace = msgspec.structs.replace
 
 def is_problem_author(user: UserName, task: Task | NewTask) -> bool:
     """Return whether this user created the problem that the task was submitted to."""
-    tests = task.spec.tests
+    tests = task.spec.case_pack
     return tests is not None and bool(tests.problem) and tests.owner == user
 
 
 def redact_hidden_cases(task: Task) -> Task:
     """Return the task as its submitter may see it. A task without hidden test cases is returned unchanged."""
-    tests = task.spec.tests
+    tests = task.spec.case_pack
     if tests is None or not tests.problem or tests.pack == EMPTY_CONTENT:
         return task
     comparison = task.comparison and replace(task.comparison, message="")
     return replace(
         task,
-        spec=replace(task.spec, tests=replace(tests, pack=EMPTY_CONTENT)),
+        spec=replace(task.spec, case_pack=replace(tests, pack=EMPTY_CONTENT)),
         replicas=tuple(_redact_replica(replica, tests) for replica in task.replicas),
         comparison=comparison,
     )
@@ -55,11 +55,11 @@ def _redact_replica(replica: Replica, tests: CasePackRef) -> Replica:
 def _redact_result(result: Result, tests: CasePackRef) -> Result:
     cases = [
         replace(
-            case, place=spec_index_of(result.cases, n), feedback=_public_feedback(case.feedback)
+            case, index=spec_index_of(result.cases, n), feedback=_public_feedback(case.feedback)
         )
         for n, case in enumerate(result.cases)
     ]
-    samples = tuple(case for case in cases if (case.place or 0) < tests.samples)
+    samples = tuple(case for case in cases if (case.index or 0) < tests.samples)
     decided_by_sample = bool(samples) and cases[deciding_case_index(cases)] in samples
     show_feedback = decided_by_sample or tests.show == SHOW_DIFFERENCES
     hidden = [
@@ -69,12 +69,12 @@ def _redact_result(result: Result, tests: CasePackRef) -> Result:
         result,
         execute=result.execute
         and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
-        kept={},
+        output_files={},
         dropped_output_files=(),
         feedback=_public_feedback(result.feedback) if show_feedback else None,
         cases=(*samples, *hidden),
-        many=replace(result.many, file=EMPTY_CONTENT)
-        if result.many and tests.show != SHOW_SCORE
+        spilled_cases=replace(result.spilled_cases, file=EMPTY_CONTENT)
+        if result.spilled_cases and tests.show != SHOW_SCORE
         else None,
     )
 
@@ -94,12 +94,12 @@ def _redact_step(
         step,
         exit_code=step.exit_code if decided_by_sample else None,
         signal=step.signal if decided_by_sample else None,
-        raised=step.raised if decided_by_sample else None,
+        exception=step.exception if decided_by_sample else None,
         wall_time=_round_time(step.wall_time),
         cpu_time=_round_time(step.cpu_time),
         peak_memory=_round_up_to_mib(step.peak_memory),
         processes=0,
-        written=0,
+        bytes_written=0,
         stdout=step.stdout if step.stdout.size <= stdout_end else EMPTY_CONTENT,
         stderr=step.stderr if step.stderr.size <= stderr_end else EMPTY_CONTENT,
     )
@@ -112,7 +112,7 @@ def _redact_case(case: CaseResult) -> CaseResult:
         wall_time=_round_time(case.wall_time),
         cpu_time=_round_time(case.cpu_time),
         peak_memory=_round_up_to_mib(case.peak_memory),
-        place=case.place,
+        index=case.index,
     )
 
 
@@ -128,4 +128,4 @@ def _round_up_to_mib(size: int) -> int:
 
 def has_hidden_cases(task: Task) -> bool:
     """Return whether the task's test cases belong to a problem."""
-    return task.spec.tests is not None and bool(task.spec.tests.problem)
+    return task.spec.case_pack is not None and bool(task.spec.case_pack.problem)

@@ -76,16 +76,16 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
     )
     feedback = _sanitize_feedback(result)
-    output_files = _requested_files(result.kept, spec)
-    points = _clamp(result.points or 0.0, spec.tests.points) if spec.tests else None
-    spilled = _sanitize_spilled_cases(result.many, len(runs))
+    output_files = _requested_files(result.output_files, spec)
+    points = _clamp(result.points or 0.0, spec.case_pack.points) if spec.case_pack else None
+    spilled = _sanitize_spilled_cases(result.spilled_cases, len(runs))
     unchanged = (
         points == result.points
-        and spilled is result.many
+        and spilled is result.spilled_cases
         and compiled is result.compile
         and executed is result.execute
         and feedback is result.feedback
-        and output_files is result.kept
+        and output_files is result.output_files
     )
     if unchanged and not result.cases:
         return result
@@ -103,9 +103,9 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         execute=executed,
         feedback=feedback,
         cases=cases,
-        kept=output_files,
+        output_files=output_files,
         points=points,
-        many=spilled,
+        spilled_cases=spilled,
     )
 
 
@@ -113,8 +113,8 @@ def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> Sp
     """Drop an unexpected summary, and count no test case as passed if its numbers are impossible."""
     if spilled is None or case_count <= MAX_INLINE_CASES:
         return None
-    is_consistent = 0 <= spilled.right <= spilled.ran <= case_count
-    return spilled if is_consistent else replace(spilled, ran=case_count, right=0)
+    is_consistent = 0 <= spilled.passed <= spilled.ran <= case_count
+    return spilled if is_consistent else replace(spilled, ran=case_count, passed=0)
 
 
 def _requested_files(files: Mapping[str, Content], spec: Spec) -> Mapping[str, Content]:
@@ -153,14 +153,14 @@ def _sanitize_case(case: CaseResult, step: StepResult | None) -> CaseResult:
         _clamp_offsets(case.stderr, step.stderr),
     )
     share = case.share if 0 <= case.share <= 1 else 0.0  # also catches NaN
-    index = None if case.place is None else max(0, case.place)
+    index = None if case.index is None else max(0, case.index)
     return replace(
         case,
         stdout=stdout,
         stderr=stderr,
         feedback=_sanitize_feedback(case),
         share=share,
-        place=index,
+        index=index,
     )
 
 
@@ -170,9 +170,9 @@ def _clamp_offsets(offsets: tuple[int, int], stream: Content) -> tuple[int, int]
 
 
 def _truncate_exception(step: StepResult | None) -> StepResult | None:
-    if step is None or step.raised is None:
+    if step is None or step.exception is None:
         return step
-    return replace(step, raised=truncate_exception_info(step.raised))
+    return replace(step, exception=truncate_exception_info(step.exception))
 
 
 def _clamp_times(result: TimedT, runs: Sequence[Limits], cores: int, elapsed: float) -> TimedT:

@@ -149,8 +149,8 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
         _check_single_line("assimilate.options", name, _MAX_LABEL_CHARS)
         _check_single_line("assimilate.options", value, _MAX_OPTION_CHARS)
     for dependency in spec.after:
-        if dependency.folder:
-            check_path(dependency.folder, "after.folder")
+        if dependency.directory:
+            check_path(dependency.directory, "after.directory")
     for tag in spec.requires.tags:
         ids.validate_name(tag, "requires.tags")
     _check_language_version(spec)
@@ -316,7 +316,7 @@ def _check_public(spec: Spec) -> None:
             "or do not make it public.",
             field="public",
         )
-    if spec.tests and spec.tests.problem:
+    if spec.case_pack and spec.case_pack.problem:
         raise Invalid(
             "A submission to a problem cannot be public, because volunteers would see the test "
             "cases. Do not make it public.",
@@ -338,7 +338,7 @@ def _check_live_input(spec: Spec) -> None:
     redundancy = spec.redundancy
     conflicting_fields = {
         "execute.stdin": spec.execute.stdin,
-        "cases": spec.cases or spec.tests,
+        "cases": spec.cases or spec.case_pack,
         "redundancy": max(redundancy.min_quorum, redundancy.target_replicas) > 1,
         **auxiliary_programs(spec),
     }
@@ -456,7 +456,7 @@ def _check_output_checks(spec: Spec) -> None:
         )
     if isinstance(spec.redundancy.comparator, FilesComparator):
         _check_compared_files(spec.redundancy.comparator.paths, spec.outputs)
-    if max_passes(spec) > 1 and not (spec.cases or spec.tests):
+    if max_passes(spec) > 1 and not (spec.cases or spec.case_pack):
         raise Invalid(
             "Only cases can have several passes. Put the input into cases.", field="cases"
         )
@@ -481,7 +481,7 @@ def _check_expected(spec: Spec) -> None:
         expected is None
         or expected.text is not None
         or isinstance(expected, CustomChecker)
-        or spec.tests
+        or spec.case_pack
     ):
         return
     if not any(case.expected is not None for case in spec.cases):

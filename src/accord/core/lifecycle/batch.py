@@ -96,16 +96,16 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     reduce: NewTask | None = None
     stays_open: bool = False
     on_finish: Assimilation | None = None
-    told: bool = False
+    on_finish_notified: bool = False
     """True once ``on_finish`` has been notified."""
     version: int = 1
     total: int = 0
     """The number of tasks that the template expands to, or that have been added so far."""
-    taken: int = 0
+    generated: int = 0
     """The number of tasks stored so far. The rest, up to ``total``, have yet to be generated."""
     row_offset: int = 0
     """The byte offset of the next task's row in the parameter table's blob."""
-    changed: float = 0.0
+    last_added_at: float = 0.0
     """When tasks were last added."""
     closed: float | None = None
     """When the batch stopped accepting tasks."""
@@ -120,7 +120,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     omitted: int = 0
     """The number of result files and lines that did not fit into the reduce task's data."""
     done: float | None = None
-    awaited: bool = False
+    has_dependents: bool = False
     """True if dependent tasks have yet to be notified of the batch's end."""
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
@@ -209,9 +209,9 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     """Store time, for computing rates and durations."""
     reduce_status: Status | None = None
     """The status of the reduce task, if any. Not set in lists."""
-    followers: tuple[TaskId, ...] = ()
+    dependents: tuple[TaskId, ...] = ()
     """Some of the tasks that depend on the batch. Not set in lists."""
-    why: str = ""
+    explanation: str = ""
     """A short explanation of the status and of what happens next."""
 
 
@@ -237,15 +237,15 @@ def due_thresholds(batch: Batch) -> DueThresholds:
     if batch.purging:
         return DueThresholds(open=ALWAYS_DUE)
     if batch.done is not None:
-        needs_assimilator_call = batch.on_finish is not None and not batch.told
+        needs_assimilator_call = batch.on_finish is not None and not batch.on_finish_notified
         return (
             DueThresholds(open=ALWAYS_DUE)
-            if batch.awaited or needs_assimilator_call
+            if batch.has_dependents or needs_assimilator_call
             else DueThresholds()
         )
     if batch.cancel_requested_at or batch.retry_before is not None or batch.reduce_task:
         return DueThresholds(open=ALWAYS_DUE)
-    if batch.taken < batch.total:
+    if batch.generated < batch.total:
         return DueThresholds(pending=batch.cushion // 2)
     return DueThresholds(open=0) if batch.closed is not None else DueThresholds()
 
@@ -272,19 +272,19 @@ class BatchStep(enum.StrEnum):
 
 def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> BatchStep:
     """Return the next action. ``reduce_done`` is true if the reduce task, if any, is done or deleted."""
-    if batch.done is not None and batch.awaited:
+    if batch.done is not None and batch.has_dependents:
         return BatchStep.NOTIFY_DEPENDENTS
     if batch.purging:
         return BatchStep.PURGE
     if batch.done is not None:
-        needs_assimilator_call = batch.on_finish is not None and not batch.told
+        needs_assimilator_call = batch.on_finish is not None and not batch.on_finish_notified
         return BatchStep.CALL_ASSIMILATOR if needs_assimilator_call else BatchStep.NOTHING
     if batch.cancel_requested_at is not None:
         running = counters.open > 0 or (batch.reduce_task is not None and not reduce_done)
         return BatchStep.CANCEL if running else BatchStep.MARK_DONE
     if batch.retry_before is not None:
         return BatchStep.RETRY
-    if batch.taken < batch.total:
+    if batch.generated < batch.total:
         needs_more_tasks = counters.pending <= batch.cushion // 2
         return BatchStep.GENERATE if needs_more_tasks else BatchStep.NOTHING
     if batch.closed is None or counters.open:
@@ -303,7 +303,7 @@ def status_of_batch(batch: Batch, counters: BatchCounters) -> BatchStatus:
         return BatchStatus.DONE
     if batch.closed is None:
         return BatchStatus.RECEIVING
-    if batch.taken < batch.total or counters.open or batch.retry_before is not None:
+    if batch.generated < batch.total or counters.open or batch.retry_before is not None:
         return BatchStatus.RUNNING
     return BatchStatus.FINISHING if batch.reduce else BatchStatus.RUNNING
 
@@ -342,7 +342,7 @@ def _explain_receiving(view: BatchView) -> str:
 
 
 def _explain_running(view: BatchView) -> str:
-    batch, ungenerated = view.batch, view.batch.total - view.batch.taken
+    batch, ungenerated = view.batch, view.batch.total - view.batch.generated
     text = _describe_progress(view)
     if batch.retry_before is not None:
         return f"{text} The failed tasks are being submitted again."
@@ -389,7 +389,7 @@ def _explain_done(view: BatchView) -> str:
 
 
 def _explain_cancelled(view: BatchView) -> str:
-    ungenerated = view.batch.total - view.batch.taken
+    ungenerated = view.batch.total - view.batch.generated
     text = f"It was cancelled after {view.counters.done:,} tasks."
     return f"{text} {ungenerated:,} more tasks were never created." if ungenerated else text
 

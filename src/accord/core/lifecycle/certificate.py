@@ -176,13 +176,13 @@ def statement_of(task: Task, key: bytes, issued: float) -> Statement:
         result=result_digest(result),
         verdict=result.verdict,
         stdout=_piece(step.stdout) if step else None,
-        kept={path: _piece(content) for path, content in result.kept.items()},
+        kept={path: _piece(content) for path, content in result.output_files.items()},
         comparator=told(task.spec.redundancy.comparator),
         quorum=quorum_of(task),
         majority=_majority(task),
         agreed=len(_agreeing(task)),
         runs=tuple(_run(r, r.sent_time) for r in task.replicas if r.sent_time is not None),
-        judged_by=task.judged_by,
+        judged_by=task.compared_by,
         disputed_by=task.disputed_by,
         added=task.add_time,
         decided=task.done_time,
@@ -202,7 +202,11 @@ def result_digest(result: Result) -> Digest:
     Neither time nor usage, standard error, or what the compile step printed.
     """
     step = result.execute
-    verdicts = result.many.verdicts if result.many else [case.verdict for case in result.cases]
+    verdicts = (
+        result.spilled_cases.verdicts
+        if result.spilled_cases
+        else [case.verdict for case in result.cases]
+    )
     cases = {"cases": verdicts} if verdicts else {}
     return _digest(
         {
@@ -211,7 +215,7 @@ def result_digest(result: Result) -> Digest:
             "exit_code": step.exit_code if step else None,
             "signal": step.signal if step else None,
             "stdout": _piece(step.stdout) if step else None,
-            "kept": {path: _piece(content) for path, content in result.kept.items()},
+            "kept": {path: _piece(content) for path, content in result.output_files.items()},
         }
     )
 

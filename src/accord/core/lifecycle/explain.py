@@ -129,7 +129,7 @@ def redact_executors(task: Task) -> Task:
         task,
         replicas=tuple(replace(replica, **blank_fields) for replica in task.replicas),
         comparison=comparison_run,
-        judged_by=None,
+        compared_by=None,
         disputed_by=None,
         hr_class="",
     )
@@ -555,8 +555,8 @@ def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str
     network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF
     if network_off or (not task.spec.network and _has_network_error(step)):
         return " It tried to use the network, but the network is off for this task."
-    if step.raised is not None:
-        exception_text = excerpt(f"{step.raised.type}: {step.raised.message}".rstrip(": "))
+    if step.exception is not None:
+        exception_text = excerpt(f"{step.exception.type}: {step.exception.message}".rstrip(": "))
         return f" It raised {exception_text.rstrip('.')}. See stderr for the traceback."
     stream = "compile_stderr" if step_name == "compile step" else "stderr"
     return f" See {stream} for details."

@@ -23,15 +23,15 @@ class HistoryEvent(msgspec.Struct, frozen=True, kw_only=True):
     executor: ExecutorName | None
     event: str
     """``ready``, ``held``, ``sent``, ``killed``, ``late``, or the replica's outcome."""
-    why: str
+    description: str
 
 
 class TimeBreakdown(msgspec.Struct, frozen=True, kw_only=True):
     """The seconds that a task spent in each phase. They add up to ``total``. None means unknown."""
 
-    waiting: float | None = None
+    pending: float | None = None
     """Until the first replica was sent to an executor."""
-    earlier: float | None = None
+    earlier_attempts: float | None = None
     """From then until the displayed replica was sent, if others failed or were sent before it."""
     fetching: float | None = None
     """Fetching files and preparing the sandbox."""
@@ -56,14 +56,14 @@ def time_breakdown(task: Task) -> TimeBreakdown:
         return TimeBreakdown(total=total)
     waiting, earlier = min(sent_times) - task.add_time, replica.sent_time - min(sent_times)
     if result is None:
-        return TimeBreakdown(waiting=waiting, earlier=earlier, total=total)
+        return TimeBreakdown(pending=waiting, earlier_attempts=earlier, total=total)
     compile_step, execute_step = result.compile, result.execute
     compiling = compile_step.wall_time if compile_step and not compile_step.cached else 0.0
     running = execute_step.wall_time if execute_step else 0.0
     accounted = waiting + earlier + result.fetch_time + compiling + running
     return TimeBreakdown(
-        waiting=waiting,
-        earlier=earlier,
+        pending=waiting,
+        earlier_attempts=earlier,
         fetching=result.fetch_time,
         compiling=compiling,
         running=running,
@@ -76,13 +76,13 @@ def _replica_events(task: Task, replica: Replica) -> Iterator[HistoryEvent]:
     def event(time: float, kind: str, why: str) -> HistoryEvent:
         executor = replica.executor
         return HistoryEvent(
-            time=time, replica=replica.number, executor=executor, event=kind, why=why
+            time=time, replica=replica.number, executor=executor, event=kind, description=why
         )
 
     if replica.not_before and replica.state is ReplicaState.UNSENT:
         yield event(replica.not_before, "held", "It is sent at this time at the earliest.")
     else:
-        yield event(replica.since or task.add_time, "ready", "It was ready to be sent.")
+        yield event(replica.ready_time or task.add_time, "ready", "It was ready to be sent.")
     if replica.sent_time is not None:
         time_allowed = format_rough_duration(
             (replica.report_deadline or replica.sent_time) - replica.sent_time

@@ -144,7 +144,7 @@ def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrig
         batch=origin.batch,
         parameters=origin.parameters,
         reduces=origin.reduces,
-        ended=fit_outcomes(origin.ended),
+        dependency_outcomes=fit_outcomes(origin.ended),
     )
 
 
@@ -252,7 +252,7 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
     if replica.state is ReplicaState.OVER and (task.error_mask or task.canonical is not None):
         return "too late: the task no longer wants a result"
     over = _end_replica(replica, now, received_time=now)
-    if isinstance(event.end, Result) and task.spec.tests and event.end.points is None:
+    if isinstance(event.end, Result) and task.spec.case_pack and event.end.points is None:
         event = replace(event, end=_EXECUTOR_TOO_OLD)
     if isinstance(event.end, Result):
         elapsed = now - (replica.sent_time or now)
@@ -394,7 +394,7 @@ def _abandon_comparison(task: Task, now: float, policy: Policy) -> Task | str:
     run = task.comparison
     if run is None or run.state is not ComparisonState.UNSENT:
         return "no comparison run is waiting to be sent"
-    if now < run.since + policy.unsendable_after:
+    if now < run.ready_time + policy.unsendable_after:
         return "not waiting for long enough"
     return replace(
         task, comparison=comparison.abandon(run, "No executor could compare the results.", policy)
@@ -473,7 +473,7 @@ def _on_dependent_added(
 ) -> Task | str:
     if is_done(task):
         return "already done"
-    return task if task.awaited else replace(task, awaited=True)
+    return task if task.has_dependents else replace(task, has_dependents=True)
 
 
 def _on_dependency_ended(
@@ -481,13 +481,13 @@ def _on_dependency_ended(
 ) -> Task | str:
     if event.end.id not in {dependency.id for dependency in unfinished_dependencies(task)}:
         return "it does not wait for that"
-    return replace(task, ended=fit_outcomes((*task.ended, event.end)))
+    return replace(task, dependency_outcomes=fit_outcomes((*task.dependency_outcomes, event.end)))
 
 
 def _on_dependents_notified(
     task: Task, _event: DependentsNotified, _now: float, _policy: Policy
 ) -> Task | str:
-    return replace(task, awaited=False) if task.awaited else task
+    return replace(task, has_dependents=False) if task.has_dependents else task
 
 
 def _on_assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:

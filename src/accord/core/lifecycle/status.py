@@ -231,7 +231,7 @@ def completion_of(task: Task) -> DependencyOutcome:
     task = redact_hidden_cases(task)
     status, result = status_of(task), result_of(task)
     failed = "" if status is Status.SUCCESS else status.replace("_", " ")
-    return DependencyOutcome(id=task.id, failed=failed, files=result.kept if result else {})
+    return DependencyOutcome(id=task.id, failed=failed, files=result.output_files if result else {})
 
 
 def displayed_replica(task: Task) -> Replica | None:
@@ -261,7 +261,7 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
     replica = displayed_replica(task)
     result = replica.result if replica and task.canonical is not None else None
     step = displayed_step(result) if result else None
-    tests = task.spec.tests if task.spec.tests and task.spec.tests.problem else None
+    tests = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
     return TaskSummary(
         id=task.id,
         user=task.user,
@@ -289,7 +289,7 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
 
 
 def _score(task: Task, result: Result) -> float | None:
-    if task.spec.tests:
+    if task.spec.case_pack:
         return result.points
     return sum(points_per_case(task.spec, result)) if task.spec.cases else None
 
@@ -407,15 +407,15 @@ def _failure_signature(failure: FailureKind, replica: Replica, cause: str) -> st
     constant part.
     """
     step = replica.result.execute if replica.result else None
-    if step is not None and step.raised is not None:
-        frames = step.raised.frames
+    if step is not None and step.exception is not None:
+        frames = step.exception.frames
         user_frame = next((f for f in reversed(frames) if "/lib/python" not in f.file), None)
         location = (
             f"{user_frame.file.rpartition('/')[2]}:{user_frame.function}:{user_frame.line}"
             if user_frame
             else ""
         )
-        return f"{step.raised.type} {location}"
+        return f"{step.exception.type} {location}"
     return f"{failure.code} {_VARIABLE_PARTS_PATTERN.sub('#', cause)}"
 
 

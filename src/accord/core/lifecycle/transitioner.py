@@ -323,17 +323,17 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
         return task
     attempt = failures.next_attempt(task, policy)
     returned = [r for r in task.replicas if was_handed_back(r)]
-    returns = 1 + returned[-1].returns if returned else 0
+    returns = 1 + returned[-1].handbacks if returned else 0
     delay = max(attempt.delay, failures.delay_after_handbacks(returns, policy))
     first_number = 1 + max((r.number for r in task.replicas), default=-1)
     created = [
         Replica(
             number=first_number + i,
             not_before=now + delay if delay else 0.0,
-            since=now,
+            ready_time=now,
             priority=priority_boost(counts, policy),
             memory=attempt.memory,
-            returns=returns,
+            handbacks=returns,
             handed_back_by=returned[-1].executor if returned else None,
         )
         for i in range(needed)
@@ -354,7 +354,7 @@ def priority_boost(counts: ReplicaCounts, policy: Policy) -> int:
 def end_backoffs(task: Task, now: float, _policy: Policy) -> Task:
     """T11: make replicas whose backoff has elapsed sendable."""
     ready = [
-        replace(r, not_before=0.0, since=now)
+        replace(r, not_before=0.0, ready_time=now)
         for r in task.replicas
         if r.state is ReplicaState.UNSENT and 0 < r.not_before <= now
     ]
@@ -445,7 +445,7 @@ def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
     """
     if (
         task.assimilate_state is not Stage.DONE
-        or task.awaited
+        or task.has_dependents
         or now < files_expire_at(task, policy)
     ):
         return task
@@ -469,7 +469,7 @@ def task_expires_at(task: Task) -> float:
     ttl = task.spec.ttl
     if ttl is None or task.batch is not None or task.assimilate_state is not Stage.DONE:
         return NEVER
-    if task.awaited:  # notify dependent tasks first
+    if task.has_dependents:  # notify dependent tasks first
         return NEVER
     return NEVER if task.done_time is None else task.done_time + ttl
 
@@ -678,10 +678,10 @@ def _comparison_violation(task: Task) -> str:
     if run is None:
         return ""
     if (run.state is ComparisonState.IN_PROGRESS) != (
-        run.executor is not None and run.answer is None
+        run.executor is not None and run.result is None
     ):
         return "a comparison run is on an executor exactly while in progress or answered"
-    if run.answer is not None and run.state is not ComparisonState.OVER:
+    if run.result is not None and run.state is not ComparisonState.OVER:
         return "a comparison run is answered, yet not over"
     return ""
 

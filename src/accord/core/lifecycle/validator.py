@@ -113,7 +113,7 @@ class TaskComparison:
         return replicas_agree(self._comparator, first.result, second.result, self._max_parse_bytes)
 
     def _reported_unreadable(self, number: int) -> bool:
-        comparison_result = self._comparison_run.answer if self._comparison_run else None
+        comparison_result = self._comparison_run.result if self._comparison_run else None
         return comparison_result is not None and number in comparison_result.unreadable
 
 
@@ -243,7 +243,9 @@ def _on_consensus(
     task = replace(
         replace_replicas(task, validated),
         canonical=canonical.number,
-        judged_by=task.comparison.executor if task.comparison and task.comparison.answer else None,
+        compared_by=task.comparison.executor
+        if task.comparison and task.comparison.result
+        else None,
         need_validate=False,
         assimilate_state=Stage.READY,
         transition_time=NEVER,
@@ -389,7 +391,7 @@ def unreadable_reason(
     if result.verdict is not Verdict.OK:
         return ""
     if isinstance(comparator, FilesComparator):
-        missing = [path for path in comparator.paths if path not in result.kept]
+        missing = [path for path in comparator.paths if path not in result.output_files]
         return f"The file {missing[0]} is missing." if missing else ""
     if isinstance(comparator, JsonComparator):
         text = _inline_stdout(result, max_bytes)
@@ -419,7 +421,7 @@ def _termination_key(result: Result) -> tuple[object, ...]:
     limit.
     """
     step = result.execute
-    spilled_verdicts = result.many.verdicts if result.many else None
+    spilled_verdicts = result.spilled_cases.verdicts if result.spilled_cases else None
     cases = (result.points, spilled_verdicts, *(case.verdict for case in result.cases))
     if step is None:
         return (result.verdict, "compile", cases)
@@ -440,7 +442,10 @@ def _compares_output_on_failure(comparator: Comparator, result: Result) -> bool:
 
 def _outputs_key(result: Result) -> tuple[object, ...]:
     """Return the digests of stdout and the output files. Stderr and compiler messages are ignored."""
-    return (_stdout_key(result), {path: content.digest for path, content in result.kept.items()})
+    return (
+        _stdout_key(result),
+        {path: content.digest for path, content in result.output_files.items()},
+    )
 
 
 def _stdout_key(result: Result) -> tuple[object, ...]:
@@ -469,10 +474,15 @@ def _compare_files(
     """Compare the listed files. If one is missing, compare all outputs instead: a missing file proves
     nothing.
     """
-    both_have_files = all(path in first.kept and path in second.kept for path in comparator.paths)
+    both_have_files = all(
+        path in first.output_files and path in second.output_files for path in comparator.paths
+    )
     if not both_have_files:
         return _outputs_key(first) == _outputs_key(second)
-    return all(first.kept[path].digest == second.kept[path].digest for path in comparator.paths)
+    return all(
+        first.output_files[path].digest == second.output_files[path].digest
+        for path in comparator.paths
+    )
 
 
 def _compare_by_program(

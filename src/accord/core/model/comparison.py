@@ -60,7 +60,7 @@ def request_run(
     one.
     """
     if previous is None:
-        return ComparisonRun(candidates=candidates, since=now)
+        return ComparisonRun(candidates=candidates, ready_time=now)
     if previous.state is ComparisonState.IN_PROGRESS:
         return previous  # results that arrived meanwhile go into the next run
     if previous.state is ComparisonState.UNSENT:
@@ -72,7 +72,7 @@ def request_run(
     return ComparisonRun(
         number=previous.number,
         candidates=candidates,
-        since=now,
+        ready_time=now,
         attempts=previous.attempts,
         message=previous.message,
         failed_on=previous.failed_on,
@@ -111,7 +111,7 @@ def record_result(run: ComparisonRun, result: ComparisonResult) -> ComparisonRun
         groups += [members] if members else []
     unreadable = tuple(n for n in run.candidates if n in ungrouped and n in result.unreadable)
     sanitized = ComparisonResult(groups=tuple(groups), unreadable=unreadable)
-    return replace(run, state=ComparisonState.OVER, deadline=None, answer=sanitized)
+    return replace(run, state=ComparisonState.OVER, deadline=None, result=sanitized)
 
 
 def record_failure(run: ComparisonRun, message: str, now: float, policy: Policy) -> ComparisonRun:
@@ -163,16 +163,16 @@ def requeue(run: ComparisonRun) -> ComparisonRun:
 def results_agree(run: ComparisonRun | None, first: int, second: int) -> bool | None:
     """Return whether two replicas' results are equal, or None if the run has not compared them.
 
-    >>> answer = ComparisonResult(groups=((0, 2), (1,)))
-    >>> run = ComparisonRun(candidates=(0, 1, 2), state=ComparisonState.OVER, answer=answer)
+    >>> result = ComparisonResult(groups=((0, 2), (1,)))
+    >>> run = ComparisonRun(candidates=(0, 1, 2), state=ComparisonState.OVER, result=result)
     >>> results_agree(run, 0, 2), results_agree(run, 0, 1), results_agree(run, 0, 3)
     (True, False, None)
     """
-    if run is None or run.answer is None:
+    if run is None or run.result is None:
         return None
     if first not in run.candidates or second not in run.candidates:
         return None
-    return first == second or any(first in group and second in group for group in run.answer.groups)
+    return first == second or any(first in group and second in group for group in run.result.groups)
 
 
 def is_expired(run: ComparisonRun | None, now: float) -> bool:
@@ -244,7 +244,10 @@ def _candidate_files(task: Task, run: ComparisonRun) -> Mapping[str, Content]:
             continue
         files[f"{RESULTS_DIR}/{number}/stdout"] = result.execute.stdout
         files.update(
-            {f"{RESULTS_DIR}/{number}/outputs/{path}": file for path, file in result.kept.items()}
+            {
+                f"{RESULTS_DIR}/{number}/outputs/{path}": file
+                for path, file in result.output_files.items()
+            }
         )
     return files
 

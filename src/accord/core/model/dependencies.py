@@ -36,14 +36,14 @@ def is_blocked(task: Task) -> bool:
 
 def unfinished_dependencies(task: Task) -> list[Dependency]:
     """Return the dependencies whose outcome the task has not recorded yet."""
-    ended = {outcome.id for outcome in task.ended}
+    ended = {outcome.id for outcome in task.dependency_outcomes}
     return [dependency for dependency in task.spec.after if dependency.id not in ended]
 
 
 def failed_dependency(task: Task) -> DependencyOutcome | None:
     """Return the first outcome that prevents the task from ever starting, or None."""
     must_succeed = {dependency.id for dependency in task.spec.after if dependency.on == "success"}
-    failed = (outcome for outcome in task.ended if outcome.failed)
+    failed = (outcome for outcome in task.dependency_outcomes if outcome.failed)
     return next(
         (
             outcome
@@ -79,7 +79,7 @@ def dependency_holder(dependency_id: str) -> ExecutorName:
 def dependency_holders(task: Task, *, done: bool) -> set[ExecutorName]:
     """Return the task's holders other than executors."""
     if done:
-        return {NOTIFY_DEPENDENTS_HOLDER} if task.awaited else set()
+        return {NOTIFY_DEPENDENTS_HOLDER} if task.has_dependents else set()
     return (
         {dependency_holder(dependency.id) for dependency in unfinished_dependencies(task)}
         if is_blocked(task)
@@ -91,9 +91,9 @@ def spec_with_dependency_files(task: Task) -> Spec:
     """Return the spec with its dependencies' output files added. The task's own files take precedence."""
     if not task.spec.after:
         return task.spec
-    directories = {dependency.id: dependency.folder.strip("/") for dependency in task.spec.after}
+    directories = {dependency.id: dependency.directory.strip("/") for dependency in task.spec.after}
     files: dict[str, Content] = {}
-    for outcome in task.ended:
+    for outcome in task.dependency_outcomes:
         directory = directories.get(outcome.id, "")
         files |= {
             f"{directory}/{path}" if directory else path: file

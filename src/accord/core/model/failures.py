@@ -84,7 +84,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_failure_kinds(
         FailureSource.CHECK,
         Verdict.WRONG_ANSWER,
-        ("answer", "wrong_answer", "The output is not the expected one."),
+        ("expected", "wrong_answer", "The output is not the expected one."),
     ),
     *_failure_kinds(
         FailureSource.CHECK,
@@ -279,8 +279,8 @@ def classify_result(result: Result, *, network: bool) -> FailureKind | None:
     step = result.execute or result.compile or StepResult()
     if step.limit is not None and (failure := _find_kind(FailureSource.LIMIT, step.limit)):
         return failure
-    if step.raised is not None:
-        failure = _classify_exception(step.raised)
+    if step.exception is not None:
+        failure = _classify_exception(step.exception)
         return (
             NETWORK_OFF
             if failure.failure_class is ErrorClass.NETWORK_FAIL and not network
@@ -307,7 +307,7 @@ for _kind in FAILURE_KINDS:
 
 
 def _classify_exception(exception: ExceptionInfo) -> FailureKind:
-    for class_name in (*exception.kinds, "any"):
+    for class_name in (*exception.classes, "any"):
         for failure in _KINDS_BY_EXCEPTION.get(class_name, ()):
             if failure.message_contains in exception.message:
                 return failure
@@ -372,7 +372,7 @@ def truncate_exception_info(exception: ExceptionInfo) -> ExceptionInfo:
     return ExceptionInfo(
         type=exception.type[:_MAX_TYPE_CHARS],
         message=exception.message[:_MAX_MESSAGE_CHARS],
-        kinds=tuple(kind[:_MAX_TYPE_CHARS] for kind in exception.kinds[:_MAX_CLASSES]),
+        classes=tuple(kind[:_MAX_TYPE_CHARS] for kind in exception.classes[:_MAX_CLASSES]),
         frames=tuple(
             StackFrame(
                 file=frame.file[-_MAX_PATH_CHARS:],
@@ -482,8 +482,8 @@ def _count_failures_for_rule(task: Task, name: str) -> int:
 
 def describe_failure(failure: FailureKind, result: Result) -> str:
     step = result.execute or result.compile
-    if step is not None and step.raised is not None:
-        return f"{step.raised.type}: {step.raised.message}"[:500].rstrip(": ")
+    if step is not None and step.exception is not None:
+        return f"{step.exception.type}: {step.exception.message}"[:500].rstrip(": ")
     if step is not None and step.exit_code and step.limit is None:
         return f"It ended with exit code {step.exit_code}."
     return failure.description
@@ -557,10 +557,10 @@ def _add_jitter(task: Task, count: int, delay: float, policy: Policy) -> float:
 
 def _retry_memory(task: Task, rule: RetryRule) -> int:
     """Return the memory limit for a retry: the previous one times the rule's factor, in whole MiB."""
-    if rule.memory <= 1:
+    if rule.memory_factor <= 1:
         return max((r.memory for r in task.replicas), default=0)
     previous = max([task.spec.execute.limits.memory, *(r.memory for r in task.replicas)])
-    return max(previous, min(int(previous * rule.memory) // _MIB * _MIB, rule.max_memory))
+    return max(previous, min(int(previous * rule.memory_factor) // _MIB * _MIB, rule.max_memory))
 
 
 def with_memory(spec: Spec, memory: int) -> Spec:

@@ -74,13 +74,13 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: ReplicaState = ReplicaState.UNSENT
     not_before: float = 0.0
     """While unsent: when its backoff ends, or 0 if it may be sent now."""
-    since: float = 0.0
+    ready_time: float = 0.0
     """When it became ready to be sent: at its creation, or at the end of its backoff."""
     priority: int = 0
     """Added to the task's priority, so that retries can go first and to reliable executors (T11)."""
     memory: int = 0
     """The execute step's memory limit in bytes, if it exceeds the spec's."""
-    returns: int = 0
+    handbacks: int = 0
     """The number of replicas in a row that were handed back before this one replaced them."""
     handed_back_by: ExecutorName | None = None
     """The executor that handed back the last of them."""
@@ -145,7 +145,7 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
     candidates: tuple[int, ...] = ()
     """The numbers of the replicas to compare, the canonical one first."""
     state: ComparisonState = ComparisonState.UNSENT
-    since: float = 0.0
+    ready_time: float = 0.0
     """When it was requested."""
     attempts: int = 0
     """The number of runs for this task that were lost or failed."""
@@ -155,7 +155,7 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
     registration: RegistrationId | None = None
     sent_time: float | None = None
     deadline: float | None = None
-    answer: ComparisonResult | None = None
+    result: ComparisonResult | None = None
     """Set only if the run is over and produced a result."""
     message: str = ""
     """Why the last attempt produced no result."""

@@ -72,7 +72,7 @@ class ExceptionInfo(msgspec.Struct, frozen=True, kw_only=True):
     type: str
     """The class name, qualified with its module."""
     message: str = ""
-    kinds: tuple[str, ...] = ()
+    classes: tuple[str, ...] = ()
     """The names of its class and base classes, most specific first."""
     frames: tuple[StackFrame, ...] = ()
     """Outermost first. A long traceback keeps only its first and last frames."""
@@ -90,7 +90,7 @@ class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Bytes, for the whole process tree if a cgroup measures it, otherwise from sampled RSS."""
     processes: int = 0
     """The peak number of processes; 0 if not measured."""
-    written: int = 0
+    bytes_written: int = 0
     """Bytes that its processes wrote to any destination; 0 if not measured."""
     limit: str | None = None
     """The name of the limit that was hit, a field of Limits."""
@@ -100,7 +100,7 @@ class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     stderr_truncated: bool = False
     cached: bool = False
     """True if the executor reused an identical earlier compile step. The other fields describe that run."""
-    raised: ExceptionInfo | None = None
+    exception: ExceptionInfo | None = None
     """The uncaught exception, if a Python program reported one."""
 
 
@@ -111,11 +111,11 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
     """The type of the check."""
     message: str
     """A complete human-readable sentence, with the location and what was expected."""
-    where: str = ""
+    location: str = ""
     """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
     """The expected value at that location, if known. Truncated."""
-    found: str | None = None
+    actual: str | None = None
     """The actual value at that location."""
 
 
@@ -135,7 +135,7 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     feedback: Feedback | None = None
     share: float = 1.0
     """The fraction of its points that the checker awarded, from 0 to 1."""
-    place: int | None = None
+    index: int | None = None
     """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
 
 
@@ -144,7 +144,7 @@ class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
 
     ran: int
     """The number of test cases that ran."""
-    right: int
+    passed: int
     """The number of test cases with the verdict ok."""
     verdicts: Digest
     """The SHA-256 of all verdicts, for comparing two results."""
@@ -158,7 +158,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     verdict: Verdict
     compile: StepResult | None = None
     execute: StepResult | None = None
-    kept: Mapping[str, Content] = {}
+    output_files: Mapping[str, Content] = {}
     """Output files by path. Paths are relative and never contain ``..``."""
     dropped_output_files: tuple[str, ...] = ()
     """Paths that matched ``outputs`` but were over the caps or not regular files."""
@@ -166,10 +166,10 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """The reason for wrong_answer or format_error. With test cases, that of the first failure."""
     cases: tuple[CaseResult, ...] = ()
     """The test cases that ran. The execute step has their concatenated output and total times."""
-    many: SpilledCases | None = None
+    spilled_cases: SpilledCases | None = None
     """Set if there are too many test cases for ``cases``, which then has only some, failures first."""
     points: float | None = None
-    """The score, if the test cases are in a pack (``Spec.tests``)."""
+    """The score, if the test cases are in a pack (``Spec.case_pack``)."""
     fetch_time: float = 0.0
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
 
@@ -178,8 +178,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
         for step in (self.compile, self.execute):
             if step:
                 contents += step.stdout, step.stderr
-        contents += self.kept.values()
-        return [*contents, self.many.file] if self.many else contents
+        contents += self.output_files.values()
+        return [*contents, self.spilled_cases.file] if self.spilled_cases else contents
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):

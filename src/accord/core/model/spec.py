@@ -314,7 +314,7 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
 
     pack: Content
     """The blob."""
-    number: int
+    case_count: int
     """The number of test cases."""
     points: float
     """The total points of all test cases."""
@@ -322,7 +322,7 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The field-wise maximum of the test cases' own limits."""
     check_seconds: float = 0.0
     """The maximum seconds that the pack's checks may take for one run."""
-    beside: int = 0
+    interactor_memory: int = 0
     """The memory limit in bytes of the pack's interactor, which runs alongside the program."""
     problem: str = ""
     """The problem that the test cases belong to, which makes them hidden. Empty for the submitter's own."""
@@ -425,7 +425,7 @@ class Dependency(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the task or batch."""
     on: Annotated[str, constraint(enum=("success", "end"))] = "success"
     """With success, this task fails unless the dependency succeeds. With end, any outcome will do."""
-    folder: Annotated[str, constraint(maxLength=200)] = ""
+    directory: Annotated[str, constraint(maxLength=200)] = ""
     """The directory that receives the dependency's output files. Defaults to the working directory."""
 
 
@@ -442,7 +442,7 @@ class RetryRule(msgspec.Struct, frozen=True, kw_only=True):
     """The preferred executor for a retry. The preference is dropped if that executor is gone or stays
     busy.
     """
-    memory: Annotated[float, constraint(minimum=1, maximum=16)] = 1.0
+    memory_factor: Annotated[float, constraint(minimum=1, maximum=16)] = 1.0
     """The factor by which the memory limit grows with each retry."""
     max_memory: Annotated[int, constraint(minimum=0)] = 0
     """The most bytes that the memory limit may grow to. Defaults to the maximum for a task."""
@@ -491,7 +491,7 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """
     cases: Annotated[tuple[Case, ...], constraint(maxItems=MAX_CASES)] = ()
     """Test cases. The program is compiled once and run for each."""
-    tests: CasePackRef | None = None
+    case_pack: CasePackRef | None = None
     """Test cases that are stored in a blob. Set by Accord."""
     stop_at_failure: bool = False
     """Skip the remaining test cases after the first failure."""

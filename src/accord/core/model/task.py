@@ -98,17 +98,17 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The current quorum, if it differs from the spec's (S3); see ``quorum_of``."""
     hr_class: str = ""
     """The homogeneous redundancy class: the platform that all its replicas must run on (S1, T8)."""
-    barred: tuple[ExecutorName, ...] = ()
+    excluded_executors: tuple[ExecutorName, ...] = ()
     """Executors that it must not be sent to. For an audit, those that already returned a result."""
     disputed_by: TaskId | None = None
     """The audit that contradicts its result."""
-    judged_by: ExecutorName | None = None
+    compared_by: ExecutorName | None = None
     """The executor of the comparison run that chose the canonical result, if one did."""
     comparison: ComparisonRun | None = None
     """The comparison run that validation waits for, or whose result it uses."""
-    ended: tuple[DependencyOutcome, ...] = ()
+    dependency_outcomes: tuple[DependencyOutcome, ...] = ()
     """The outcomes of the dependencies that are done."""
-    awaited: bool = False
+    has_dependents: bool = False
     """True if it has dependents that have not yet been notified that it is done."""
     replicas: tuple[Replica, ...] = ()
 
@@ -139,11 +139,11 @@ def quorum_of(task: Task) -> int:
 
 def input_contents(task: Task) -> tuple[Content, ...]:
     """Return the contents in the task's spec, and the output files of its dependencies."""
-    if not task.ended:
+    if not task.dependency_outcomes:
         return task.spec.contents
     return (
         *task.spec.contents,
-        *(file for outcome in task.ended for file in outcome.files.values()),
+        *(file for outcome in task.dependency_outcomes for file in outcome.files.values()),
     )
 
 

@@ -88,7 +88,7 @@ def requirement_class(task: Task) -> RequirementClass:
     )
     return (
         _with_exclusions(needs, task, excludes_its_executor)
-        if len(task.replicas) > 1 or task.barred
+        if len(task.replicas) > 1 or task.excluded_executors
         else needs
     )
 
@@ -112,8 +112,8 @@ def next_sendable_class(task: Task) -> RequirementClass | None:
 def pending_since(task: Task) -> float:
     """Return since when the sendable replica or comparison run has been waiting for an executor (T6)."""
     if task.comparison is not None and task.comparison.sendable:
-        return task.comparison.since
-    times = [t for r in task.replicas for t in (r.since, r.sent_time, r.over_time) if t]
+        return task.comparison.ready_time
+    times = [t for r in task.replicas for t in (r.ready_time, r.sent_time, r.over_time) if t]
     return max(task.add_time, *times, 0.0)
 
 
@@ -126,11 +126,13 @@ def _with_exclusions(
         if distinct != "none"
         else []
     )
-    if not excluding and not task.barred:
+    if not excluding and not task.excluded_executors:
         return needs
     return msgspec.structs.replace(
         needs,
-        executors=tuple(sorted({*task.barred, *(r.executor for r in excluding if r.executor)})),
+        executors=tuple(
+            sorted({*task.excluded_executors, *(r.executor for r in excluding if r.executor)})
+        ),
         owners=tuple(sorted({r.owner for r in excluding if r.owner}))
         if distinct == "owner"
         else (),
@@ -175,7 +177,7 @@ def reserved_memory(spec: Spec) -> int:
 def _concurrent_memory(spec: Spec) -> int:
     """Return the combined memory limit of the program and its interactor, in bytes."""
     interactor_memory = spec.interactor.execute.limits.memory if spec.interactor else 0
-    interactor_memory += spec.tests.beside if spec.tests else 0
+    interactor_memory += spec.case_pack.interactor_memory if spec.case_pack else 0
     return spec.execute.limits.memory + interactor_memory
 
 
@@ -339,7 +341,7 @@ def is_excluded(task: Task, executor: ExecutorName, owner: str = "") -> bool:
     """Return whether the executor is barred, or it or its owner already has a replica that must be
     distinct.
     """
-    return executor in task.barred or any(
+    return executor in task.excluded_executors or any(
         excludes_its_executor(r) and _is_same_source(task, r, executor, owner)
         for r in task.replicas
     )
@@ -381,9 +383,9 @@ def _is_same_source(task: Task, replica: Replica, executor: str | None, owner: s
 
 def _keeps_handing_back(task: Task, executor: ExecutorName, now: float) -> bool:
     return any(
-        r.returns >= HANDBACKS_BEFORE_BACKOFF
+        r.handbacks >= HANDBACKS_BEFORE_BACKOFF
         and r.handed_back_by == executor
-        and now < r.since + AVOIDANCE_TIMEOUT_SECONDS
+        and now < r.ready_time + AVOIDANCE_TIMEOUT_SECONDS
         for r in task.replicas
         if r.state is ReplicaState.UNSENT
     )

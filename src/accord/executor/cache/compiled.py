@@ -39,7 +39,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "data",
         "outputs",
         "cases",
-        "tests",  # their files are part of the source by then
+        "case_pack",  # their files are part of the source by then
         "stop_at_failure",
         "check",
         "expected",
@@ -68,7 +68,7 @@ class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Verdict
     step: StepResult
     """Without its streams."""
-    streams: tuple[int, int]
+    stream_sizes: tuple[int, int]
     """Bytes of stdout and stderr."""
 
     @property
@@ -92,7 +92,7 @@ class CachedCompile:
 
     def streams(self) -> Iterator[Iterator[bytes]]:
         """Yield the chunks of stdout, then those of stderr. Exhaust each before reading the next."""
-        for size in self.entry.streams:
+        for size in self.entry.stream_sizes:
             yield read_fd_chunks(self._fd, size)
 
     def restore_into(self, sandbox: Sandbox) -> None:
@@ -166,7 +166,7 @@ class CompileCache:
         entry = CompileEntry(
             verdict=verdict,
             step=msgspec.structs.replace(step, stdout=EMPTY_CONTENT, stderr=EMPTY_CONTENT),
-            streams=(streams[0].size, streams[1].size),
+            stream_sizes=(streams[0].size, streams[1].size),
         )
         try:
             with closing(self._serialize_item(entry, sandbox, streams)) as item:

@@ -273,8 +273,8 @@ class MultiCaseRun(ReplicaRun):
         return self._disk_bytes
 
     def _open_sandbox(self) -> Sandbox:
-        if self._spec.tests is not None:
-            self._load_pack(self._spec.tests)
+        if self._spec.case_pack is not None:
+            self._load_pack(self._spec.case_pack)
         self._disk_bytes = max(
             self._disk_bytes, *(limits.disk for limits in limits_per_run(self._spec))
         )
@@ -287,7 +287,9 @@ class MultiCaseRun(ReplicaRun):
         self._test_set = self._job.pack.tests
         self.is_problem = bool(pack_ref.problem)
         if self.is_problem:
-            self.hidden_indexes = frozenset(range(pack_ref.number)) - sample_indexes(self._test_set)
+            self.hidden_indexes = frozenset(range(pack_ref.case_count)) - sample_indexes(
+                self._test_set
+            )
         self._spec = expand_spec(self._spec, self._test_set)
         self._task = replace(self._task, spec=self._spec)
         self.assignment = replace(self.assignment, task=self._task)
@@ -322,7 +324,7 @@ class MultiCaseRun(ReplicaRun):
         points = earned_points(self._test_set, self._results) if self._test_set else None
         return replace(
             result,
-            kept=self._output_files,
+            output_files=self._output_files,
             dropped_output_files=tuple(self._dropped_paths),
             points=points,
         )
@@ -400,7 +402,10 @@ class MultiCaseRun(ReplicaRun):
         """Add a test case's output files under its own directory, within the limits for the whole task."""
         settings, prefix = self._context.settings, f"{len(self._results) + 1}/"
         output_files, dropped = self._output_files, self._dropped_paths
-        entries = (*result.kept.items(), *((path, None) for path in result.dropped_output_files))
+        entries = (
+            *result.output_files.items(),
+            *((path, None) for path in result.dropped_output_files),
+        )
         if not entries:
             return
         name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(

@@ -84,7 +84,7 @@ class CheckedRun(ReplicaRun):
         requested = checks.plan_checks(self._spec, self._points)
         if check_result.verdict is Verdict.OK and requested:
             self._enter_phase(Phase.CHECKING)
-            check_result = self._check_output(requested, result.kept) or check_result
+            check_result = self._check_output(requested, result.output_files) or check_result
         self.score_fraction = check_result.share
         return replace(result, verdict=check_result.verdict, feedback=check_result.feedback)
 

@@ -218,7 +218,7 @@ class ReplicaRun:
             verdict=verdict,
             compile=compiled,
             execute=executed,
-            kept=output_files,
+            output_files=output_files,
             dropped_output_files=dropped,
         )
 
@@ -354,7 +354,7 @@ class ReplicaRun:
         )
         if command_result.crash_record and command_result.exit_code:
             result = msgspec.structs.replace(
-                result, raised=parse_exception_info(command_result.crash_record, secrets)
+                result, exception=parse_exception_info(command_result.crash_record, secrets)
             )
         return result, verdict
 
@@ -658,7 +658,7 @@ def _step_result(result: CommandResult, stdout: Content, stderr: Content) -> Ste
         cpu_time=result.cpu_time,
         peak_memory=result.peak_memory,
         processes=result.processes,
-        written=result.written,
+        bytes_written=result.bytes_written,
         limit=result.limit,
         stdout=stdout,
         stderr=stderr,

@@ -294,7 +294,7 @@ def _require_complete(batch: Batch, task_count: int) -> Batch:
             f"The batch {batch.id} with this key was closed or cancelled with {batch.total} of these "
             f"{task_count} tasks. Submit the other tasks with another key.",
             batch=batch.id,
-            taken=batch.total,
+            generated=batch.total,
         )
     return batch
 
@@ -498,7 +498,7 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
         updated_batch = judicator.replace_tasks(
             batch.id, apply_edits(old_tasks, read_changes(request) or {})
         ).batch
-        until = until or format_timestamp(updated_batch.changed - TIME_RESOLUTION_SECONDS)
+        until = until or format_timestamp(updated_batch.last_added_at - TIME_RESOLUTION_SECONDS)
     return json_response(
         ReplayOut(tasks=new_ids, remaining=page.total - len(new_ids), until=until or "")
     )

@@ -70,9 +70,9 @@ def case_results(result: Result | None) -> tuple[CaseResult, ...]:
 
     Raises NotFound if they were stored in a file that has been deleted.
     """
-    if result is None or result.many is None or result.many.file == EMPTY_CONTENT:
+    if result is None or result.spilled_cases is None or result.spilled_cases.file == EMPTY_CONTENT:
         return result.cases if result else ()
-    file, data = result.many.file, bytearray()
+    file, data = result.spilled_cases.file, bytearray()
     while len(data) < file.size:
         data += read_content(current_services().judicator, file, len(data), file.size)
     return _decode_case_results(bytes(data))

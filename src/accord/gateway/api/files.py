@@ -132,7 +132,7 @@ def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
     if replica and replica.result:
         files.update(_step_contents("", replica.result.execute))
         files.update(_step_contents("compile_", replica.result.compile))
-        output_files = replica.result.kept
+        output_files = replica.result.output_files
         files.update({f"outputs/{path}": output_files[path] for path in sorted(output_files)})
     return files
 

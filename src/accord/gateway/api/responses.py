@@ -136,7 +136,7 @@ class ReplicaOut(ApiDocument):
     """One run of the task."""
 
     SOURCES = (Replica, StepResult)
-    COMPUTED = frozenset({"phase", "canonical", "digest", "kept", "error", "error_code"})
+    COMPUTED = frozenset({"phase", "canonical", "digest", "output_digests", "error", "error_code"})
 
     number: int
     executor: str | None
@@ -148,13 +148,13 @@ class ReplicaOut(ApiDocument):
     validity: str
     canonical: bool
     digest: str | None
-    kept: dict[str, str]
+    output_digests: dict[str, str]
     exit_code: int | None
     signal: int | None
     wall_time: float | None
     cpu_time: float | None
     peak_memory: int | None
-    written: int | None
+    bytes_written: int | None
     limit: str | None
     credit: float
     sent_time: OptionalTime
@@ -186,9 +186,9 @@ class FeedbackOut(ApiDocument):
 
     check: str
     message: str
-    where: str
+    location: str
     expected: str | None
-    found: str | None
+    actual: str | None
 
 
 class FrameOut(ApiDocument):
@@ -301,7 +301,7 @@ class TaskOut(ApiDocument):
     wall_time: float | None
     cpu_time: float | None
     peak_memory: int | None
-    written: int | None
+    bytes_written: int | None
     limit: str | None
     error_class: str | None = Field(description="The category of the failure.")
     error_code: str | None = Field(description="The specific cause. The reference lists all codes.")
@@ -683,10 +683,10 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         compile_cached=bool(result and result.compile and result.compile.cached),
         error_class=failure.failure_class if failure else None,
         error_code=failure.code if failure else None,
-        exception=step.raised if step else None,
+        exception=step.exception if step else None,
         score=score[0] if score and result else None,
         max_score=score[1] if score else None,
-        problem=(pack_ref := task.spec.tests) and (pack_ref.problem or None),
+        problem=(pack_ref := task.spec.case_pack) and (pack_ref.problem or None),
         problem_version=pack_ref and (pack_ref.version or None),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
         cases=cases_out(task.spec, result, judicator, _cases_to_inline(task.spec, result)),
@@ -763,10 +763,10 @@ def load_cases(spec: Spec, judicator: Judicator) -> tuple[Case, ...]:
 
 def load_case_pack(spec: Spec, judicator: Judicator) -> PackReader | None:
     """Return the submitter's own case pack. None if there is none, it is a problem's, or it was deleted."""
-    if spec.tests is None or spec.tests.problem:
+    if spec.case_pack is None or spec.case_pack.problem:
         return None
     try:
-        return _open_pack(judicator, spec.tests.pack)  # type: ignore[arg-type]  # both are hashable
+        return _open_pack(judicator, spec.case_pack.pack)  # type: ignore[arg-type]  # both are hashable
     except NotFound:
         return None
 
@@ -806,7 +806,9 @@ def _replica_out(replica: Replica, view: TaskView) -> ReplicaOut:
         phase=view.phases.get(replica.number) if replica.outcome is None else None,
         canonical=replica.number == view.task.canonical,
         digest=result.execute.stdout.digest if result and result.execute else None,
-        kept={path: content.digest for path, content in result.kept.items()} if result else {},
+        output_digests={path: content.digest for path, content in result.output_files.items()}
+        if result
+        else {},
         error=replica.error_class,
         error_code=failure.code if failure else None,
     )
@@ -818,7 +820,7 @@ def file_out(task: Task, name: str, content: Content) -> FileOut:
 
 
 def _output_files(task: Task, result: Result | None) -> list[FileOut]:
-    contents = result.kept if result else {}
+    contents = result.output_files if result else {}
     return [file_out(task, f"outputs/{path}", contents[path]) for path in sorted(contents)]
 
 
@@ -843,7 +845,9 @@ def _spec_value_json(value: object) -> object:
     if isinstance(value, Content):
         return {"size": value.size, "sha256": value.digest}
     if isinstance(value, CasePackRef):  # omits the pack's digest
-        return {name: getattr(value, name) for name in ("problem", "version", "number", "points")}
+        return {
+            name: getattr(value, name) for name in ("problem", "version", "case_count", "points")
+        }
     return SECRET_MASK if isinstance(value, Secret) else None
 
 
@@ -859,14 +863,14 @@ def batch_out(view: BatchView) -> BatchOut:
         view,
         done=view.status.done,
         counts=dict(sorted(view.counters.counts.items())),
-        to_generate=batch.total - batch.taken,
+        to_generate=batch.total - batch.generated,
         open=batch.closed is None,
         parameters=_parameters_out(batch.axes),
         template=_new_task_out(batch.template),
         reduce=_new_task_out(batch.reduce),
         rate=round(rate, 3),
         eta=_eta(view, rate),
-        explanation=view.why,
+        explanation=view.explanation,
         done_time=batch.done,
         links=_batch_links(batch.id),
     )
@@ -884,7 +888,7 @@ def _eta(view: BatchView, rate: float) -> float | None:
     """Return the seconds until all tasks are done, at the rate of the last minute."""
     if view.status.done or not rate:
         return None
-    remaining = view.counters.open + view.batch.total - view.batch.taken
+    remaining = view.counters.open + view.batch.total - view.batch.generated
     return round(remaining / rate, 1)
 
 

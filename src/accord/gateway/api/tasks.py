@@ -475,7 +475,7 @@ def _check_problem_retry(task: Task, changes: object) -> None:
 
     A submission can only be retried unchanged, and by its submitter only if its status is ``failed``.
     """
-    pack_ref, caller = task.spec.tests, current_caller()
+    pack_ref, caller = task.spec.case_pack, current_caller()
     is_teacher = caller.admin or is_problem_author(caller.user, task)
     if (
         pack_ref

@@ -98,8 +98,10 @@ class Auditor:
     ) -> bool:
         """Submit a round for the executors that neither ran the previous round nor were barred from it."""
         responders = (r.executor for r in previous_round.replicas if r.executor and r.result)
-        barred = tuple(sorted({*previous_round.barred, *responders}))
-        candidates = self._capable_executors(msgspec.structs.replace(task, barred=barred))
+        barred = tuple(sorted({*previous_round.excluded_executors, *responders}))
+        candidates = self._capable_executors(
+            msgspec.structs.replace(task, excluded_executors=barred)
+        )
         if not candidates:
             return False
         deadline = 2 * delay_bound(task, self._policy) + QUEUE_ALLOWANCE_SECONDS
@@ -107,7 +109,7 @@ class Auditor:
             task, min(len(candidates), self._audit_policy.sample), deadline, options
         )
         audit = create_task(new_task, self._ids.new_task_id(now), now, self._policy)
-        audit = msgspec.structs.replace(audit, barred=barred, hr_class=task.hr_class)
+        audit = msgspec.structs.replace(audit, excluded_executors=barred, hr_class=task.hr_class)
         (stored,) = self._store.add([audit])
         if stored.id == audit.id:
             extra = {"action": "audit_opened", "task": task.id, "audit": audit.id, **options}

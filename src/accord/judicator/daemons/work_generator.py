@@ -129,15 +129,23 @@ class AdvanceBatches:
         if batch.template is None or not self._storage.has_capacity(batch.user):
             return 0
         template = batch.template
-        count = min(batch.cushion - counters.pending, batch.total - batch.taken, MAX_TASKS_PER_STEP)
+        count = min(
+            batch.cushion - counters.pending, batch.total - batch.generated, MAX_TASKS_PER_STEP
+        )
         values, offset = self._sweep_reader.next_values(batch, count)
         tasks = [
             self._task_factory.from_template(
-                template, parameters, batch_task_id(batch.id, batch.taken + index), now, batch.id
+                template,
+                parameters,
+                batch_task_id(batch.id, batch.generated + index),
+                now,
+                batch.id,
             )
             for index, parameters in enumerate(values)
         ]
-        updated = _replace(batch, taken=batch.taken + len(tasks), row_offset=offset, changed=now)
+        updated = _replace(
+            batch, generated=batch.generated + len(tasks), row_offset=offset, last_added_at=now
+        )
         return len(tasks) if self._store.add_to_batch(updated, tasks) else 0
 
     def _cancel(self, batch: Batch, _counters: BatchCounters, _now: float) -> int:
@@ -174,7 +182,8 @@ class AdvanceBatches:
             t for t in tasks if (t.done_time or 0.0) <= requested_at and has_next_attempt_id(t.id)
         ]
         if to_retry and not self._store.add_to_batch(
-            _replace(batch, changed=now), [self._make_retry(batch, task, now) for task in to_retry]
+            _replace(batch, last_added_at=now),
+            [self._make_retry(batch, task, now) for task in to_retry],
         ):
             return 0
         events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
@@ -207,7 +216,7 @@ class AdvanceBatches:
 
     def _notify_dependents(self, batch: Batch, counters: BatchCounters, _now: float) -> int:
         if self._dependencies.notify_batch_dependents(batch, counters):
-            self._store.apply_batches([_replace(batch, awaited=False)])
+            self._store.apply_batches([_replace(batch, has_dependents=False)])
         return 1
 
     def _purge(self, batch: Batch, _counters: BatchCounters, now: float) -> int:
@@ -216,7 +225,7 @@ class AdvanceBatches:
         ) or self._uncounted_tasks(batch)
         if tasks:
             # A task with dependents stays until they have been notified.
-            purgeable = [task for task in tasks if not task.awaited]
+            purgeable = [task for task in tasks if not task.has_dependents]
             self._storage.release_blobs(purgeable)
             return self._store.purge([task.id for task in purgeable])
         files = dict.fromkeys(batch_blobs(batch), batch.created)
@@ -263,7 +272,7 @@ class SweepReader:
 
     def next_values(self, batch: Batch, count: int) -> tuple[list[Mapping[str, Scalar]], int]:
         """Return the next ``count`` parameter sets and the new row offset. Raises Corrupt or NotFound."""
-        axes, first_index = batch.axes, batch.taken
+        axes, first_index = batch.axes, batch.generated
         table = axes[0] if axes and isinstance(axes[0], TableAxis) else None
         if table is None:
             return [parameters_at(axes, n) for n in range(first_index, first_index + count)], 0
@@ -361,7 +370,7 @@ class FinalizeBatches:
             ended_at = batch.done or 0.0
             token = f"{batch.id}-{ended_at:.0f}"
             handler.deliver(assimilation.options["url"], token, ended_at, "batch.done", payload)
-        return self._store.apply_batches([_replace(batch, told=True)]).count(True)
+        return self._store.apply_batches([_replace(batch, on_finish_notified=True)]).count(True)
 
     def _submit_reduce_task(self, batch: Batch, reduce_task: NewTask) -> int:
         data, omitted = self._archive_results(batch, reduce_task)

@@ -83,7 +83,7 @@ class BatchHandler(BatchCalls):
         batch = Batch(
             id=self._ids.new_batch_id(now),
             created=now,
-            changed=now,
+            last_added_at=now,
             total=grid_size(new_batch.axes) if is_template else 0,
             closed=now if is_template else None,
             **fields,
@@ -201,7 +201,9 @@ class BatchHandler(BatchCalls):
             for offset, new_task in enumerate(new_tasks)
         ]
         closed_at = now if closing else batch.closed
-        return _replace(batch, total=total, taken=total, changed=now, closed=closed_at), tasks
+        return _replace(
+            batch, total=total, generated=total, last_added_at=now, closed=closed_at
+        ), tasks
 
     def _check_repeated_tasks(
         self, batch: Batch, first_index: int, tasks: Sequence[NewTask]
@@ -239,19 +241,19 @@ class BatchHandler(BatchCalls):
     def _build_view(self, batch: Batch, counters: BatchCounters) -> BatchView:
         reduce_status = self._reduce_task_status(batch)
         view = _make_view(batch, counters, self._store.now(), reduce_status)
-        if batch.awaited:
+        if batch.has_dependents:
             dependents = self._store.tasks_held_by(
                 dependency_holder(batch.id), MAX_LISTED_DEPENDENTS
             )
-            view = _replace(view, followers=tuple(task.id for task in dependents))
+            view = _replace(view, dependents=tuple(task.id for task in dependents))
         return self._add_explanation(view)
 
     def _add_explanation(self, view: BatchView) -> BatchView:
         batch, explanation = view.batch, explain_batch(view)
-        has_tasks_to_generate = batch.done is None and batch.taken < batch.total
+        has_tasks_to_generate = batch.done is None and batch.generated < batch.total
         if has_tasks_to_generate and not self._storage.has_capacity(batch.user):
             explanation += " No more tasks are created until storage is available: accord storage"
-        return _replace(view, why=explanation)
+        return _replace(view, explanation=explanation)
 
     def _reduce_task_status(self, batch: Batch) -> Status | None:
         return self._reduce_task_statuses([batch]).get(batch.id)
@@ -358,17 +360,17 @@ class BatchHandler(BatchCalls):
         ]
 
         def add_replacements(batch: Batch) -> tuple[Batch, Sequence[Task]]:
-            if batch.taken < batch.total:
+            if batch.generated < batch.total:
                 raise NotDone(
                     "Not all tasks of the template are created yet, and those would not be changed. Submit "
                     "a new batch instead, or wait.",
                     id=batch_id,
                 )
             if batch.done is None:
-                return _replace(batch, changed=now), replacements
+                return _replace(batch, last_added_at=now), replacements
             _check_reduce_attempts(batch)
             return _replace(
-                _reset_for_retry(batch, now), retry_before=None, changed=now
+                _reset_for_retry(batch, now), retry_before=None, last_added_at=now
             ), replacements
 
         if replacements:
@@ -446,7 +448,7 @@ def _reset_for_retry(batch: Batch, now: float) -> Batch:
         reduce_task=None,
         reduce_round=batch.reduce_round + had_reduce_task,
         omitted=0,
-        told=False,
+        on_finish_notified=False,
     )
 
 

@@ -95,7 +95,7 @@ def _check_write_range(start: int, end: int, stored_size: int, *, is_closed: boo
             f"A program takes at most {MAX_LIVE_INPUT_BYTES >> 20} MiB while it runs. Submit "
             "long input with the task, as "
             "stdin.",
-            bound=MAX_LIVE_INPUT_BYTES,
+            limit=MAX_LIVE_INPUT_BYTES,
         )
 
 

@@ -79,7 +79,7 @@ def result_record(
         "stdout_truncated": is_truncated,
         "files": {
             path: _file_record(content, (archive_paths or {}).get(path))
-            for path, content in (result.kept if result else {}).items()
+            for path, content in (result.output_files if result else {}).items()
         },
     }
 
@@ -181,7 +181,7 @@ class ResultsArchive:
     def _select_files(self, task: Task) -> dict[str, str]:
         """Select the task's output files that fit, and return their paths in the archive."""
         result = result_of(task)
-        output_files = result.kept if result else {}
+        output_files = result.output_files if result else {}
         archive_paths: dict[str, str] = {}
         for path, content in output_files.items():
             if (

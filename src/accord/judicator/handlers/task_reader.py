@@ -215,6 +215,6 @@ class TaskReader(TaskReadCalls):
             raise TooLarge(
                 f"The attestation of the task would have {len(data)} bytes; at most {MOST} are "
                 "allowed. Compare or keep fewer files.",
-                bound=MOST,
+                limit=MOST,
             )
         return data

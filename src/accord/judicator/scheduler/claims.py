@@ -338,7 +338,7 @@ def _needs_comparison_run(task: Task) -> bool:
 
 def _may_have_run_before(task: Task) -> bool:
     """Return whether another executor may have had the task. If not, there is no executor to avoid."""
-    return len(task.replicas) > 1 or task.replicas[0].returns > 0
+    return len(task.replicas) > 1 or task.replicas[0].handbacks > 0
 
 
 def _requirement_key(task: Task) -> str:
@@ -362,7 +362,10 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
     checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.CHECKER_FAIL)
     complete_spec = spec_with_dependency_files(task)
     outgoing = msgspec.structs.replace(
-        task, replicas=(*own_replicas, *checker_failures), spec=complete_spec, ended=()
+        task,
+        replicas=(*own_replicas, *checker_failures),
+        spec=complete_spec,
+        dependency_outcomes=(),
     )
     if own_replicas and own_replicas[0].memory:
         outgoing = msgspec.structs.replace(

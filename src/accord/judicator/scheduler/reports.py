@@ -144,7 +144,7 @@ class ReportHandler(ReportCalls):
             )
         stored, output_stored = self._intake.ingest(report, session, now)
         response = ReportResponse(
-            sequence=report.sequence, stored=stored, output_stored=output_stored
+            sequence=report.sequence, acknowledged=stored, output_stored=output_stored
         )
         if not report.poll:
             return response
@@ -168,12 +168,12 @@ class ReportHandler(ReportCalls):
         )
         vacant = 0 if report.draining else max(0, report.vacant)
         reported_runs = _ReportedRuns(
-            tuple((held.task, held.number) for held in report.holds), received_at
+            tuple((held.task, held.number) for held in report.held_replicas), received_at
         )
         info = self._require_registered(session).info
         capacity, idle_slots = (
             free_resources(info, vacant, report.memory),
-            info.slots - len(report.holds),
+            info.slots - len(report.held_replicas),
         )
         poll = self._polls.register(
             session, capacity, lambda key: self._task_size(session.name, key), idle_slots
@@ -285,7 +285,7 @@ class ReportHandler(ReportCalls):
                 k: t for k, t in session.cancel_sent_at.items() if now - t < CANCEL_REPEAT_SECONDS
             }
             session.cancel_sent_at = {key: recent.get(key, now) for key in response.cancel}
-        return msgspec.structs.replace(response, held=held_seconds)
+        return msgspec.structs.replace(response, held_seconds=held_seconds)
 
 
 def _should_respond(
@@ -296,7 +296,7 @@ def _should_respond(
         for k in response.cancel
         if now() - session.cancel_sent_at.get(k, 0.0) >= CANCEL_REPEAT_SECONDS
     ]
-    return bool(response.assign or response.stored or due_cancels)
+    return bool(response.assign or response.acknowledged or due_cancels)
 
 
 def _unsent_event(unsent: Assignment, session: ExecutorSession) -> Event:
@@ -358,11 +358,11 @@ class ReportIntake:
         """Store the report's contents. Return the acknowledged runs, and whether the live output was
         stored.
         """
-        if not (report.progress or report.output or report.complete):
+        if not (report.progress or report.output or report.finished):
             return (), True
         self._store_progress(report.progress, session, now)
         is_output_stored = self._store_output(report.output, session)
-        acknowledged = self._store_completions(report.executor, report.complete, now)
+        acknowledged = self._store_completions(report.executor, report.finished, now)
         for finished in acknowledged:
             if isinstance(finished.end, Result):
                 self._on_output_obsolete(finished.task, finished.number, now)
@@ -437,11 +437,11 @@ class ReportIntake:
         step = result.execute
         if result.verdict is Verdict.OK and (step is None or step.exit_code != 0 or step.limit):
             return "its verdict is ok, but its program did not succeed"
-        for path in result.kept:
+        for path in result.output_files:
             if any(part in ("", ".", "..") for part in path.split("/")) or "\0" in path:
                 return f"the path {path[:80]!r} leads out of the work directory"
         # In sorted order a path directly precedes the paths below it.
-        for parent, child in itertools.pairwise(sorted(f"{path}/" for path in result.kept)):
+        for parent, child in itertools.pairwise(sorted(f"{path}/" for path in result.output_files)):
             if child.startswith(parent):
                 return f"{child[:-1][:80]!r} is nested under a file"
         for item in result.contents():
@@ -683,6 +683,6 @@ def _has_reported_comparison(
 ) -> bool:
     return (
         comparison is not None
-        and comparison.answer is not None
+        and comparison.result is not None
         and (comparison_replica_number(comparison), comparison.executor) == (number, executor)
     )

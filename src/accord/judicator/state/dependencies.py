@@ -77,7 +77,7 @@ class DependencyTracker:
 
     def notify_all_dependents(self, task: Task) -> None:
         end = self._compact_end(completion_of(task))
-        while task.awaited and self._notify_page(end) == NOTIFY_PAGE_SIZE:
+        while task.has_dependents and self._notify_page(end) == NOTIFY_PAGE_SIZE:
             pass
 
     def notify_batch_dependents(self, batch: Batch, counters: BatchCounters) -> bool:
@@ -197,7 +197,7 @@ class DependencyTracker:
             if target is None:
                 return DependencyOutcome(id=id_, failed="deleted")
             if isinstance(target, Task):
-                if not is_done(target) and not target.awaited:
+                if not is_done(target) and not target.has_dependents:
                     target = (
                         self._task_updater.apply_event(target.id, DependentAdded()).task or target
                     )
@@ -205,7 +205,9 @@ class DependencyTracker:
             batch, counters = target
             if batch.done is not None:
                 return self._batch_end(batch, counters)
-            if batch.awaited or all(self._store.apply_batches([_replace(batch, awaited=True)])):
+            if batch.has_dependents or all(
+                self._store.apply_batches([_replace(batch, has_dependents=True)])
+            ):
                 break
         return None
 

@@ -475,7 +475,7 @@ class UploadSpool(UploadCalls, BlobCalls):
         if upload.size + new_bytes > owner_limit:
             raise TooLarge(
                 f"An upload has at most {owner_limit} bytes here (judicator.upload_space).",
-                bound=owner_limit,
+                limit=owner_limit,
             )
         with self._lock:
             pool = self._uploads_in_same_pool(upload.owner)

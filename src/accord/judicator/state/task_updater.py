@@ -283,7 +283,7 @@ def _replace_replica_outputs(replica: Replica, offloaded: Mapping[Digest, Conten
         result,
         compile=_replace_step_outputs(result.compile, offloaded),
         execute=_replace_step_outputs(result.execute, offloaded),
-        kept={path: offloaded.get(c.digest, c) for path, c in result.kept.items()},
+        output_files={path: offloaded.get(c.digest, c) for path, c in result.output_files.items()},
     )
     return msgspec.structs.replace(replica, result=new_result)
 

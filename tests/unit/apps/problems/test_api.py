@@ -145,7 +145,7 @@ def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str
         {"limits": {"wall": 9}},
         {"outputs": ["**"]},
         {"language": "c"},
-        {"tests": {}},
+        {"case_pack": {}},
     ]
     for change in changes:
         response = guarded.post(path, json=PROGRAM | change, token=people["sam"])
@@ -154,7 +154,7 @@ def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str
     assert task["spec"]["execute"]["limits"]["wall"] == 2
     again = guarded.post(path, json=PROGRAM, token=people["sam"])
     assert (again.status_code, "1 program" in again.text) == (403, True)
-    site_wide = guarded.post("/api/v1/tasks", json=PROGRAM | {"tests": {}}, token=people["sam"])
+    site_wide = guarded.post("/api/v1/tasks", json=PROGRAM | {"case_pack": {}}, token=people["sam"])
     assert site_wide.status_code == 422
 
 

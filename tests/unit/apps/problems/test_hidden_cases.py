@@ -49,12 +49,14 @@ PROBLEMS = "/api/v1/problems"
 
 def leaky_result(text: str) -> Result:
     """Return a result that leaks ``text`` in every field of the second of two test cases."""
-    feedback = Feedback(check="program", message=text, where=text, expected=text, found=text)
+    feedback = Feedback(check="program", message=text, location=text, expected=text, actual=text)
     frame = StackFrame(file=text, line=1, function=text, locals={"x": text})
-    raised = ExceptionInfo(type="ValueError", message=text, kinds=("ValueError",), frames=(frame,))
+    raised = ExceptionInfo(
+        type="ValueError", message=text, classes=("ValueError",), frames=(frame,)
+    )
     printed = inline_content(f"SHOWN{text}".encode())
     step = StepResult(
-        exit_code=71, stdout=printed, stderr=printed, raised=raised, wall_time=0.123456
+        exit_code=71, stdout=printed, stderr=printed, exception=raised, wall_time=0.123456
     )
     ends = ((0, 5), (5, printed.size))
     cases = [
@@ -70,7 +72,7 @@ def leaky_result(text: str) -> Result:
     return Result(
         verdict=Verdict.WRONG_ANSWER,
         execute=step,
-        kept={f"2/{text}": inline_content(text.encode()), f"2/large-{text}": LARGE},
+        output_files={f"2/{text}": inline_content(text.encode()), f"2/large-{text}": LARGE},
         dropped_output_files=(text,),
         feedback=feedback,
         cases=tuple(cases),
@@ -208,7 +210,7 @@ def test_no_write_request_leaks_hidden_cases(asked: LeakScenario) -> None:
 def test_problem_owner_sees_everything(asked: LeakScenario) -> None:
     token = asked.site.token("tina", Role.TEACHER)
     task = asked.site.get(f"/api/v1/tasks/{asked.ids['task_id'][0]}", token=token).json or {}
-    assert task["feedback"]["found"] == INPUT
+    assert task["feedback"]["actual"] == INPUT
     assert task["stdout"] == f"SHOWN{INPUT}"
 
 
@@ -217,9 +219,9 @@ def test_first_difference_is_shown_if_the_teacher_allows_it(guarded: Site) -> No
     document = PROBLEM | {"show": "differences"}
     guarded.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
     task = guarded.post(f"{PROBLEMS}/p/submissions", json=PROGRAM, token=student).json or {}
-    result = msgspec.structs.replace(leaky_result("difference"), kept={})
+    result = msgspec.structs.replace(leaky_result("difference"), output_files={})
     guarded.executor.finish(guarded.executor.take(), result)
     body = guarded.get(task["links"]["self"], token=student).json or {}
-    assert body["feedback"]["found"] == "difference"
+    assert body["feedback"]["actual"] == "difference"
     assert (body["exit_code"], body["exception"], body["outputs"]) == (None, None, [])
     assert [case["verdict"] for case in body["cases"]] == ["ok", "wrong_answer"]

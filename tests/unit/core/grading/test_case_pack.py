@@ -115,7 +115,7 @@ def test_truncated_pack_is_detected():
 
 def test_pack_ref_summarizes_count_points_and_limits():
     ref = pack_ref(a_set(expected=CustomChecker(execute=a_step(limits=Limits(wall=7.0)))))
-    assert (ref.number, ref.points, ref.check_seconds) == (3, 7.5, 7.0)
+    assert (ref.case_count, ref.points, ref.check_seconds) == (3, 7.5, 7.0)
     assert ref.limits == Limits(wall=60.0, memory=1 << 30)
 
 
@@ -134,15 +134,15 @@ def test_group_scores_all_or_nothing():
 
 
 def test_submission_cannot_override_the_checks_of_a_problem():
-    own = a_spec(check=(RegexFormat(pattern="a"),), tests=pack_ref(a_set()))
+    own = a_spec(check=(RegexFormat(pattern="a"),), case_pack=pack_ref(a_set()))
     assert case_pack.expand_spec(own, a_set()).check == own.check
     submitted = a_spec(
         check=own.check,
         expected=CustomChecker(execute=a_step()),
-        tests=pack_ref(a_set(), problem="sums"),
+        case_pack=pack_ref(a_set(), problem="sums"),
     )
     expanded = case_pack.expand_spec(submitted, a_set())
-    assert (expanded.check, expanded.expected, expanded.tests) == ((), ExpectedLines(), None)
+    assert (expanded.check, expanded.expected, expanded.case_pack) == ((), ExpectedLines(), None)
 
 
 def test_files_of_a_problem_replace_those_of_the_submission():
@@ -150,7 +150,7 @@ def test_files_of_a_problem_replace_those_of_the_submission():
         "main.py": inline_content(b"1"),
         "test.py": inline_content(b"cheat"),
     }
-    spec = a_spec(source=Source(files=files), tests=pack_ref(a_set()))
+    spec = a_spec(source=Source(files=files), case_pack=pack_ref(a_set()))
     source = case_pack.expand_spec(spec, a_set(files={"test.py": inline_content(b"assert")})).source
     assert source is not None
     assert source.files == {"main.py": inline_content(b"1"), "test.py": inline_content(b"assert")}

@@ -38,9 +38,9 @@ def redacted_result(cases: list[CaseResult], show: str) -> Result:
         cases,
         inline_content(b"secret"),
     )
-    fields: dict[str, Any] = {"number": len(cases), "points": 1.0, "samples": 2, "show": show}
+    fields: dict[str, Any] = {"case_count": len(cases), "points": 1.0, "samples": 2, "show": show}
     tests = CasePackRef(pack=inline_content(b"?"), problem="sums", **fields)
-    task = a_task(spec=a_spec(tests=tests), replicas=(a_replica(result=full_result),))
+    task = a_task(spec=a_spec(case_pack=tests), replicas=(a_replica(result=full_result),))
     result = redact_hidden_cases(task).replicas[0].result
     assert result is not None
     return result
@@ -49,7 +49,7 @@ def redacted_result(cases: list[CaseResult], show: str) -> Result:
 @pytest.mark.parametrize("show", [SHOW_SCORE, SHOW_TESTS, SHOW_DIFFERENCES])
 def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> None:
     result = redacted_result([RIGHT] * 149 + [WRONG], show)
-    hidden = [case for case in result.cases if case.place == 149]
+    hidden = [case for case in result.cases if case.index == 149]
     assert [(case.verdict, case.exit_code, case.feedback) for case in hidden] == (
         [] if show == SHOW_SCORE else [(Verdict.WRONG_ANSWER, None, None)]
     )
@@ -61,5 +61,5 @@ def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> Non
 
 def test_a_sample_that_failed_is_shown() -> None:
     result = redacted_result([RIGHT, WRONG] + [RIGHT] * 148, SHOW_SCORE)
-    assert [case.place for case in result.cases] == [1, 0]
+    assert [case.index for case in result.cases] == [1, 0]
     assert result.feedback == result.cases[0].feedback == FEEDBACK

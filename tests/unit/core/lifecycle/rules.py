@@ -54,7 +54,7 @@ def _replica_to_dict(replica: Any) -> Workunit:
         "bad_input": replica.error_class == "bad_input",
         "was_sent": replica.sent_time is not None,
         "priority": replica.priority,
-        "returns": replica.returns,
+        "returns": replica.handbacks,
         "text": result.execute.stdout.inline.decode() if result else "!",
     }
 

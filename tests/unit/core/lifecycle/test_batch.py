@@ -56,7 +56,7 @@ def a_batch(**changes):
         "created": 1.0,
         "closed": 1.0,
         "total": 3,
-        "taken": 3,
+        "generated": 3,
     }
     return Batch(**fields | changes)
 

@@ -169,7 +169,7 @@ def test_a_majority_of_the_quorum_suffices():
 
 def test_who_judged_stays_on_record_while_a_late_result_is_judged():
     later = ComparisonRun(number=1, candidates=(0, 2), state=ComparisonState.UNSENT)
-    task = a_task_of("SV=a SV=b S=c", canonical=0, comparison=later, judged_by=ExecutorName("e9"))
+    task = a_task_of("SV=a SV=b S=c", canonical=0, comparison=later, compared_by=ExecutorName("e9"))
     assert stated(task).judged_by == "e9"
 
 
@@ -192,7 +192,7 @@ def test_only_runs_to_a_verdict_agree():
 
 def test_kept_files_are_stated_and_a_program_that_did_not_compile_put_out_nothing():
     kept = {"b/é.csv": inline_content(b"1"), "a": inline_content(b"")}
-    result = a_result(kept=kept)
+    result = a_result(output_files=kept)
     statement = stated(
         judged(
             "S S",
@@ -276,7 +276,7 @@ def test_where_contents_are_stored_makes_no_difference():
     step = a_step_result(stdout=b"")
 
     def result(put: Any) -> Any:
-        return a_result(execute=replace(step, stdout=put(b"out")), kept={"a": put(b"b")})
+        return a_result(execute=replace(step, stdout=put(b"out")), output_files={"a": put(b"b")})
 
     assert result_digest(result(inline_content)) == result_digest(result(blob))
 
@@ -320,7 +320,7 @@ def test_a_certificate_confirms_no_guess_of_a_secret():
     assert told["execute"].items() >= plain.items()
 
 
-RESULT = a_result(kept={"a": inline_content(b"b")})
+RESULT = a_result(output_files={"a": inline_content(b"b")})
 STEP = a_step_result()
 
 
@@ -328,9 +328,9 @@ STEP = a_step_result()
     "changes",
     [
         {"verdict": Verdict.RUNTIME_ERROR},
-        {"kept": {}},
-        {"kept": {"b": inline_content(b"b")}},
-        {"kept": {"a": inline_content(b"c")}},
+        {"output_files": {}},
+        {"output_files": {"b": inline_content(b"b")}},
+        {"output_files": {"a": inline_content(b"c")}},
         {"execute": None},
         {"execute": replace(STEP, exit_code=1)},
         {"execute": replace(STEP, exit_code=None, signal=9)},

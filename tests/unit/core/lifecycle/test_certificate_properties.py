@@ -44,9 +44,11 @@ def a_done_task(number: int) -> Task:
         need_validate=True,
         done_time=NOW + 7.25,
         replicas=(
-            a_finished_replica(0, result=a_result(b"7", kept=kept), owner="lab", executor="e0"),
-            a_finished_replica(1, result=a_result(b"70", kept=kept), executor="e1"),
-            a_finished_replica(2, result=a_result(b"7.0", kept=kept), executor="e2"),
+            a_finished_replica(
+                0, result=a_result(b"7", output_files=kept), owner="lab", executor="e0"
+            ),
+            a_finished_replica(1, result=a_result(b"70", output_files=kept), executor="e1"),
+            a_finished_replica(2, result=a_result(b"7.0", output_files=kept), executor="e2"),
         ),
     )
     return validate(task, NOW, Policy())

@@ -38,7 +38,7 @@ def result(**changes: Any) -> Result:
         result(exit_code=None, signal=11),
         result(stdout=b"hello"),
         a_result(verdict=Verdict.WRONG_ANSWER),
-        a_result(kept={"out.txt": inline_content(b"1")}),
+        a_result(output_files={"out.txt": inline_content(b"1")}),
         a_result(execute=None),
     ],
     ids=["exit code", "signal", "stdout", "verdict", "output files", "not executed"],
@@ -63,11 +63,11 @@ def test_results_agree_whatever_else_differs(other: Result) -> None:
 
 
 def test_output_files_are_compared_by_content_not_order() -> None:
-    one = a_result(kept={"a": inline_content(b"1"), "b": inline_content(b"2")})
-    two = a_result(kept={"b": inline_content(b"2"), "a": inline_content(b"1")})
+    one = a_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"2")})
+    two = a_result(output_files={"b": inline_content(b"2"), "a": inline_content(b"1")})
     assert agree_by_default(one, two)
     assert not agree_by_default(
-        one, a_result(kept={"a": inline_content(b"1"), "b": inline_content(b"3")})
+        one, a_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"3")})
     )
 
 
@@ -166,7 +166,7 @@ def test_standard_output_is_interpreted(
 
 
 def test_output_files_matter_only_to_the_default_and_files_comparators() -> None:
-    one, other = (a_result(kept={"out.txt": inline_content(data)}) for data in (b"1", b"2"))
+    one, other = (a_result(output_files={"out.txt": inline_content(data)}) for data in (b"1", b"2"))
     for comparator in (
         ExactComparator(),
         LinesComparator(),
@@ -181,16 +181,16 @@ def test_output_files_matter_only_to_the_default_and_files_comparators() -> None
 
 def test_named_files_are_compared_and_nothing_else() -> None:
     kept = {"out.txt": inline_content(b"1")}
-    one = a_result(b"x", kept=kept)
-    other = a_result(b"y", kept={**kept, "log": inline_content(b"noise")})
+    one = a_result(b"x", output_files=kept)
+    other = a_result(b"y", output_files={**kept, "log": inline_content(b"noise")})
     assert replicas_agree(FilesComparator(paths=("out.txt",)), one, other) is True
 
 
 def test_results_lacking_a_named_file_agree_only_if_identical() -> None:
     named = FilesComparator(paths=("out.txt", "more.txt"))
-    one = a_result(b"x", kept={"out.txt": inline_content(b"1")})
+    one = a_result(b"x", output_files={"out.txt": inline_content(b"1")})
     assert replicas_agree(named, one, one) is True
-    assert replicas_agree(named, one, a_result(b"y", kept=one.kept)) is False
+    assert replicas_agree(named, one, a_result(b"y", output_files=one.output_files)) is False
 
 
 def test_program_comparator_is_needed_only_if_the_bytes_differ() -> None:

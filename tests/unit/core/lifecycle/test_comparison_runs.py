@@ -282,6 +282,6 @@ def test_straggler_of_a_finished_task_is_compared_without_changing_the_status() 
 def test_a_candidate_that_is_named_twice_belongs_to_the_first_group() -> None:
     run = ComparisonRun(candidates=(0, 1, 2), state=ComparisonState.IN_PROGRESS)
     result = ComparisonResult(groups=((0,), (0, 1, 1), (9,)), unreadable=(1, 2))
-    assert record_comparison_result(run, result).answer == ComparisonResult(
+    assert record_comparison_result(run, result).result == ComparisonResult(
         groups=((0,), (1,)), unreadable=(2,)
     )

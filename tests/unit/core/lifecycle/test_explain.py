@@ -324,8 +324,8 @@ def test_finished_program_reports_its_exit_and_advice(result: dict[str, Any], te
 
 
 def test_exception_and_attempt_count_are_reported() -> None:
-    raised = ExceptionInfo(type="ValueError", message="no\nway.", kinds=("ValueError",))
-    step = a_step_result(exit_code=1, raised=raised)
+    raised = ExceptionInfo(type="ValueError", message="no\nway.", classes=("ValueError",))
+    step = a_step_result(exit_code=1, exception=raised)
     task = finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step)
     assert explanation(task).endswith(
         r" It raised ValueError: no\nway. See stderr for the traceback."

@@ -25,7 +25,7 @@ def test_history_lists_time_executor_event_and_reason_for_each_replica():
         1, Outcome.CLIENT_ERROR, executor="e2", sent_time=NOW + 21, over_time=NOW + 22
     )
     good = a_finished_replica(
-        2, executor="e3", since=NOW + 23, sent_time=NOW + 24, over_time=NOW + 25
+        2, executor="e3", ready_time=NOW + 23, sent_time=NOW + 24, over_time=NOW + 25
     )
     task = a_task(add_time=NOW, replicas=(lost, failed, good), canonical=2)
     events = [(e.time - NOW, e.replica, e.executor, e.event) for e in timeline(task)]
@@ -41,7 +41,7 @@ def test_history_lists_time_executor_event_and_reason_for_each_replica():
         (25, 2, "e3", "success"),
         (30, 0, "e1", "late"),
     ]
-    reasons = {(e.replica, e.event): e.why for e in timeline(task)}
+    reasons = {(e.replica, e.event): e.description for e in timeline(task)}
     assert reasons[0, "no_reply"] == "lost: The executor did not report in time."
     assert reasons[1, "client_error"] == "internal_fail: The disk is full."
     assert reasons[2, "success"].endswith(
@@ -54,12 +54,12 @@ def test_every_outcome_has_its_reason(outcome):
     replica = a_finished_replica(0, outcome, message="")
     last = timeline(a_task(replicas=(replica,)))[-1]
     assert last.event == outcome
-    assert last.why
+    assert last.description
 
 
 def test_each_validity_has_a_distinct_reason():
     reasons = {
-        timeline(a_task(replicas=(a_finished_replica(0, validity=validity),)))[-1].why
+        timeline(a_task(replicas=(a_finished_replica(0, validity=validity),)))[-1].description
         for validity in Validity
     }
     assert len(reasons) == len(Validity)
@@ -79,7 +79,13 @@ def test_time_breakdown_of_a_finished_task_adds_up():
     good = a_finished_replica(1, sent_time=NOW + 5, over_time=NOW + 12, result=result)
     task = a_task(add_time=NOW, done_time=NOW + 13, replicas=(failed, good), canonical=1)
     assert time_breakdown(task) == TimeBreakdown(
-        waiting=2, earlier=3, fetching=0.5, compiling=4, running=1, validating=2.5, total=13
+        pending=2,
+        earlier_attempts=3,
+        fetching=0.5,
+        compiling=4,
+        running=1,
+        validating=2.5,
+        total=13,
     )
 
 
@@ -92,4 +98,4 @@ def test_cached_compile_takes_no_time():
 def test_time_breakdown_of_an_unfinished_task_is_partial():
     assert time_breakdown(a_task(replicas=(a_replica(),))) == TimeBreakdown()
     running = time_breakdown(a_task(add_time=NOW - 1, replicas=(a_sent_replica(sent_time=NOW),)))
-    assert running == TimeBreakdown(waiting=1, earlier=0)
+    assert running == TimeBreakdown(pending=1, earlier_attempts=0)

@@ -34,10 +34,10 @@ E1, E2, S1 = ExecutorName("e1"), ExecutorName("e2"), RegistrationId("s1")
 REFUSED = ExceptionInfo(
     type="ConnectionRefusedError",
     message="[Errno 111] Connection refused",
-    kinds=("ConnectionRefusedError", "ConnectionError", "OSError"),
+    classes=("ConnectionRefusedError", "ConnectionError", "OSError"),
 )
 NETWORK_FAILURE = a_result(
-    verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=1, raised=REFUSED)
+    verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=1, exception=REFUSED)
 )
 
 
@@ -182,7 +182,7 @@ def test_jitter_is_bounded_and_deterministic_per_task():
 
 
 def test_memory_limit_grows_up_to_the_max():
-    rule = RetryRule(attempts=3, memory=2.0, max_memory=1536 * MIB)
+    rule = RetryRule(attempts=3, memory_factor=2.0, max_memory=1536 * MIB)
     out_of_memory = a_result(
         verdict=Verdict.MEMORY_LIMIT, execute=StepResult(signal=9, limit="memory")
     )

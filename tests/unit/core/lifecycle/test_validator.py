@@ -185,7 +185,9 @@ def test_v3_identical_unreadable_results_are_errors_beside_a_readable_one() -> N
 
 
 def test_v3_missing_output_file_is_a_validate_error() -> None:
-    kept = a_finished_replica(1, executor="e1", result=a_result(kept={"out": inline_content(b"1")}))
+    kept = a_finished_replica(
+        1, executor="e1", result=a_result(output_files={"out": inline_content(b"1")})
+    )
     task = task_to_validate("S", comparator=FilesComparator(paths=("out",)))
     task = validator.replace(task, replicas=(*task.replicas, kept))
     assert replica_codes(validated(task)) == "VE SC"
@@ -327,7 +329,7 @@ def test_undecidable_results_wait_for_a_comparison_run() -> None:
     task = task_with_program_comparator("S=a S=b")
     after = validated(task)
     assert after.need_validate
-    assert after.comparison == ComparisonRun(candidates=(0, 1), since=NOW)
+    assert after.comparison == ComparisonRun(candidates=(0, 1), ready_time=NOW)
     assert replica_codes(after) == "S S"
     assert after.target_replicas == 2
     assert validated(after) is after
@@ -451,7 +453,7 @@ def test_q9_straggler_is_not_blamed_if_the_canonical_result_is_unreadable() -> N
 @pytest.mark.parametrize("state", list(ComparisonState))
 def test_comparison_result_applies_only_to_its_candidates(state: ComparisonState) -> None:
     run = ComparisonRun(
-        candidates=(0, 1), state=state, answer=ComparisonResult(groups=((0, 1, 2),))
+        candidates=(0, 1), state=state, result=ComparisonResult(groups=((0, 1, 2),))
     )
     assert comparison.results_agree(run, 0, 1) is True
     assert comparison.results_agree(run, 0, 2) is None

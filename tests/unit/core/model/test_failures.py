@@ -21,7 +21,7 @@ def failed_result(verdict=Verdict.RUNTIME_ERROR, **step):
 
 def result_with_exception(name, *bases, message=""):
     return failed_result(
-        exit_code=1, raised=ExceptionInfo(type=name, message=message, kinds=(name, *bases))
+        exit_code=1, exception=ExceptionInfo(type=name, message=message, classes=(name, *bases))
     )
 
 
@@ -133,7 +133,7 @@ def test_every_executor_error_class_has_a_cause(error_class):
 
 def exception_record(**changes):
     frame = {"file": "/box/main.py", "line": 3, "function": "f", "locals": {"x": "1"}}
-    fields = {"type": "ValueError", "message": "no", "kinds": ["ValueError"], "frames": [frame]}
+    fields = {"type": "ValueError", "message": "no", "classes": ["ValueError"], "frames": [frame]}
     return json.dumps({**fields, **changes}).encode()
 
 
@@ -165,7 +165,7 @@ def test_oversized_record_is_truncated():
     names = {f"n{n}" * 100: "v" * 9_000 for n in range(50)}
     frame = {"file": "f" * 9_000, "line": -5, "function": "g" * 9_000, "locals": names}
     data = exception_record(
-        type="t" * 9_000, message="m" * 9_000, kinds=["k" * 900] * 90, frames=[frame] * 90
+        type="t" * 9_000, message="m" * 9_000, classes=["k" * 900] * 90, frames=[frame] * 90
     )
     exception = parse_exception_info(data, ())
     assert exception is not None

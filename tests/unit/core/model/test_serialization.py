@@ -29,8 +29,8 @@ def test_document_without_unknown_fields_is_unchanged():
 
 
 def test_missing_fields_do_not_count_as_unknown():
-    older = as_dict(task(1, labels={"a": "b"}, barred=("e1",)))
-    del older["labels"], older["barred"]
+    older = as_dict(task(1, labels={"a": "b"}, excluded_executors=("e1",)))
+    del older["labels"], older["excluded_executors"]
     changed = encode(task(1, priority=5))
     assert preserve_unknown_fields(changed, encode(older), READ) == (changed, False)
 

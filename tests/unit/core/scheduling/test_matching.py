@@ -80,7 +80,7 @@ def test_waiting_for_a_better_executor_times_out() -> None:
 
 def test_executor_that_repeatedly_hands_back_is_avoided_until_timeout():
     def returned(times):
-        return a_task(replicas=(a_replica(5, returns=times, handed_back_by=E1, since=NOW),))
+        return a_task(replicas=(a_replica(5, handbacks=times, handed_back_by=E1, ready_time=NOW),))
 
     assert not should_avoid(returned(2), E1, [E2], NOW)
     assert should_avoid(returned(3), E1, [E2], NOW + AVOIDANCE_TIMEOUT_SECONDS - 1)
@@ -236,7 +236,7 @@ def test_comparison_run_is_scheduled_before_a_replica() -> None:
     waiting = a_task(replicas=(over(0, Outcome.SUCCESS), a_replica(1)))
     assert next_sendable_class(waiting) == requirement_class(waiting)
     comparing = msgspec.structs.replace(
-        waiting, comparison=ComparisonRun(candidates=(0,), since=NOW)
+        waiting, comparison=ComparisonRun(candidates=(0,), ready_time=NOW)
     )
     assert next_sendable_class(comparing) == comparison_class(comparing)
     held = msgspec.structs.replace(
@@ -250,8 +250,10 @@ def test_wait_time_starts_at_the_last_task_activity() -> None:
     late = over_on_e1(0, Outcome.SUCCESS, sent_time=NOW + 5, over_time=NOW + 9)
     assert pending_since(a_task(replicas=(a_replica(0),))) == NOW
     assert pending_since(a_task(replicas=(late, a_replica(1)))) == NOW + 9
-    assert pending_since(a_task(replicas=(late, a_replica(1, since=NOW + 4000)))) == NOW + 4000
-    comparing = a_task(replicas=(late,), comparison=ComparisonRun(candidates=(0,), since=NOW + 7))
+    assert pending_since(a_task(replicas=(late, a_replica(1, ready_time=NOW + 4000)))) == NOW + 4000
+    comparing = a_task(
+        replicas=(late,), comparison=ComparisonRun(candidates=(0,), ready_time=NOW + 7)
+    )
     assert pending_since(comparing) == NOW + 7
 
 
@@ -340,7 +342,7 @@ def test_only_an_executor_that_is_online_is_sent_work(state: ExecutorState) -> N
 
 
 def test_barred_executor_is_excluded_even_without_anti_affinity() -> None:
-    task = a_task(distinct="none", barred=(E1,))
+    task = a_task(distinct="none", excluded_executors=(E1,))
     assert requirement_class(task).executors == (E1,)
     assert is_excluded(task, E1)
     assert not is_excluded(task, E2)

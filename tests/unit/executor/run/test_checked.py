@@ -76,15 +76,15 @@ def test_small_outputs_are_compared_without_a_second_sandbox(bench):
     assert wrong.feedback == Feedback(
         check="lines",
         message="Line 1 differs: expected bye, got hello.",
-        where="line 1",
+        location="line 1",
         expected="bye",
-        found="hello",
+        actual="hello",
     )
     assert [box.slot for box in bench.sandbox.boxes] == [0, 0]
 
 
 def test_regex_check_runs_in_a_separate_sandbox(bench):
-    bench.sandbox.acts["python3"] = checker_reply(check=0, message="No.", where="line 1")
+    bench.sandbox.acts["python3"] = checker_reply(check=0, message="No.", location="line 1")
     outcome = result(run(bench, check=(REGEX,), expected=lines(b"hello")))
     assert outcome.verdict is Verdict.FORMAT_ERROR
     checker = bench.box
@@ -92,7 +92,7 @@ def test_regex_check_runs_in_a_separate_sandbox(bench):
     assert checker.files["results/stdout"] == b"hello\n"
     requested = msgspec.json.decode(checker.files[checks.CHECKER_INPUT_PATH])
     assert [check["type"] for check in requested] == ["regex", "lines"]
-    assert checker.files[requested[1]["answer"]] == b"hello"
+    assert checker.files[requested[1]["expected"]] == b"hello"
     assert all(box.closed for box in bench.sandbox.boxes)
     assert [*bench.job.streams] == ["stdout", "stderr"]  # the checker's streams are not exposed
 
@@ -210,7 +210,7 @@ def run_cases(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
     spec = {"execute": a_step(command=("cat",)), "expected": ExpectedLines(), **spec}
     outcome = result(run(bench, **{"cases": CASES, **spec}))
     return [
-        (case.verdict, case.feedback.found if case.feedback else None) for case in outcome.cases
+        (case.verdict, case.feedback.actual if case.feedback else None) for case in outcome.cases
     ]
 
 
@@ -237,7 +237,7 @@ def test_case_outputs_are_concatenated_and_files_are_per_case(bench):
     assert outcome.execute is not None
     assert outcome.execute.stdout.inline == b"123"
     assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 2), (2, 3)]
-    assert [*outcome.kept] == ["1/out", "2/out", "3/out"]
+    assert [*outcome.output_files] == ["1/out", "2/out", "3/out"]
 
 
 def test_checker_is_unpacked_once_for_all_cases(bench, monkeypatch):
@@ -265,7 +265,7 @@ def test_a_program_that_does_not_compile_has_no_cases(bench):
 
 
 def test_feedback_of_many_failed_cases_fits_in_a_document():
-    feedback = Feedback(check="lines", message="x" * 300, expected="y" * 100, found="z" * 100)
+    feedback = Feedback(check="lines", message="x" * 300, expected="y" * 100, actual="z" * 100)
     cases = [CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=feedback)] * MAX_INLINE_CASES
     has_feedback = [case.feedback is not None for case in limit_total_feedback(cases)]
     assert has_feedback == sorted(has_feedback, reverse=True)
@@ -281,7 +281,7 @@ def packed_spec(bench: Bench, problem: str = "", **changes: Any) -> dict[str, An
     blob = bench.blobs.put(b"".join(case_pack.encode_pack(tests, lambda _: ())))
     return {
         "execute": a_step(command=("cat",)),
-        "tests": case_pack.make_pack_ref(tests, blob, problem),
+        "case_pack": case_pack.make_pack_ref(tests, blob, problem),
     }
 
 
@@ -319,7 +319,7 @@ def test_a_pack_that_is_too_large_for_the_cache_is_read_in_parts(bench):
 
 def test_a_damaged_pack_is_the_machines_fault(bench):
     spec = packed_spec(bench)
-    blob = spec["tests"].pack
+    blob = spec["case_pack"].pack
     bench.blobs.data[blob.digest] = b"?" * blob.size
     assert failure(run(bench, **spec)).error_class is ErrorClass.INTERNAL_FAIL
 
@@ -335,7 +335,7 @@ def test_output_of_a_hidden_case_is_discarded(bench):
     assert outcome.execute.stdout.inline == b"1"
     assert outcome.execute.stderr.inline == b"err"
     assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 1), (1, 1)]
-    assert [*outcome.kept] == ["1/out"]
+    assert [*outcome.output_files] == ["1/out"]
     assert len(run_end.files) == 1
     assert [capture.size for capture in bench.job.streams.values()] == [1, 3]
     directory = bench.spool.replica_directory(bench.job.key)
@@ -367,7 +367,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         digest, size = cluster.judicator.commit_blob("a/b", "alice")
         described = case_pack.make_pack_ref(tests, Content(digest=digest, size=size), "sums")
         described = msgspec.structs.replace(described, show="differences")
-        spec = a_spec(execute=a_step(command=("cat",)), tests=described)
+        spec = a_spec(execute=a_step(command=("cat",)), case_pack=described)
         task = cluster.done(cluster.add(spec=spec))
     finally:
         cluster.close()
@@ -395,13 +395,17 @@ def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
     cases[3] = cases[149] = a_case(b"1", b"?")
     run_end = run(bench, **packed_spec(bench, cases=tuple(cases)))
     outcome = result(run_end)
-    assert outcome.many is not None
-    assert (outcome.many.ran, outcome.many.right, outcome.points) == (150, 148, 148)
+    assert outcome.spilled_cases is not None
+    assert (outcome.spilled_cases.ran, outcome.spilled_cases.passed, outcome.points) == (
+        150,
+        148,
+        148,
+    )
     assert len(outcome.cases) == MAX_INLINE_CASES
-    assert [case.place for case in outcome.cases[:4]] == [3, 149, 0, 1]
+    assert [case.index for case in outcome.cases[:4]] == [3, 149, 0, 1]
     assert outcome.feedback is not None
-    assert outcome.feedback.found == "1"
-    file = run_end.files[outcome.many.file.digest].read_bytes()
+    assert outcome.feedback.actual == "1"
+    file = run_end.files[outcome.spilled_cases.file.digest].read_bytes()
     everything = msgspec.msgpack.decode(file, type=tuple[CaseResult, ...])
     assert [n for n, case in enumerate(everything) if case.verdict != "ok"] == [3, 149]
     assert everything[10].stdout == (10, 12)

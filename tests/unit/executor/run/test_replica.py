@@ -186,9 +186,9 @@ def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(ben
     )
     ended = result(bench.run(**PYTHON | {"execute": step}))
     assert ended.execute is not None
-    assert ended.execute.raised is not None
-    assert ended.execute.raised.type == "ValueError"
-    assert ended.execute.raised.frames[0].locals == {"token": "***"}
+    assert ended.execute.exception is not None
+    assert ended.execute.exception.type == "ValueError"
+    assert ended.execute.exception.frames[0].locals == {"token": "***"}
     assert bench.box.commands[0].env["PYTHONPATH"] == f"{bench.sandbox.recorder_dir}:lib"
 
 
@@ -203,7 +203,7 @@ def test_exceptions_are_recorded_only_for_python_argv_commands(bench, spec):
     bench.sandbox.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
     ended = result(bench.run(**spec))
     assert ended.execute is not None
-    assert ended.execute.raised is None
+    assert ended.execute.exception is None
     assert "PYTHONPATH" not in bench.box.commands[0].env
 
 
@@ -211,7 +211,7 @@ def test_successful_program_records_no_exception(bench):
     bench.sandbox.acts["python3"] = ScriptedProgram(record=RECORD)
     ended = result(bench.run(**PYTHON))
     assert ended.execute is not None
-    assert ended.execute.raised is None
+    assert ended.execute.exception is None
 
 
 def test_successful_program(bench):
@@ -333,7 +333,7 @@ def test_long_streams_and_output_files_are_spooled(bench):
     assert step is not None
     assert step.stdout.inline is None
     assert ended.files[step.stdout.digest].read_bytes() == long
-    output_files = result(ended).kept
+    output_files = result(ended).output_files
     assert ended.files[output_files["out.txt"].digest].read_bytes() == b"kept"
     assert output_files["none"].inline == b""
 
@@ -341,14 +341,14 @@ def test_long_streams_and_output_files_are_spooled(bench):
 def test_files_over_the_limit_are_listed_as_dropped(bench):
     bench.sandbox.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
     ended = result(bench.run(outputs=("f*",)))
-    assert sorted(ended.kept) == ["f0", "f1", "f2"]
+    assert sorted(ended.output_files) == ["f0", "f1", "f2"]
     assert ended.dropped_output_files == ("f3", "f4")
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):
     bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=1, files={"log": b"why"})
     ended = result(bench.run(outputs=("log",)))
-    assert (ended.verdict, list(ended.kept)) == (Verdict.RUNTIME_ERROR, ["log"])
+    assert (ended.verdict, list(ended.output_files)) == (Verdict.RUNTIME_ERROR, ["log"])
 
 
 # -- failures ----------------------------------------------------------------------------

@@ -166,7 +166,7 @@ def test_a_list_that_the_judicator_refuses_does_not_run_in_part(site: Site) -> N
     tasks[120]["assimilate"] = "nobody"
     error = expect_error(site.post(BATCHES, json={"tasks": tasks}))
     assert error["field"] == "tasks.120.assimilate"
-    assert error["taken"] == 100
+    assert error["added"] == 100
     batch = expect_json(site.get(f"{BATCHES}/{error['batch']}?wait=20"), 200)
     assert (batch["status"], batch["counts"]) == ("cancelled", {"cancelled": 100})
 
@@ -179,7 +179,7 @@ def test_rejection_of_the_first_task_leaves_no_batch(site: Site) -> None:
         stream(site, [echo(0)], "?assimilate=nobody"),
     ):
         error = expect_error(response)
-        assert (error["taken"], "batch" in error) == (0, False)
+        assert (error["added"], "batch" in error) == (0, False)
     assert expect_json(site.get(BATCHES), 200)["items"] == []
 
 
@@ -289,7 +289,7 @@ def test_repeating_a_cancelled_partial_batch_is_409(site: Site) -> None:
     )
     site.judicator.cancel_batch(partial.id)
     error = expect_error(send(site, document, "key"), 409, "already_done")
-    assert (error["batch"], error["taken"]) == (partial.id, 0)
+    assert (error["batch"], error["added"]) == (partial.id, 0)
 
 
 def test_parameter_order_is_part_of_the_idempotency_fingerprint(site: Site) -> None:
@@ -375,7 +375,7 @@ def test_bad_line_is_reported_with_the_accepted_count(
     site: Site, bad: Any, field: str | None, code: str
 ) -> None:
     error = expect_error(stream(site, [echo(0), b"", echo(1), bad, echo(2)]), code=code)
-    assert (error["line"], error["taken"]) == (4, 2)
+    assert (error["line"], error["added"]) == (4, 2)
     assert error.get("field") in {field, ""}
     batch = expect_json(site.get(f"{BATCHES}/{error['batch']}"), 200)
     assert (batch["status"], batch["open"], batch["total"]) == ("receiving", True, 2)
@@ -395,7 +395,7 @@ def test_after_a_bad_line_the_whole_can_be_repeated_with_its_key(site: Site) -> 
     headers = {"Idempotency-Key": "key"}
     lines: list[Any] = [echo(n) for n in range(150)]
     error = expect_error(stream(site, [*lines[:130], b"{", *lines[131:]], headers=headers))
-    assert (error["line"], error["taken"]) == (131, 130)
+    assert (error["line"], error["added"]) == (131, 130)
     assert "Idempotency-Key" in error["detail"]
     for _ in range(2):
         batch = expect_json(stream(site, lines, headers=headers))
@@ -417,7 +417,7 @@ def test_another_stream_with_the_same_key_is_refused(site: Site) -> None:
 
 def test_bad_first_line_creates_no_batch(site: Site) -> None:
     error = expect_error(stream(site, [b"{", echo(0)]))
-    assert (error["line"], error["taken"]) == (1, 0)
+    assert (error["line"], error["added"]) == (1, 0)
     assert "batch" not in error
     assert expect_json(site.get(BATCHES), 200)["items"] == []
 
@@ -436,7 +436,7 @@ def test_interrupted_stream_keeps_and_reports_the_accepted_tasks(site: Site) -> 
         environ_overrides={"CONTENT_LENGTH": str(len(body) + 100)},
     )
     error = expect_error(response)
-    assert error["taken"] == 1
+    assert error["added"] == 1
     batch = expect_json(site.get(f"{BATCHES}/{error['batch']}"), 200)
     assert (batch["total"], batch["open"]) == (1, True)
 
@@ -472,7 +472,7 @@ def test_an_open_batch_takes_more_until_it_is_closed(site: Site) -> None:
 def test_closed_batch_error_does_not_suggest_resuming(site: Site) -> None:
     batch = submit(site, tasks=[echo(0)])
     error = expect_error(stream(site, [echo(1)], path=batch["links"]["tasks"]), 409, "already_done")
-    assert (error["batch"], error["taken"]) == (batch["id"], 0)
+    assert (error["batch"], error["added"]) == (batch["id"], 0)
     assert "?at=" not in error["detail"]
     assert "line" not in error
 
@@ -500,7 +500,7 @@ def test_a_bad_task_that_is_added_is_named(site: Site) -> None:
     error = expect_error(site.post(path, json={"tasks": [echo(0), {"language": "cobol"}]}))
     assert error["field"] == "tasks.1.language"
     error = expect_error(stream(site, [echo(0), b"{"], path=path))
-    assert (error["line"], error["taken"], error["batch"]) == (2, 1, batch["id"])
+    assert (error["line"], error["added"], error["batch"]) == (2, 1, batch["id"])
     assert expect_json(site.get(batch["links"]["self"]), 200)["total"] == 1
 
 
@@ -702,7 +702,7 @@ def test_wait_returns_the_finished_batch(site: Site) -> None:
 def test_eta_is_remaining_tasks_divided_by_rate() -> None:
     batch = Batch(
         id=BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), user=UserName("u"), source=BatchSource.TEMPLATE,
-        created=1.0, closed=1.0, total=1000, taken=600,
+        created=1.0, closed=1.0, total=1000, generated=600,
     )  # fmt: skip
     counts = {Status.SUCCESS: 400, Status.PENDING: 150, Status.RUNNING: 50}
     view = BatchView(

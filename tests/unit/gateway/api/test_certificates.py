@@ -102,7 +102,7 @@ def test_a_page_tells_who_agreed_and_how_to_check_it(site: Site) -> None:
 
 def test_a_page_tells_who_judged(site: Site) -> None:
     answer = ComparisonResult(groups=((0, 1),))
-    run = ComparisonRun(state=ComparisonState.OVER, executor=ExecutorName("e9"), answer=answer)
+    run = ComparisonRun(state=ComparisonState.OVER, executor=ExecutorName("e9"), result=answer)
     assert "on e9" in section(site, stored(site, "S=a S=a", comparison=run))
 
 

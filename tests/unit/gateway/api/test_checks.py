@@ -27,9 +27,9 @@ ECHO: dict[str, Any] = {"execute": {"command": ["cat"]}}
 FEEDBACK = Feedback(
     check="tokens",
     message="Word 1 differs: expected <3>, got 4.",
-    where="word 1",
+    location="word 1",
     expected="<3>",
-    found="4",
+    actual="4",
 )
 
 
@@ -154,7 +154,7 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
         ("", "wrong_answer", 0, "5\n"),
         ("", None, 0, ""),
     ]
-    assert task["feedback"]["where"] == "word 1"
+    assert task["feedback"]["location"] == "word 1"
 
     assert site.get(f"{submitted['links']['files']}/cases/3/expected").data == b"6"
 
@@ -171,8 +171,8 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     job = site.executor.take()
     spec = job.task.spec
     assert spec.cases == ()
-    assert spec.tests is not None
-    assert (spec.tests.number, spec.tests.points) == (number, number)
+    assert spec.case_pack is not None
+    assert (spec.case_pack.case_count, spec.case_pack.points) == (number, number)
     assert spec.expected == ExpectedLines()
     case_results = [CaseResult(verdict=Verdict.OK)] * number
     case_results[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=FEEDBACK)
@@ -189,7 +189,7 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     assert len(task["cases"]) == 100
     worst = task["cases"][0]
     assert (worst["number"], worst["name"], worst["points"]) == (121, "t120", 0)
-    assert worst["feedback"]["where"] == "word 1"
+    assert worst["feedback"]["location"] == "word 1"
     assert "right in 249 of 250 cases" in (site.get(links["explain"]).json or {})["explanation"]
     assert "100 of 250 cases" in site.get(links["page"]).text
 
@@ -214,8 +214,8 @@ def test_packed_cases_of_a_template_cannot_have_placeholders(site: Site) -> None
     batch = {"template": template, "parameters": {"a": {"list": [1, 2]}}}
     response = site.post("/api/v1/batches", json=batch)
     assert response.status_code == 201, response.json
-    cases = [site.executor.take().task.spec.tests for _ in range(2)]
-    assert [tests and tests.number for tests in cases] == [101, 101]
+    cases = [site.executor.take().task.spec.case_pack for _ in range(2)]
+    assert [tests and tests.case_count for tests in cases] == [101, 101]
 
     template["cases"] = [*template["cases"], {"stdin": "{a}"}]
     refused = site.post("/api/v1/batches", json=batch)
@@ -223,15 +223,15 @@ def test_packed_cases_of_a_template_cannot_have_placeholders(site: Site) -> None
 
 
 def test_case_pack_cannot_be_submitted_directly(site: Site) -> None:
-    tests = {"pack": {"sha256": "0" * 64}, "number": 1, "points": 1, "problem": "sums"}
-    response = site.post("/api/v1/tasks", json={**ECHO, "tests": tests})
+    tests = {"pack": {"sha256": "0" * 64}, "case_count": 1, "points": 1, "problem": "sums"}
+    response = site.post("/api/v1/tasks", json={**ECHO, "case_pack": tests})
     assert response.status_code == 422
     assert "submit the program to a problem" in (response.json or {})["detail"]
 
 
 def test_score_of_a_case_pack_comes_from_the_result(site: Site) -> None:
-    tests = CasePackRef(pack=inline_content(b"?"), number=2, points=7.5, problem="sums")
-    task = site.judicator.add([a_task_request(tests=tests)])[0]
+    tests = CasePackRef(pack=inline_content(b"?"), case_count=2, points=7.5, problem="sums")
+    task = site.judicator.add([a_task_request(case_pack=tests)])[0]
     submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
     assert (submitted["score"], submitted["max_score"]) == (None, 7.5)
     case_results = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))

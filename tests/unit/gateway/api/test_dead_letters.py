@@ -25,8 +25,8 @@ def submit_and_fail(site: Site, code: int = 75, **document: Any) -> dict[str, An
 
 def run_until_failed(site: Site, id_: str, code: int = 75) -> dict[str, Any]:
     """Fail both runs of the pending task, and return the task."""
-    raised = ExceptionInfo(type="ValueError", message=f"no {id_}", kinds=("ValueError",))
-    step = StepResult(exit_code=code, raised=raised)
+    raised = ExceptionInfo(type="ValueError", message=f"no {id_}", classes=("ValueError",))
+    step = StepResult(exit_code=code, exception=raised)
     for _ in range(2):
         job = site.executor.take()
         site.executor.finish(job, a_result(verdict=Verdict.RUNTIME_ERROR, execute=step))

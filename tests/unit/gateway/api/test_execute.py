@@ -127,7 +127,7 @@ def test_json_parameters_are_parsed_as_in_a_task(site: Site) -> None:
 
 def test_format_error_response_includes_the_feedback(site: Site) -> None:
     feedback = Feedback(
-        check="url", where="line 1", message="Line 1 is not a URL: got é.", found="é"
+        check="url", location="line 1", message="Line 1 is not a URL: got é.", actual="é"
     )
     result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, feedback=feedback)
     response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)

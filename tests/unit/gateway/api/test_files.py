@@ -31,7 +31,7 @@ def files(site: Site) -> str:
         "out/<i>.html": inline_content(b"<script>alert(1)</script>"),
         'é"\r\n;x': inline_content(b""),
     }
-    site.executor.finish(job, a_result(execute=step, kept=outputs))
+    site.executor.finish(job, a_result(execute=step, output_files=outputs))
     files_url: str = submitted["links"]["files"]
     return files_url
 

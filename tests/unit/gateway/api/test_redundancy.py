@@ -436,7 +436,7 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
     for executor, stdout in ((site.executor, b"same\n"), (other, b"same  \n\n")):
         job = executor.take()
         site.pass_time(1)
-        executor.finish(job, a_result(stdout, kept={"f": a_step_result().stdout}))
+        executor.finish(job, a_result(stdout, output_files={"f": a_step_result().stdout}))
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["stdout"]) == ("success", "same\n")
     first, second = task["replicas"]
@@ -445,7 +445,7 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
         assert (replica["state"], replica["outcome"], replica["verdict"], replica["validity"]) == (
             "over", "success", "ok", "valid",
         )  # fmt: skip
-        assert replica["kept"] == {"f": a_step_result().stdout.digest}
+        assert replica["output_digests"] == {"f": a_step_result().stdout.digest}
         assert (replica["exit_code"], replica["owner"], replica["credit"]) == (0, "", 0.25)
         assert replica["over_time"].endswith("Z")
     assert first["digest"] == a_result(b"same\n").execute.stdout.digest  # type: ignore[union-attr]  # it has one

@@ -130,7 +130,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
             stderr_truncated=True,
         ),
         compile=a_step_result(b"c-out", b"c-err", cached=True),
-        kept={"out/é.txt": inline_content(b"kept")},
+        output_files={"out/é.txt": inline_content(b"kept")},
     )
     site.executor.finish(job, result)
     task = site.get(f"/api/v1/tasks/{submitted['id'].lower()}?wait=20").json or {}
@@ -446,8 +446,8 @@ VALID_TASK: dict[str, Any] = {"execute": {"command": "true"}}
         (VALID_TASK | {"after": {"x": 1}}, "after.0.x"),
         (VALID_TASK | {"after": ["01arz3ndektsv4rrffq69g5fa"]}, "after.0.id"),
         (
-            VALID_TASK | {"after": {"id": "01arz3ndektsv4rrffq69g5fav", "folder": "../x"}},
-            "after.folder",
+            VALID_TASK | {"after": {"id": "01arz3ndektsv4rrffq69g5fav", "directory": "../x"}},
+            "after.directory",
         ),
         (VALID_TASK | {"on_finish": 1}, "on_finish"),
         (VALID_TASK | {"on_finish": "https://a.org", "assimilate": "none"}, "on_finish"),
@@ -528,7 +528,7 @@ def test_contents_may_be_blobs_that_were_uploaded(site: Site) -> None:
 
 
 def test_retry_rules_read_back_and_raise_the_replica_limit(shared: Site) -> None:
-    rule = {"attempts": 4, "delay": 5, "executor": "same", "memory": 2}
+    rule = {"attempts": 4, "delay": 5, "executor": "same", "memory_factor": 2}
     document = VALID_TASK | {"retry": {"network_fail": 2, "memory_limit": rule, "exit:75": 9}}
     spec = (shared.post("/api/v1/tasks", json=document).json or {})["spec"]
     assert spec["retry"]["network_fail"]["attempts"] == 2

@@ -126,7 +126,7 @@ def test_empty_batch_has_a_page(site: Site) -> None:
 def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
     outputs = {"out/a b.png": inline_content(PNG), "table.csv": inline_content(b"1,2")}
     batch = submit_sweep(site, 2, reduce=REDUCE)
-    finish_all(site, batch, execute=a_step_result(b"joined <2>"), kept=outputs)
+    finish_all(site, batch, execute=a_step_result(b"joined <2>"), output_files=outputs)
     page = page_of(site, batch)
     result = section(page, "result")
     assert "joined &lt;2&gt;" in result
@@ -158,7 +158,7 @@ def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
 def finish_with_outputs(site: Site, kept: dict[str, Content]) -> str:
     """Run a task that produces these output files, and return its id."""
     task_id: str = site.submit()["id"]
-    site.executor.finish(site.executor.take(), a_result(kept=kept))
+    site.executor.finish(site.executor.take(), a_result(output_files=kept))
     return task_id
 
 
@@ -211,7 +211,7 @@ def test_only_output_files_are_served_as_images_and_only_to_their_owner(guarded:
     mine, others = guarded.token("ann", Role.SUBMITTER), guarded.token("bob", Role.SUBMITTER)
     task_id = guarded.submit(mine, execute={"command": "true"})["id"]
     kept, printed = {"one.png": inline_content(PNG)}, a_step_result(PNG)
-    guarded.executor.finish(guarded.executor.take(), a_result(execute=printed, kept=kept))
+    guarded.executor.finish(guarded.executor.take(), a_result(execute=printed, output_files=kept))
     path = f"/tasks/{task_id}/pictures/"
     assert guarded.get(f"{path}one.png", token=mine).status_code == 200
     assert guarded.get(f"{path}one.png", token=others).status_code == 404
@@ -314,7 +314,7 @@ def test_task_list_filters_by_batch(site: Site) -> None:
 
 def test_task_page_links_to_its_batch(site: Site) -> None:
     batch = submit_sweep(site, 2, reduce=REDUCE)
-    finish_all(site, batch, 1, kept={})
+    finish_all(site, batch, 1, output_files={})
     ids = [
         task["id"] for task in get_json(site, f"{batch['links']['tasks']}?order=oldest")["items"]
     ]

@@ -128,7 +128,7 @@ def test_task_page_shows_the_result(site: Site) -> None:
     assert f"/api/v1/tasks/{task['id']}/events" in page
     step = a_step_result(HOSTILE.encode(), b"\xff", exit_code=3, limit="wall")
     kept = {f"out/{HOSTILE}": inline_content(b"1")}
-    result = a_result(verdict=Verdict.TIME_LIMIT, execute=step, kept=kept)
+    result = a_result(verdict=Verdict.TIME_LIMIT, execute=step, output_files=kept)
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
     assert HOSTILE not in page

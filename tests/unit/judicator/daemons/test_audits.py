@@ -134,7 +134,7 @@ def test_catching_a_trusted_executor_starts_an_audit(world: JudicatorHarness) ->
     (audit,) = audits_of(world)
     assert audit.name == f"audit of {task.id}, round 1"
     assert audit.spec.execute == task.spec.execute
-    assert set(audit.barred) == {"e0", "e1", "e2"}
+    assert set(audit.excluded_executors) == {"e0", "e1", "e2"}
     assert audit.target_replicas == 4  # e3 to e5, and the honest one
     assert not fleet["e1"].poll(vacant=1).assign
     assert fleet["e3"].poll(vacant=1).assign
@@ -178,7 +178,7 @@ def test_matching_wrong_results_extend_the_audit_to_all_executors(world: Judicat
         assert rounds < 9
     assert {name for name in fleet if caught_and_checked(world, name)[0]} == {"e0", *liars}
     last = audits_of(world)[-1]
-    assert {*last.barred, *(r.executor for r in last.replicas)} >= set(fleet)
+    assert {*last.excluded_executors, *(r.executor for r in last.replicas)} >= set(fleet)
 
 
 @pytest.mark.parametrize("sample", [3])

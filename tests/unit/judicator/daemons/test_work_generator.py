@@ -81,7 +81,7 @@ def test_pending_tasks_never_exceed_the_cushion(world: JudicatorHarness) -> None
     machine.poll(vacant=1)
     world.work()
     assert counts(world, batch)[Status.PENDING] == 100
-    assert world.judicator.batch(batch.id).batch.taken == 150
+    assert world.judicator.batch(batch.id).batch.generated == 150
 
 
 def test_a_sweep_makes_each_task_once_and_in_order(world: JudicatorHarness) -> None:
@@ -213,7 +213,7 @@ def test_interrupted_submission_is_closed_after_an_idle_hour(world: JudicatorHar
     world.work()
     view = world.judicator.batch(batch.id)
     assert view.status is BatchStatus.DONE
-    assert "was interrupted" in view.why
+    assert "was interrupted" in view.explanation
     assert world.judicator.batch(open_batch.id).status is BatchStatus.RECEIVING
 
 
@@ -389,7 +389,7 @@ def archive_of(
 def test_files_over_the_archive_limit_are_omitted_and_counted(world: JudicatorHarness) -> None:
     batch = world.judicator.create_batch(a_sweep(4))
     files = {"big": inline_content(b"x" * 5000), "small": inline_content(b"y")}
-    run_all(world, world.machine(), end=a_result(kept=files))
+    run_all(world, world.machine(), end=a_result(output_files=files))
     whole, omitted = archive_of(world, batch)
     assert (len(whole.namelist()), omitted) == (9, 0)
     capped, omitted = archive_of(world, batch, max_bytes=14_000)
@@ -408,7 +408,7 @@ def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
     batch = world.judicator.create_batch(a_sweep(1))
     deep = "/".join("d" * 40)
     files = {name: inline_content(b"y") for name in ("good", "a\\b", deep, "x" * 300)}
-    run_all(world, world.machine(), end=a_result(kept=files))
+    run_all(world, world.machine(), end=a_result(output_files=files))
     whole, omitted = archive_of(world, batch)
     assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
     assert omitted == 3
@@ -420,7 +420,7 @@ def test_lines_and_files_together_stay_within_the_archive_limit(
 ) -> None:
     batch = world.judicator.create_batch(a_sweep(20))
     files = {f"f{n}": inline_content(b"x" * (1 << n)) for n in range(12)}
-    run_all(world, world.machine(), end=a_result(b"y" * 400, kept=files))
+    run_all(world, world.machine(), end=a_result(b"y" * 400, output_files=files))
     archive, omitted = archive_of(world, batch, size)
     sizes = [i.file_size for i in archive.infolist() if i.filename != "omitted.json"]
     assert omitted

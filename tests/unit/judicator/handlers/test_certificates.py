@@ -29,7 +29,8 @@ def stored(world: JudicatorHarness, paths: tuple[str, ...] = ("a",), **changes: 
     """A task on which two agreed."""
     kept = {path: inline_content(b"1") for path in paths}
     replicas = tuple(
-        a_finished_replica(n, result=a_result(kept=kept), executor=f"e{n}") for n in range(2)
+        a_finished_replica(n, result=a_result(output_files=kept), executor=f"e{n}")
+        for n in range(2)
     )
     task = a_task_of("", replicas=replicas, need_validate=True, **changes)
     world.store.add([task := validate(task, NOW, Policy())])
@@ -63,4 +64,4 @@ def test_what_would_be_too_large_is_refused(world):
     task = stored(world, paths, comparator=FilesComparator(paths=paths))
     with pytest.raises(TooLarge) as caught:
         world.judicator.certificate(task.id)
-    assert caught.value.fields["bound"] == 1 << 20
+    assert caught.value.fields["limit"] == 1 << 20

@@ -89,8 +89,8 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
     [
         with_output(Content(digest=digest(b"nobody sent it"), size=14)),
         with_output(Content(digest=digest(CORRECT_OUTPUT), size=3, inline=CORRECT_OUTPUT)),
-        a_result(kept={"../../.bashrc": inline_content(b"")}),
-        a_result(kept={"/etc/passwd": inline_content(b"")}),
+        a_result(output_files={"../../.bashrc": inline_content(b"")}),
+        a_result(output_files={"/etc/passwd": inline_content(b"")}),
         a_result(dropped_output_files=("x" * 60_000,) * 40),
         Result(verdict=Verdict.OK),
         a_result(execute=StepResult(exit_code=1)),
@@ -124,13 +124,15 @@ def test_unrequested_output_files_are_dropped(world: JudicatorHarness) -> None:
         "setup.exe": inline_content(b"2"),
         "out/a/b": inline_content(b"3"),
     }
-    machine.finish(sent, end=a_result(kept={name: files[name] for name in ("out/a", "setup.exe")}))
+    machine.finish(
+        sent, end=a_result(output_files={name: files[name] for name in ("out/a", "setup.exe")})
+    )
     (replica,) = world.judicator.get(task.id).task.replicas
     assert replica.result
-    assert list(replica.result.kept) == ["out/a"]
+    assert list(replica.result.output_files) == ["out/a"]
     other = world.add(outputs=("**",))
     (sent,) = machine.take()
-    machine.finish(sent, end=a_result(kept=files))
+    machine.finish(sent, end=a_result(output_files=files))
     assert "is nested under a file" in world.judicator.get(other.id).task.replicas[0].message
 
 

@@ -100,8 +100,8 @@ def test_output_files_of_a_dependency_become_inputs(
         "a\nb": inline_content(b""),
     }
     world.add(name="2", source=Source(files={"own.txt": inline_content(b"ours")}), **after(first))
-    world.add(name="3", **after(first, folder="in"))
-    assert run(world, machine, end=a_result(kept=files)) == ["1"]
+    world.add(name="3", **after(first, directory="in"))
+    assert run(world, machine, end=a_result(output_files=files)) == ["1"]
     specs = {
         assignment.task.name: assignment.task.spec for assignment in machine.poll(vacant=100).assign
     }
@@ -119,11 +119,11 @@ def test_large_output_files_are_retained_as_blobs_for_dependents(
     next_ = world.add(name="2", **after(first, world.add(name="other")))
     (assignment, _) = machine.poll(vacant=100).assign
     files = {"a": inline_content(b"a" * 5000), "b": inline_content(b"b" * 5000)}
-    machine.finish(assignment, end=a_result(kept=files))
+    machine.finish(assignment, end=a_result(output_files=files))
     world.work()
     world.judicator.purge(first.id)
     world.pass_time(86400 // 4000, machine)
-    (end,) = world.store.get([next_.id])[next_.id].ended
+    (end,) = world.store.get([next_.id])[next_.id].dependency_outcomes
     assert [file.inline for file in end.files.values()] == [None, None]
     assert {file.digest for file in end.files.values()} <= set(world.store.blob_digests())
 
@@ -140,7 +140,7 @@ def test_a_task_waits_for_a_batch_and_a_batch_for_a_task(
     assert run(world, machine) == ["first"]
     assert run(world, machine) == ["0", "1", "2"]
     assert run(world, machine) == ["last"]
-    assert not world.store.batches([batch.id])[batch.id][0].awaited
+    assert not world.store.batches([batch.id])[batch.id][0].has_dependents
 
 
 def test_what_has_ended_already_is_not_waited_for(
@@ -196,7 +196,7 @@ def test_dependency_must_exist_and_be_able_to_finish(world: JudicatorHarness) ->
     for id_ in (UNKNOWN_TASK_ID, bobs.id):
         with pytest.raises(NotFound, match="You have no task or batch"):
             world.add(after=(Dependency(id=id_),))
-    assert not world.store.get([bobs.id])[bobs.id].awaited
+    assert not world.store.get([bobs.id])[bobs.id].has_dependents
     batch = world.judicator.create_batch(a_batch(BatchSource.LIST))
     with pytest.raises(Invalid, match="Close it first"):  # a task of it could wait for itself
         world.judicator.extend_batch(batch.id, 0, [a_task_request(**after(batch))], True)
@@ -243,7 +243,7 @@ def test_task_with_zero_ttl_notifies_dependents_first(
 ) -> None:
     first = world.add(name="1", ttl=0.0)
     world.add(name="2", **after(first))
-    assert run(world, machine, end=a_result(kept={"a": inline_content(b"a")})) == ["1"]
+    assert run(world, machine, end=a_result(output_files={"a": inline_content(b"a")})) == ["1"]
     assert world.store.get([first.id]) == {}
     (assigned,) = machine.poll(vacant=1).assign
     assert assigned.task.spec.source
@@ -262,8 +262,10 @@ def test_many_dependents_of_one_user_do_not_delay_another(
     world.judicator.leader.elector.step()
     world.judicator.leader.batch_jobs.step()
     stored = world.store.get([next_.id, *others])
-    assert stored.pop(next_.id).ended
-    assert not all(task.ended for task in stored.values()), "all this before anything else is done"
+    assert stored.pop(next_.id).dependency_outcomes
+    assert not all(task.dependency_outcomes for task in stored.values()), (
+        "all this before anything else is done"
+    )
 
 
 def test_a_task_with_too_many_files_of_others_fails_and_can_still_be_sent(
@@ -276,7 +278,7 @@ def test_a_task_with_too_many_files_of_others_fails_and_can_still_be_sent(
     files = {f"{n:0120}": inline_content(b"") for n in range(1000)}
     assigned = machine.poll(vacant=100).assign
     for assignment in assigned:
-        machine.finish(assignment, end=a_result(kept=files))
+        machine.finish(assignment, end=a_result(output_files=files))
         world.work()
     assert reason(world, last) is Reason.DEPENDENCY_FAILED
     assert "kept too many files" in world.judicator.explain(last.id)

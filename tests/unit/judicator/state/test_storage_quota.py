@@ -145,11 +145,11 @@ def test_sweep_resumes_when_space_is_freed(world: JudicatorHarness) -> None:
     world.clock.advance(1)
     world.work()
     view = world.judicator.batch(batch.id)
-    assert view.batch.taken == 0
-    assert "No more tasks are created until storage is available" in view.why
+    assert view.batch.generated == 0
+    assert "No more tasks are created until storage is available" in view.explanation
     world.store.put_user(User(name=ADA))
     world.pass_time(2)
-    assert world.judicator.batch(batch.id).batch.taken > 0
+    assert world.judicator.batch(batch.id).batch.generated > 0
 
 
 def test_results_may_exceed_the_limit_by_a_quarter_then_the_users_tasks_wait(
@@ -213,7 +213,7 @@ def test_what_append_wrote_counts_after_the_task_is_purged(tmp_path: Path) -> No
 
 
 def test_each_version_of_a_problem_counts_until_it_is_deleted(world: JudicatorHarness) -> None:
-    tests = CasePackRef(pack=inline_content(b"tests"), number=1, points=1.0)
+    tests = CasePackRef(pack=inline_content(b"tests"), case_count=1, points=1.0)
     new = ProblemVersion(
         name=ProblemName("sum"),
         number=0,

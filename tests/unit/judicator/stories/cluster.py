@@ -291,11 +291,11 @@ class Cluster:
 
     def do_push(self, name: str, *flags: str) -> Iterator[str]:
         host = self.hosts[name]
-        orders = self.machine(name).report(poll=False, complete=tuple(host.spool.values()))
+        orders = self.machine(name).report(poll=False, finished=tuple(host.spool.values()))
         if "lost" in flags:
             yield "the answer is lost"
         else:
-            for key in orders.stored:
+            for key in orders.acknowledged:
                 host.spool.pop(key, None)
                 self.machine(name).held.pop(key, None)
         yield from self._orders(orders)
@@ -303,7 +303,7 @@ class Cluster:
     def _orders(self, orders: ReportResponse) -> Iterator[str]:
         assigned = [(a.task.id, a.number) for a in orders.assign]
         for what, keys in (
-            ("stored", orders.stored),
+            ("stored", orders.acknowledged),
             ("assigned", assigned),
             ("to stop", orders.cancel),
         ):

@@ -242,7 +242,7 @@ class BatchParser:
         substituted.
         """
         names = {name for axis in axes for name in axis.names}
-        pack = spec.tests and spec.tests.pack
+        pack = spec.case_pack and spec.case_pack.pack
         if pack and not run_in_thread(lambda: names.isdisjoint(self._placeholder_names(pack))):
             raise Invalid(
                 f"More than {MAX_INLINE_CASES} cases cannot have placeholders, because "

@@ -44,7 +44,7 @@ def add_list(writer: BatchWriter, tasks: Sequence[NewTask], first: int, *, close
             writer.add(task, len(serialization.encode(task)), index)
         return writer.flush(close=close)
     except AccordError as error:
-        position = error.fields.pop("mark", None)
+        position = error.fields.pop("position", None)
         located_error = error if position is None else with_field_prefix(error, f"tasks.{position}")
         _discard_unless_retryable(located_error, writer)
         raise _with_progress(located_error, writer, first) from error
@@ -67,7 +67,7 @@ class TaskStream(msgspec.Struct, frozen=True, kw_only=True):
 def add_stream(writer: BatchWriter, stream: TaskStream) -> Batch:
     """Add the tasks of a stream.
 
-    Raises Invalid, NotFound or the judicator's errors, with the fields ``line``, ``batch`` and ``taken``.
+    Raises Invalid, NotFound or the judicator's errors, with the fields ``line``, ``batch`` and ``added``.
     All tasks before that line have been added.
     """
     try:
@@ -83,7 +83,7 @@ def add_stream(writer: BatchWriter, stream: TaskStream) -> Batch:
 
 def _handle_rejection(error: AccordError, writer: BatchWriter) -> AccordError:
     """If the judicator rejected one task, add the tasks before it. Returns the error to report."""
-    line = error.fields.pop("mark", None)
+    line = error.fields.pop("position", None)
     if isinstance(line, int):
         writer.discard_from(line)
         try:
@@ -158,7 +158,7 @@ def _with_resume_advice(error: AccordError, writer: BatchWriter, key: str | None
 def _with_progress(error: ErrorT, writer: BatchWriter, already_added: int = 0) -> ErrorT:
     if writer.batch is not None:
         error.fields["batch"] = writer.batch.id
-    error.fields["taken"] = already_added + writer.stored_count
+    error.fields["added"] = already_added + writer.stored_count
     return error
 
 
@@ -236,7 +236,7 @@ class BatchWriter:
     def flush(self, *, close: bool = False) -> Batch:
         """Add the buffered tasks, and optionally close the batch.
 
-        Raises the judicator's errors. If one task was rejected, the error's field ``mark`` has its
+        Raises the judicator's errors. If one task was rejected, the error's field ``position`` has its
         position.
         """
         tasks = [task for task, _ in self._buffer]
@@ -258,7 +258,7 @@ class BatchWriter:
             raise
 
     def _mark_rejected_task(self, error: AccordError) -> None:
-        """Set the error's field ``mark`` to the position of the rejected task, if that is known."""
+        """Set the error's field ``position`` to the position of the rejected task, if that is known."""
         index = error.fields.pop("index", None)
         is_batch_error = error.retry or isinstance(
             error, (AlreadyDone, StorageFull)
@@ -266,4 +266,4 @@ class BatchWriter:
         if index is None and len(self._buffer) == 1 and not is_batch_error:
             index = 0
         if isinstance(index, int) and index < len(self._buffer):
-            error.fields["mark"] = self._buffer[index][1]
+            error.fields["position"] = self._buffer[index][1]

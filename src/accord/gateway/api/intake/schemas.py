@@ -77,7 +77,7 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
         if issubclass(types[name], Runnable):
             schema["properties"] |= {field: step[field] for field in SHORT_FORM_FIELDS}
     task = by_name[Submission.__name__]["properties"]
-    del task["tests"], by_name[CasePackRef.__name__]  # Accord sets them itself
+    del task["case_pack"], by_name[CasePackRef.__name__]  # Accord sets them itself
     del by_name[Environment.__name__]  # users give its name
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}

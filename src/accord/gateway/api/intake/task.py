@@ -102,10 +102,10 @@ class TaskParser:
     def _parse(self, raw: object, key: str | None, *, lax: bool) -> NewTask:
         document = _require_object(raw)
         document = {**self._defaults, **document}
-        if "tests" in document:
+        if "case_pack" in document:
             raise Invalid(
-                "tests cannot be sent. Give cases, or submit the program to a problem.",
-                field="tests",
+                "case_pack cannot be sent. Give cases, or submit the program to a problem.",
+                field="case_pack",
             )
         if "environment" in document:
             document = self._with_environment(document)
@@ -156,7 +156,7 @@ class TaskParser:
             submission,
             expected=_expected_or_default(submission),
             cases=(),
-            tests=make_pack_ref(test_set, blob),
+            case_pack=make_pack_ref(test_set, blob),
         )
 
     def parse_retry(self, task: Task, changes: object) -> NewTask:

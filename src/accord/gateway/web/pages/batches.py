@@ -96,7 +96,7 @@ def show(batch_id: str) -> str:
         first=_search_tasks(view, oldest_first=True, limit=MAX_FIRST_TASK_ROWS),
         reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
-        followers=view.followers,
+        followers=view.dependents,
         actions=_available_actions(view),
         statuses=list(Status),
     )

@@ -138,7 +138,7 @@ def _resource_usages(task: Task) -> list[ResourceUsage]:
     """For each limit, return the usage of the run that came closest to it. Limits apply per test case."""
     result, replica = result_of(task), displayed_replica(task)
     step = displayed_step(result) if result else None
-    if result is None or step is None or result.many or replica is None:
+    if result is None or step is None or result.spilled_cases or replica is None:
         return []
     runs = _runs_with_limits(task, replica, result, step)
     usages = []
@@ -175,7 +175,7 @@ def _runs_with_limits(
 
 
 def _case_index(case: CaseResult, position: int) -> int:
-    return position if case.place is None else case.place
+    return position if case.index is None else case.index
 
 
 def _get_or_none(items: list[Any], index: int) -> Any:
@@ -288,6 +288,6 @@ def _attestation_summary(task: Task) -> AttestationSummary | None:
         runs=sum(r.sent_time is not None for r in task.replicas),
         majority=quorum_of(task) // 2 + 1,
         executors=tuple(dict.fromkeys(r.executor for r in agreeing if r.executor)),
-        compared_on=task.judged_by,
+        compared_on=task.compared_by,
         href=f"{API_PREFIX}/tasks/{task.id}/certificate",
     )

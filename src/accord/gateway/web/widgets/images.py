@@ -83,7 +83,7 @@ def _candidates(task: Task) -> Iterator[tuple[str, Content]]:
 
 def _output_files(task: Task) -> Mapping[str, Content]:
     result = result_of(task)
-    return result.kept if result else {}
+    return result.output_files if result else {}
 
 
 def _image_type_of(content: Content) -> str | None:

@@ -95,7 +95,7 @@ def _replica_spans(
     task: Task, replica: Replica, phase: Phase | None, now: float
 ) -> Iterator[_Span]:
     """Yield a replica's phases in order. Step durations are as reported by the executor."""
-    since = max(replica.since, task.add_time)
+    since = max(replica.ready_time, task.add_time)
     if replica.sent_time is None:
         if replica.outcome is None:
             yield _Span("wait", since, max(since, now), "waits")

@@ -84,7 +84,7 @@ def _build_record(exc_type: type, traceback: Any, printed: str) -> bytes:
     record = {
         "type": name,
         "message": _extract_message(name, printed),
-        "kinds": base_names,
+        "classes": base_names,
         "frames": frames,
     }
     text = _to_json(record)
