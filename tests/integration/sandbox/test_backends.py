@@ -131,7 +131,7 @@ def _fake_secret_under(root):
 def test_unsafe_none_reports_no_isolation():
     isolation, _, _ = probe_isolation(backend="unsafe-none")
     assert (isolation.level, dict(isolation.checks)) == ("none", {})
-    assert "everything that their user can do" in isolation.why
+    assert "everything that their user can do" in isolation.reason
 
 
 # -- sandboxes without namespaces ------------------------------------------------------------
@@ -169,13 +169,13 @@ os.chdir(os.environ["HOME"]); os.mkdir("shut"); open("shut/x", "w"); os.chmod("s
 
 EXECUTOR = """
 import os, sys, threading
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
 settings = SandboxSettings(backend="landlock", scratch=sys.argv[1])
-box = LinuxSandbox(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
+box = LinuxSandboxProvider(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
 argv = ("bash", "-c", "setsid sleep 1000 & echo; sleep 1000")
 command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits())
 box.run(command, lambda data: os.write(1, b"up"), print, threading.Event())

@@ -269,12 +269,12 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
 
 EXECUTOR = """
 import os, sys, threading
-from accord.sandbox.linux import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
-made = LinuxSandbox(SandboxSettings(), SystemClock(), int(sys.argv[1]))
+made = LinuxSandboxProvider(SandboxSettings(), SystemClock(), int(sys.argv[1]))
 box = made.open(0, 1 << 20)
 argv = ("bash", "-c", "setsid sleep 1000 & echo; sleep 1000")
 command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits())

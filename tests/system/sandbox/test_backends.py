@@ -35,7 +35,7 @@ def test_root_needs_no_user_namespaces(no_user_namespaces):
     isolation, backend, missed = probe_isolation()
     assert (backend, list(missed)) == ("bwrap-root", ["bwrap"])
     assert isolation.level.startswith("bwrap+")
-    assert "share the host's user namespace" in isolation.why
+    assert "share the host's user namespace" in isolation.reason
 
 
 @needs_root

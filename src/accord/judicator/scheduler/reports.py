@@ -406,7 +406,7 @@ class ReportIntake:
             if problem:
                 extra = {"action": "report_invalid", "task": finished.task, "executor": executor}
                 _log.warning(
-                    "An executor reported an invalid result", extra={**extra, "why": problem}
+                    "An executor reported an invalid result", extra={**extra, "reason": problem}
                 )
                 message = f"The executor's report is invalid: {problem}."
                 end = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
