@@ -29,7 +29,7 @@ from tests.support.clock import FakeClock
 from tests.support.paths import ROOT
 from tests.support.waiting import poll_until
 
-from .toys import pid, story, toy
+from .toys import pid, read_events, toy
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def test_services_start_in_dependency_order_and_stop_in_reverse(boot, tmp_path):
     boot.start()
     assert boot.ready
     boot.stop()
-    assert story(tmp_path) == [
+    assert read_events(tmp_path) == [
         "first started",
         "second started",
         "second stopped",
@@ -75,7 +75,7 @@ def test_service_waits_until_its_dependency_is_ready(layout, tmp_path):
     snapshots = []
 
     def is_ready_on_tenth_poll():
-        snapshots.append(story(tmp_path) if (tmp_path / "story").exists() else [])
+        snapshots.append(read_events(tmp_path) if (tmp_path / "story").exists() else [])
         return len(snapshots) >= 10
 
     slow = msgspec.structs.replace(toy("first", tmp_path), ready=is_ready_on_tenth_poll)
@@ -151,10 +151,10 @@ def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, sa
     os.kill(before, signal.SIGKILL)
     poll_until(lambda: "first is held for maintenance" in said)
     assert has_exited(before)
-    assert story(tmp_path).count("first started") == 1
+    assert read_events(tmp_path).count("first started") == 1
     lock.release()
     poll_until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
-    assert story(tmp_path).count("first started") == 2
+    assert read_events(tmp_path).count("first started") == 2
 
 
 def test_child_output_is_logged_as_json_lines(boot, layout):
@@ -261,7 +261,7 @@ def test_unhealthy_service_is_killed_and_restarted(layout, tmp_path):
 
 
 def has_more_events_than(folder, count):
-    return len(story(folder)) > count
+    return len(read_events(folder)) > count
 
 
 def test_crashing_service_is_restarted_with_backoff(layout, tmp_path):
@@ -270,7 +270,7 @@ def test_crashing_service_is_restarted_with_backoff(layout, tmp_path):
     start_with_fake_clock(boot, clock)
     for wait in (backoff_seconds(1), backoff_seconds(2), backoff_seconds(3)):
         os.kill(pid("frail", tmp_path), signal.SIGKILL)
-        starts = len(story(tmp_path))
+        starts = len(read_events(tmp_path))
         poll_until(lambda: not boot.ready)
         assert advance_until(clock, 0.01, partial(has_more_events_than, tmp_path, starts)) >= wait
         advance_until(clock, MIN_READY_POLL_SECONDS, lambda: boot.ready)
