@@ -170,13 +170,11 @@ def test_child_output_is_logged_as_json_lines(boot, layout):
 _BOOT = """
 import pathlib, sys, threading
 from accord.clock import SystemClock
-from accord.boot.service_monitor import HEALTH_EVERY, HEALTH_STRIKES, READY_POLL, backoff
-from accord.boot.data_dir import Layout
-from accord.boot.process import RotatingLog
+from accord.boot.data_dir import DataLayout
 from accord.boot.supervisor import Supervisor
 from tests.integration.boot.toys import toy
 folder = pathlib.Path(sys.argv[1])
-Supervisor([toy("first", folder)], Layout(folder / "data"), SystemClock()).start()
+Supervisor([toy("first", folder)], DataLayout(folder / "data"), SystemClock()).start()
 print("started", flush=True)
 threading.Event().wait()
 """
