@@ -28,12 +28,15 @@ groups:
           summary: "There is no leader, so nothing is retried, expired or finished"
 
       - alert: AccordStalled
-        expr: max(accord_stalled_executors) > 0
-        for: 1m
+        expr: >-
+          max(accord_queue_tasks) > 0 and max(accord_slots) > 0
+          and max(accord_tasks{status="running"}) == 0
+          unless sum(increase(accord_claims_total[5m])) > 0
+        for: 10m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} executors are online and idle while work that they could do waits"
+          summary: "Tasks are pending and executors are online, but nothing runs"
 
       - alert: AccordNoExecutors
         expr: sum(max by (requirements) (accord_queue_tasks)) > 0 and max(accord_slots) == 0

@@ -41,7 +41,7 @@ def test_only_the_debug_service_reports_timings(server):
     assert min(timings["task"][part] for part in ("pending", "fetching", "running")) > 0
     assert [event["event"] for event in timings["replicas"]] == ["ready", "sent", "success"]
     [call] = timings["calls"]
-    assert 0 < call["store"] <= call["inside"] <= call["seconds"]
+    assert 0 < call["inside"] <= call["seconds"]
 
 
 def test_health_services_and_executor_are_up(server):
@@ -65,7 +65,7 @@ def test_prometheus_scrapes_cluster_and_service_metrics(server):
         return settings[service]["metrics_port"]
 
     cluster = read(server.url)
-    assert (cluster["accord_leaders"], cluster["accord_stalled_executors"]) == (1, 0)
+    assert cluster["accord_leaders"] == 1
     assert cluster['accord_http_requests_total{method="POST",status="201"}'] > 0
     judicator = read(f"http://127.0.0.1:{port('judicator')}")
     assert judicator["accord_claims_total"] > 0

@@ -351,8 +351,6 @@ class Executor(_ApiModel):
     reliability: Sequence[Mapping[str, Any]] = ()
     """Its reputation per task class. ``note`` says why it receives no tasks."""
     last_report: str = ""
-    stalled_since: str | None = None
-    """When it became idle despite pending tasks that it could run. None if it is not stalled."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

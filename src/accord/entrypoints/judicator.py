@@ -125,18 +125,15 @@ def run(settings: Settings, stop: threading.Event) -> None:
     if tls is not None:
         permissions = Authorizer(served.channel, backends.store, lambda: tls.revocations.revoked)
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
-    store_package = type(backends.store).__module__.rpartition(".")[0]
     servers = []
     if not settings.node.role:  # local services connect through the Unix socket
-        servers.append(RpcServer(served, backends.address, clock, store=store_package))
+        servers.append(RpcServer(served, backends.address, clock))
     if settings.node.role or tls:
         listen_address = format_address(judicator_settings.host, judicator_settings.port)
         max_connections = (
             MAX_CONNECTIONS if settings.node.role else _MAX_STANDALONE_REMOTE_CONNECTIONS
         )
-        server = RpcServer(
-            served, listen_address, clock, max_connections, store=store_package, security=security
-        )
+        server = RpcServer(served, listen_address, clock, max_connections, security=security)
         servers.append(server)
 
     def samples() -> list[Sample]:

@@ -116,7 +116,6 @@ def _server_timing(seconds: float, tasks: dict[str, Task]) -> str:
     durations: dict[str, float | None] = {
         "request": seconds,
         "rpc": sum(call.seconds for call in calls),
-        "store": sum(call.store or 0.0 for call in calls),
     }
     if len(tasks) == 1:
         (task,) = tasks.values()
@@ -158,7 +157,6 @@ def _call_json(call: TracedCall) -> dict[str, Any]:
         "judicator": call.address,
         "seconds": _round_to_microseconds(call.seconds),
         "inside": _round_to_microseconds(call.inside),
-        "store": _round_to_microseconds(call.store),
         "error": call.error or None,
     }
 

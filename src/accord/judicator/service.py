@@ -225,7 +225,6 @@ class JudicatorService(JudicatorStub):
         )
 
         task_reader = TaskReader(context, signer)
-        statistics = StatisticsHandler(context)
         claimer = ReplicaClaimer(context, evaluator, ids.jitter)
         intake = ReportIntake(context, drop_output.schedule, max_limits.output)
         channel = HandlerChannel(
@@ -247,11 +246,9 @@ class JudicatorService(JudicatorStub):
                 context.storage,
                 ReportHandler(context, claimer, intake),
                 executor_admin,
-                statistics,
+                StatisticsHandler(context),
                 AccountHandler(store, extensions.check_token),
-                ClusterHandler(
-                    context, self.leader.elector, statistics, spool.parent, call_peer, servers
-                ),
+                ClusterHandler(context, self.leader.elector, spool.parent, call_peer, servers),
                 nodes or NullCertificateAuthority(),
                 *extensions.handlers,
             ]

@@ -101,11 +101,6 @@ QUEUE_TASKS = _gateway_metric(
     "requirements",
 )
 EXECUTORS = _gateway_metric("accord_executors", "Known executors by state.", "state")
-STALLED_EXECUTORS = _gateway_metric(
-    "accord_stalled_executors",
-    "Online executors that have been idle for at least a minute despite pending tasks that they can "
-    "run.",
-)
 POOL_DESIRED_EXECUTORS = _gateway_metric(
     "accord_pool_desired_executors",
     "The desired number of executors in the pool, given the pending and running tasks.",

@@ -58,8 +58,6 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds by which its machine's clock is ahead of the store's time."""
     error: str = ""
     """Why it could not be queried. The other fields then hold what other judicators know about it."""
-    stalled: tuple[ExecutorName, ...] = ()
-    """Up to 20 executors that are idle although tasks they could run are pending."""
     disk_free: int | None = None
     """Free bytes on its data disk, which in a cluster also holds MongoDB and etcd. None if unknown."""
     disk_size: int | None = None
@@ -97,8 +95,6 @@ class ClusterStats(msgspec.Struct, frozen=True, kw_only=True):
     """The number of executors by state."""
     slots: int = 0
     """The total slots of online executors."""
-    stalled: int = 0
-    """The number of executors that are idle although tasks they could run are pending."""
 
 
 class TaskView(msgspec.Struct, frozen=True, kw_only=True):

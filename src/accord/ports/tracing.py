@@ -17,8 +17,6 @@ class TracedCall(msgspec.Struct, frozen=True, kw_only=True):
     """The round-trip time."""
     inside: float | None = None
     """The time spent in the judicator; None if it was not reported."""
-    store: float | None = None
-    """The part of that time spent in the store."""
     result: Any = None
     error: str = ""
     """The error, if it failed."""

@@ -81,8 +81,6 @@ struct JudicatorStatus {
   7: optional double clock_offset
   /** Why it could not be asked; the rest is then what others know of it. */
   8: optional string error
-  /** Executors that are idle while work that they could do waits; at most 20 are named. */
-  9: optional list<string> stalled
   /** Bytes that are free on the disk that holds its data, */
   10: optional i64 disk_free
   /** and all of it. */
@@ -99,8 +97,6 @@ struct ClusterStats {
   3: optional map<string, i64> executors
   /** Of the executors that are online. */
   4: optional i64 slots
-  /** Executors that are idle while work that they could do waits. */
-  5: optional i64 stalled
 }
 
 /** A server below the judicators. */
@@ -326,10 +322,7 @@ struct Executor {
   4: optional double last_report
   /** Quarantined by a person: it stays so when it comes back. */
   5: optional bool manually_quarantined
-  // 6 and 7 were used once
   8: optional list<Standing> standings
-  /** Since when it is idle while work that it could do waits. */
-  9: optional double stalled_since
   /** It was drained before it stopped. Lists leave it out. */
   10: optional bool departed
 }
@@ -590,10 +583,8 @@ struct Observed {
   1: required binary answer
   /** Seconds from the call to its answer, without the way. */
   2: required double seconds
-  /** Of these, seconds in the store. */
-  3: required double store
   /** Of a failure: where in the judicator it happened, a line for each frame. */
-  4: optional binary traceback
+  3: optional binary traceback
 }
 
 /** Served beside Judicator, for who looks for faults. */

@@ -179,7 +179,6 @@ class RpcServer:
         max_connections: further connections are closed at once, with a warning in the log.
         first_frame_timeout: seconds in which a new connection must start its first frame.
         frame_timeout: seconds allowed to receive a whole frame.
-        store: the store's package name, so that observed calls can report the time spent in it.
         security: enables TLS and per-node authorization. Without it, anyone who can reach the
             address may make any call, in plain text.
     """
@@ -192,13 +191,12 @@ class RpcServer:
         max_connections: int = MAX_CONNECTIONS,
         first_frame_timeout: float = FIRST_FRAME_TIMEOUT_SECONDS,
         frame_timeout: float = FRAME_TIMEOUT_SECONDS,
-        store: str = "",
         security: ServerTls | None = None,
     ) -> None:
         self._service = service
         self._methods = methods_by_name(service.calls)
         self._security = security
-        self._observer = CallObserver(clock, store)
+        self._observer = CallObserver(clock)
         self.address = address
         """The listening address. After ``start`` it has the actual port."""
         self._clock = clock

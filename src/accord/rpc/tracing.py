@@ -1,18 +1,15 @@
 """Observed calls: responses that include timings and a traceback, for the gateway's debug service.
 
-An observed call is an ordinary call wrapped in an ``observe`` message. A profile function measures the
-time spent in the store.
+An observed call is an ordinary call wrapped in an ``observe`` message.
 """
 
 from __future__ import annotations
 
-import sys
 import traceback
 from collections.abc import Callable, Sequence
-from types import FrameType
 from typing import Any
 
-from accord.core.model.errors import AccordError, NotSupported, TooLarge
+from accord.core.model.errors import AccordError, TooLarge
 from accord.ports.clock import Clock
 from accord.ports.tracing import TracedCall
 from accord.rpc import binary, codec
@@ -26,7 +23,7 @@ _ARGS_CODEC = codec.record_codec(
     THRIFT_MODULE.Observer.observe_args, (FRAME_SIZED_BINARY_CODEC,), all_required=True
 )
 _OBSERVED_CODEC = codec.record_codec(
-    THRIFT_MODULE.Observed, (FRAME_SIZED_BINARY_CODEC, float, float, FRAME_SIZED_BINARY_CODEC)
+    THRIFT_MODULE.Observed, (FRAME_SIZED_BINARY_CODEC, float, FRAME_SIZED_BINARY_CODEC)
 )
 _RESULT_CODEC = codec.record_codec(
     THRIFT_MODULE.Observer.observe_result, (_OBSERVED_CODEC, codec.FAULT_CODEC)
@@ -34,11 +31,10 @@ _RESULT_CODEC = codec.record_codec(
 
 
 class CallObserver:
-    """Measures calls on the server. ``store`` is the package whose time is reported separately."""
+    """Measures calls on the server."""
 
-    def __init__(self, clock: Clock, store: str = "") -> None:
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._store_prefix = store + "."
 
     def observe(
         self, header: MessageHeader, handle: Callable[[Callable[[BaseException], None]], bytes]
@@ -47,17 +43,11 @@ class CallObserver:
         callback.
         """
         errors: list[BaseException] = []
-        timer = _PackageTimer(self._clock, self._store_prefix)
-        previous_profiler = sys.getprofile()
         start = self._clock.monotonic()
-        sys.setprofile(timer)
-        try:
-            response = handle(errors.append)
-        finally:
-            sys.setprofile(previous_profiler)
+        response = handle(errors.append)
         seconds = self._clock.monotonic() - start
         trace = "".join(traceback.format_exception(errors[0])) if errors else ""
-        observation = (response, seconds, timer.seconds, trace.encode(errors="replace") or None)
+        observation = (response, seconds, trace.encode(errors="replace") or None)
         try:
             return check_frame_size(
                 binary.encode_message(
@@ -70,28 +60,6 @@ class CallObserver:
             )
         except TooLarge as error:  # the inner response fits in a frame, but not with the wrapper
             return encode_observe_error(header.sequence, error)
-
-
-class _PackageTimer:
-    """A profile function that measures a thread's time in a package, including its callees."""
-
-    def __init__(self, clock: Clock, package: str) -> None:
-        self.seconds = 0.0
-        self._clock = clock
-        self._package = package
-        self._depth = 0
-        self._since = 0.0
-
-    def __call__(self, frame: FrameType, event: str, _: object) -> None:
-        if event == "call":
-            if self._depth:
-                self._depth += 1
-            elif str(frame.f_globals.get("__name__")).startswith(self._package):
-                self._depth, self._since = 1, self._clock.monotonic()
-        elif event == "return" and self._depth:
-            self._depth -= 1
-            if not self._depth:
-                self.seconds += self._clock.monotonic() - self._since
 
 
 def unwrap_call(reader: ThriftReader) -> bytes:
@@ -108,7 +76,7 @@ def encode_observe_error(sequence: int, error: AccordError) -> bytes:
 
 
 class ObservedPool(ConnectionPool):
-    """A connection pool that observes every call, if the judicator supports it.
+    """A connection pool that observes every call.
 
     Args:
         clock: times the calls.
@@ -125,12 +93,7 @@ class ObservedPool(ConnectionPool):
         observed = _ObservedCall(method)
         start, result, failure = self._clock.monotonic(), None, ""
         try:
-            try:
-                result = super().call(address, observed, arguments, wait)
-            except NotSupported as error:
-                if error.fields.get("field") != OBSERVE_METHOD:
-                    raise
-                result = super().call(address, method, arguments, wait)
+            result = super().call(address, observed, arguments, wait)
         except (AccordError, ResponseLost, ConnectFailed) as error:
             failure = str(error)
             raise
@@ -162,9 +125,9 @@ class _ObservedCall:
         )
 
     def decode_response(self, data: Frame, sequence: int) -> Any:
-        inner_response, inside, store, trace = decode_response_fields(
+        inner_response, inside, trace = decode_response_fields(
             OBSERVE_METHOD, sequence, _RESULT_CODEC, data
         )[0]
         trace = (trace or b"").decode(errors="replace")
-        self.server_stats = {"inside": inside, "store": store, "traceback": trace}
+        self.server_stats = {"inside": inside, "traceback": trace}
         return self._method.decode_response(inner_response, sequence)

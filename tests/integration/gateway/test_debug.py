@@ -61,7 +61,7 @@ def a_debug_service(folder: Path, **gateway: Any) -> Iterator[Debug]:
     """Run a debug service; ``gateway`` overrides the site's settings."""
     with (
         a_site(folder, **gateway) as site,
-        serving(site.judicator, store="tests.support.memory") as server,
+        serving(site.judicator) as server,
         remote_client(
             server.address, pool=partial(ObservedPool, SystemClock(), record_call)
         ) as judicator,
@@ -162,13 +162,7 @@ def test_response_matches_the_site_and_lists_rpc_calls(debug):
     (call,) = diagnostics["calls"]
     assert call["call"] == "get"
     assert call["judicator"].startswith("127.0.0.1:")
-    assert 0 < call["store"] <= call["inside"] <= call["seconds"] <= diagnostics["seconds"]
-
-
-def test_long_poll_wait_is_not_counted_as_store_time(debug):
-    task = debug.site.submit()
-    (call,) = debug.diagnostics(f"/api/v1/tasks/{task['id']}?wait=0.5")["calls"]
-    assert call["inside"] - call["store"] > 0.4
+    assert 0 < call["inside"] <= call["seconds"] <= diagnostics["seconds"]
 
 
 def test_task_diagnostics_show_timings_and_replica_events(debug):

@@ -1,12 +1,8 @@
-"""Observed calls behave like plain calls and add diagnostics. They fall back to plain calls if
-unsupported.
-"""
+"""Observed calls behave like plain calls and add diagnostics."""
 
 from __future__ import annotations
 
-import socket
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,11 +14,9 @@ from accord.ports.tracing import TracedCall
 from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import THRIFT_MODULE
 from accord.rpc.dispatch import handle_request
-from accord.rpc.methods import encode_unknown_method
 from accord.rpc.tracing import OBSERVE_METHOD, CallObserver, ObservedPool
-from tests.integration.rpc.test_client import peer
 from tests.support.builders import a_task_id
-from tests.support.rpc_helpers import PING_RESPONSE, ScriptedHandler, frame, remote_client, serving
+from tests.support.rpc_helpers import PING_RESPONSE, ScriptedHandler, remote_client, serving
 from tests.support.thrift_library import read, write
 from tests.support.wire import METHODS, parse
 
@@ -64,26 +58,6 @@ def test_observed_result_and_error_match_a_plain_call():
     assert not ping.traceback
     assert explained.error
     assert "in explain" in explained.traceback
-
-
-def test_falls_back_to_plain_call_if_observe_is_unsupported():
-    def older(sock: socket.socket, name: bytes, sequence: int) -> None:
-        header = SimpleNamespace(name=name.decode(), sequence=sequence)
-        supported = name == b"ping"
-        sock.sendall(
-            frame(
-                METHODS["ping"].encode_response(sequence, PING_RESPONSE)
-                if supported
-                else encode_unknown_method(header)  # type: ignore[arg-type]  # as a Header
-            )
-        )
-
-    calls: list[TracedCall] = []
-    pool = partial(ObservedPool, SystemClock(), calls.append)
-    with peer(older) as server, remote_client(server.address, pool=pool) as client:
-        assert client.ping() == PING_RESPONSE
-    assert server.requests == [OBSERVE_METHOD, "ping"]
-    assert [(call.name, call.inside, call.error) for call in calls] == [("ping", None, "")]
 
 
 def test_nested_observe_is_rejected():

@@ -61,6 +61,7 @@ def test_a_backup_is_restored_on_another_machine(backup, tmp_path, capsys):
 
 
 def test_restore_does_not_overwrite_without_force(backup, tmp_path):
+    DataLayout(tmp_path / "new").create_dirs()
     with open_storage(Settings(data=str(tmp_path / "new"))) as (store, _):
         store.add([task(TASK_COUNT + 1)])
     with pytest.raises(Invalid, match="--force"):

@@ -370,7 +370,6 @@ def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
         "name": "lab-3",
         "state": "online",
         "credit": 12.34,
-        "stalled_since": "2026-01-01T00:00:00Z",
         "reliability": [{"note": ""}, {"note": "quarantined for \x1b[31mseti"}],
     }
     monkeypatch.setattr(Client, "health", lambda _: {"status": "ok"})
@@ -378,7 +377,6 @@ def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
     code, out, _ = accord("executors", "--url", "http://127.0.0.1:9")
     assert code == 0
     assert "12.3" in out
-    assert "lab-3: idle, although tasks wait that it can run." in out
     assert "lab-3: quarantined for \\x1b[31mseti.\n" in out
     assert accord("executors", "--json", "--url", "http://127.0.0.1:9")[1].count("note") == 2
 

@@ -149,7 +149,7 @@ def test_the_whole_in_numbers(world: JudicatorHarness) -> None:
     assert found.tasks == {"pending": 5, "running": 1}
     assert found.pending == {"any": 4, "c": 1}
     assert found.executors == {"online": 1, "draining": 1}
-    assert (found.slots, found.stalled) == (2, 0)
+    assert found.slots == 2
 
 
 def test_many_watchers_cost_one_count(world: JudicatorHarness) -> None:

@@ -56,14 +56,7 @@ def executors(
 
 def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
     """Return a line for each reason why an executor is not getting work."""
-    stalled = [
-        escape_unprintable(
-            f"{executor.name}: idle, although tasks wait that it can run. Read its log."
-        )
-        for executor in listed
-        if executor.stalled_since
-    ]
-    return stalled + [
+    return [
         escape_unprintable(f"{executor.name}: {reputation['note']}.")
         for executor in listed
         for reputation in executor.reliability

@@ -114,8 +114,6 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     """True if an operator quarantined it. This survives a new registration."""
     departed: bool = False
     """True if it was drained and then stopped. It is not listed until it returns."""
-    stalled_since: float = 0.0
-    """Since when it has been idle although tasks that it could run are pending. 0 if it is not stalled."""
     standings: tuple[Standing, ...] = ()
     """One per task class, filled in when executors are listed. The underlying records are stored
     separately.

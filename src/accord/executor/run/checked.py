@@ -41,7 +41,6 @@ from accord.executor.spool import OutputCapture
 from accord.ports.reports import Assignment
 from accord.ports.sandbox import Command, OutputFile, Sandbox
 
-_CHUNK_BYTES = 1 << 20
 _MAX_SNAPSHOT_FILES = 100_000
 """Includes directories."""
 CHECKER_SNAPSHOT_PREFIX = "judge-"

@@ -43,11 +43,6 @@ class Health(BaseModel):
     status: Literal["ok"]
     version: str | None = None
     judicator: JudicatorOut | None = None
-    stalled: int | None = Field(
-        default=None,
-        description="Online executors that are idle while work they could run is pending, counted up to 20. "
-        "Anything above 0 needs attention.",
-    )
 
 
 class ExecutorsOut(BaseModel):
@@ -99,10 +94,7 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     if not caller.sees_machines:
         return json_response(Health(status="ok", version=__version__))
     judicator = judicator_out(judicator_status)
-    stalled = len(judicator_status.stalled)
-    return json_response(
-        Health(status="ok", version=__version__, judicator=judicator, stalled=stalled)
-    )
+    return json_response(Health(status="ok", version=__version__, judicator=judicator))
 
 
 @api.get("/executors", responses={200: ExecutorsOut}, operation_id="list_executors")

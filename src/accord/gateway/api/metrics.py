@@ -62,7 +62,6 @@ def _stats_samples(stats: ClusterStats) -> list[Sample]:
         ),
         *(Sample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
         Sample(catalog.SLOTS, stats.slots),
-        Sample(catalog.STALLED_EXECUTORS, stats.stalled),
     ]
 
 

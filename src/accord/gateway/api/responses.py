@@ -501,9 +501,6 @@ class ExecutorOut(ApiDocument):
     reliability: list[ReputationOut]
     registered: OptionalTime
     last_report: OptionalTime
-    stalled_since: OptionalTime = Field(
-        description="Since when it has been idle while work it could run is pending. Needs attention if set."
-    )
 
 
 class JudicatorOut(ApiDocument):

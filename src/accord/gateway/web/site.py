@@ -383,7 +383,6 @@ def judicators() -> PageResponse:
     return render_template(
         "judicators.html",
         judicators=[judicator_out(node) for node in statuses],
-        stalled=sorted({name for node in statuses for name in node.stalled}),
         servers=[
             ("MongoDB", "s", [node for node in servers if node.kind == "mongodb"]),
             ("etcd", "entries", [node for node in servers if node.kind == "etcd"]),

@@ -11,7 +11,6 @@ from accord.judicator.daemons.assimilator import AssimilateTasks
 from accord.judicator.daemons.file_deleter import SweepBlobs
 from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
 from accord.judicator.daemons.purge import PruneDepartedExecutors, PurgeOldTasks, RecountBatches
-from accord.judicator.daemons.stall_alarm import Stalls
 from accord.judicator.daemons.transitioner import (
     ExpireExecutors,
     FailUnsendable,
@@ -59,7 +58,6 @@ class LeaderJobs:
             TransitionDueTasks(context, outage_gap, dependencies),
             ExpireExecutors(context, outage_gap),
             FailUnsendable(context, forecast),
-            Stalls(context),
             wake_when_task_due=True,
         )
         """The jobs that keep individual tasks moving."""

@@ -15,7 +15,6 @@ from accord.clock import map_with_timeout
 from accord.core.model.errors import AccordError, NotFound
 from accord.core.scheduling.activity import Activity
 from accord.judicator.context import JudicatorContext
-from accord.judicator.handlers.statistics import StatisticsHandler
 from accord.judicator.state.election import LeaderElector
 from accord.ports.judicator import ClusterCalls, Judicator, JudicatorStatus, ServerStatus
 from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
@@ -35,7 +34,6 @@ class ClusterHandler(ClusterCalls):
         self,
         context: JudicatorContext,
         elector: LeaderElector,
-        statistics: StatisticsHandler,
         data_dir: Path,
         call_peer: PeerCaller | None,
         list_servers: Callable[[], Sequence[ServerStatus]],
@@ -45,7 +43,6 @@ class ClusterHandler(ClusterCalls):
         self._clock = context.clock
         self._registry = elector.registry
         self._elector = elector
-        self._statistics = statistics
         self._local_member = elector.member
         self._data_dir = data_dir
         self._call_peer = call_peer
@@ -68,7 +65,6 @@ class ClusterHandler(ClusterCalls):
             address=self._local_member.address,
             term=term,
             clock_offset=self._clock.now() - now,
-            stalled=self._statistics.stalled_executors(),
             disk_free=free,
             disk_size=size,
         )

@@ -6,8 +6,6 @@ import math
 import threading
 from collections import Counter
 
-from accord.core.model.ids import ExecutorName
-from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Queue, accepts_work
 from accord.judicator.context import JudicatorContext
 from accord.metrics.catalog import count_by_requirements
@@ -15,7 +13,6 @@ from accord.ports.judicator import ClusterStats, StatisticsCalls
 
 MIN_CACHE_TTL_SECONDS = 5.0
 """Several clients may be polling."""
-MAX_LISTED_STALLED_EXECUTORS = 20
 RECOUNT_BACKOFF_FACTOR = 50.0
 """The counts are cached for this multiple of the time that counting took, as queues may be long."""
 MAX_COUNTED_QUEUES = 500
@@ -53,7 +50,6 @@ class StatisticsHandler(StatisticsCalls):
                 state.value: count for state, count in Counter(e.state for e in executors).items()
             },
             slots=sum(e.info.slots for e in executors if accepts_work(e)),
-            stalled=sum(map(_is_stalled, executors)),
         )
 
     def _count_pending(self) -> dict[str, int]:
@@ -61,13 +57,3 @@ class StatisticsHandler(StatisticsCalls):
         return count_by_requirements(
             (Queue.parse(key).needs, self._store.count_queued(key)) for key in keys
         )
-
-    def stalled_executors(self) -> tuple[ExecutorName, ...]:
-        """Return the first few executors that are idle although work that they could run is pending."""
-        return tuple(e.name for e in self._executors.all() if _is_stalled(e))[
-            :MAX_LISTED_STALLED_EXECUTORS
-        ]
-
-
-def _is_stalled(executor: Executor) -> bool:
-    return executor.stalled_since > 0

@@ -187,7 +187,7 @@ class DegradedCluster(BrokenJudicator):
             registration=RegistrationId("s"),
             isolation=isolation,
         )
-        return [Executor(info=info, stalled_since=3.0)]
+        return [Executor(info=info)]
 
     def credit(self) -> Credit:
         return Credit(owners={"ada": 3.25, "bob": 70.0})
@@ -212,7 +212,6 @@ class DegradedCluster(BrokenJudicator):
             clock_offset=-0.25,
             disk_free=3 << 30,
             disk_size=100 << 30,
-            stalled=(ExecutorName("lazy"),),
         )
         return [
             good,
@@ -276,20 +275,6 @@ def test_executors_page_ranks_owners_by_credit(shared: Site) -> None:
     text = client.get("/executors", base_url=BASE_URL).text
     assert text.index("70.0") < text.index("3.2")
     assert re.search(r"bob</td><td>0</td><td>70.0", text)
-
-
-def test_stalled_executor_is_reported_in_health_api_and_pages(
-    shared: Site,
-) -> None:
-    client = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds()).test_client()
-    assert (client.get("/api/v1/health", base_url=BASE_URL).json or {})["stalled"] == 1
-    (executor,) = (client.get("/api/v1/executors", base_url=BASE_URL).json or {})["items"]
-    assert executor["stalled_since"].startswith("1970-01-01T00:00:03")
-    for page in ("/judicators", "/executors"):
-        text = client.get(page, base_url=BASE_URL).text
-        assert 'role="alert"' in text
-        assert "lazy" in text
-        assert 'role="alert"' not in shared.get(page).text
 
 
 def test_page_of_a_single_judicator_lists_no_servers(shared: Site) -> None:

@@ -55,7 +55,7 @@ class Cluster(JudicatorStub):
 
     def cluster_stats(self) -> ClusterStats:
         return ClusterStats(
-            tasks={"pending": 7}, pending={"any": 5}, executors={"online": 2}, slots=8, stalled=1
+            tasks={"pending": 7}, pending={"any": 5}, executors={"online": 2}, slots=8
         )
 
     def judicators(self) -> list[JudicatorStatus]:
@@ -99,7 +99,6 @@ def test_gateway_exports_cluster_metrics(shared: Site) -> None:
         ("accord_executors", "online"): 2,
         ("accord_executors", "lost"): 0,
         ("accord_slots",): 8,
-        ("accord_stalled_executors",): 1,
         ("accord_judicators", "healthy"): 1,
         ("accord_judicators", "unreachable"): 1,
         ("accord_leaders",): 1,
