@@ -306,7 +306,7 @@ def test_corrupt_pid_file_reads_as_none(tmp_path, text):
 
 SLEEPER = """
 import signal, threading
-from accord.boot.signals import Signals
+from accord.boot.signals import ShutdownSignalHandler
 
 stop = threading.Event()
 asleep = threading.Event()
@@ -316,7 +316,7 @@ def deliver():
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
 threading.Thread(target=deliver, daemon=True).start()
-with Signals(first=stop.set):
+with ShutdownSignalHandler(on_first=stop.set):
     asleep.set()
     stop.wait()  # without an end: nothing but the signal wakes this thread
 print("woken")
