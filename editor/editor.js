@@ -23,7 +23,7 @@ OUT OF OR IN CONNECTION WITH THE SOFTWARE OR THE USE OR OTHER DEALINGS IN
 THE SOFTWARE.
 */
 
-// The editor of the website, on top of CodeMirror. "make editor" puts it all into one file of the site.
+// The website's code editor, built on CodeMirror. "make editor" bundles it into one static file.
 import { closeBrackets, closeBracketsKeymap } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, indentWithTab } from "@codemirror/commands";
 import { HighlightStyle, StreamLanguage, bracketMatching, indentOnInput, indentUnit, syntaxHighlighting } from "@codemirror/language";
@@ -52,17 +52,17 @@ const php = clike({
   hooks: { $: (stream) => stream.eatWhile(/[\w$]/) && "variableName.special" },
 });
 const MODES = { c, cpp, csharp, java, kotlin, go, javascript, typescript, lua, perl, php, python, r, ruby, rust, bash: shell, sql: sqlite };
-const TWO = new Set(["javascript", "typescript", "ruby", "lua", "r"]); // indented by two spaces
+const TWO_SPACE_LANGUAGES = new Set(["javascript", "typescript", "ruby", "lua", "r"]);
 
-// The colours are those of the pages, as the site's style sheet has them.
-const colours = HighlightStyle.define([
+// The colors are CSS variables from site.css.
+const highlighting = HighlightStyle.define([
   { tag: [tags.keyword, tags.typeName, tags.modifier, tags.meta], color: "var(--keyword)" },
   { tag: [tags.string, tags.special(tags.string), tags.regexp], color: "var(--string)" },
   { tag: [tags.number, tags.bool, tags.atom], color: "var(--number)" },
   { tag: tags.comment, color: "var(--comment)" },
   { tag: [tags.definition(tags.variableName), tags.className, tags.standard(tags.variableName)], color: "var(--name)" },
 ]);
-const look = EditorView.theme({
+const theme = EditorView.theme({
   "&": { height: "100%", color: "var(--bs-body-color)", backgroundColor: "var(--bs-body-bg)", fontSize: "0.8125rem" },
   "&.cm-focused": { outline: "none" },
   ".cm-scroller": { fontFamily: "ui-monospace, SFMono-Regular, Menlo, Consolas, 'Liberation Mono', monospace", lineHeight: "1.5" },
@@ -74,12 +74,12 @@ const look = EditorView.theme({
   "&.cm-focused .cm-matchingBracket": { backgroundColor: "color-mix(in srgb, var(--busy) 25%, transparent)" },
 });
 
-function inLanguage(name) {
-  const unit = indentUnit.of(name === "go" ? "\t" : " ".repeat(TWO.has(name) ? 2 : 4));
+function languageExtensions(name) {
+  const unit = indentUnit.of(name === "go" ? "\t" : " ".repeat(TWO_SPACE_LANGUAGES.has(name) ? 2 : 4));
   return MODES[name] ? [unit, StreamLanguage.define(MODES[name])] : [unit];
 }
 
-// Writes over a selection of several lines. Browsers would put inline styles into what they join.
+// Replaces a multi-line selection. Browsers would add inline styles when they join the lines.
 function replaceLines(event, view) {
   const { from, to } = view.state.selection.main;
   const { doc } = view.state;
@@ -89,7 +89,7 @@ function replaceLines(event, view) {
   return true;
 }
 
-// Puts an editor in the place of a text area, which goes on to hold the text for its form.
+// Replaces a textarea with an editor. The hidden textarea still holds the form's value.
 export function edit(area, language) {
   const host = document.createElement("div");
   host.className = "editor";
@@ -100,7 +100,7 @@ export function edit(area, language) {
   label?.removeAttribute("for");
   // In a shadow root the styles need no <style> element, which the site's policy forbids.
   const root = host.attachShadow({ mode: "open" });
-  const chosen = new Compartment();
+  const languageCompartment = new Compartment();
   const view = new EditorView({
     parent: root,
     root,
@@ -108,10 +108,10 @@ export function edit(area, language) {
       doc: area.value,
       extensions: [
         lineNumbers(), highlightActiveLineGutter(), highlightActiveLine(), history(), drawSelection(), indentOnInput(),
-        bracketMatching(), closeBrackets(), syntaxHighlighting(colours), look,
+        bracketMatching(), closeBrackets(), syntaxHighlighting(highlighting), theme,
         // Mod-Enter runs the program: the page listens to it.
         keymap.of([{ key: "Mod-Enter", run: () => true }, ...closeBracketsKeymap, ...defaultKeymap, ...historyKeymap, indentWithTab]),
-        chosen.of(inLanguage(language)),
+        languageCompartment.of(languageExtensions(language)),
         EditorState.tabSize.of(4),
         EditorView.contentAttributes.of({ "aria-label": label?.textContent.trim() ?? "Program" }),
         EditorView.domEventHandlers({ beforeinput: replaceLines }),
@@ -127,7 +127,7 @@ export function edit(area, language) {
   if (typing) view.focus();
   return {
     focus: () => view.focus(),
-    speak: (name) => view.dispatch({ effects: chosen.reconfigure(inLanguage(name)) }),
+    speak: (name) => view.dispatch({ effects: languageCompartment.reconfigure(languageExtensions(name)) }),
     write: (text) => view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: text } }),
   };
 }

@@ -77,7 +77,7 @@ def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) ->
     live = page.locator("#live-output")
     live.get_by_text("first <b>line</b>").wait_for()
     live.get_by_text("a warning").wait_for()
-    page.locator("#why", has_text="unning").wait_for()
+    page.locator("#explanation", has_text="unning").wait_for()
     page.get_by_role("button", name="Cancel").click()
     page.locator("#status", has_text="cancelled").wait_for()
 
@@ -85,8 +85,8 @@ def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) ->
 def test_a_task_is_found_in_the_list(page: Page, client: Client) -> None:
     client.run("raise SystemExit(3)\n", language="python", name="to be found")
     page.goto("/tasks?status=run_failed")
-    page.get_by_label("Name or id").fill("to be found")
-    page.get_by_role("button", name="Show").click()
+    page.get_by_label("Name or ID").fill("to be found")
+    page.get_by_role("button", name="Filter").click()
     page.get_by_role("link", name="to be found").first.click()
     expect(page.locator("main")).to_contain_text("exit code 3")
 
@@ -196,7 +196,7 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
 
         page.goto(f"{site}/submit")
         page.get_by_role("button", name="Run", exact=True).click()
-        page.locator("#answer").wait_for()
+        page.locator("#outcome").wait_for()
 
 
 def test_live_output_is_ordered_and_never_splits_characters(
@@ -224,14 +224,14 @@ def test_live_input_is_typed_on_the_page(page: Page) -> None:
     page.get_by_label("Language").select_option("python")
     program = "import sys\nfor name in sys.stdin: print('Hello', name.strip())\n"
     page.get_by_label("Source").fill(program)
-    page.get_by_label("Type it while the program runs").check()
+    page.get_by_label("Interactive").check()
     page.get_by_role("button", name="Run", exact=True).click()
-    line = page.get_by_label("Input of the program")
+    line = page.get_by_label("Program input")
     for name in ("Ada", "Bob"):
         line.fill(name)
         line.press("Enter")
     page.locator("#live-output").get_by_text("Hello Bob").wait_for()
-    page.get_by_role("button", name="End the input").click()
+    page.get_by_role("button", name="Send EOF").click()
     output = page.get_by_label("Output (stdout)")
     output.wait_for()
     assert output.text_content() == "Hello Ada\nHello Bob\n"

@@ -88,7 +88,7 @@ WRONG_EXPECTATIONS: list[dict[str, Any]] = [
 ]
 
 
-def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_a_picture(
+def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_an_image(
     page: Page, server: RunningServer
 ) -> None:
     example = load_examples(EXAMPLES)["mandelbrot"]
@@ -123,7 +123,7 @@ def test_live_updates_match_server_rendering(
         plain.goto(f"/batches/{stuck.id}")
         served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
         numbers = plain.locator("#live ul").inner_text()
-        why = plain.locator("#why").inner_text()
+        why = plain.locator("#explanation").inner_text()
 
     def serve_stale(route: Route) -> None:
         response = route.fetch()
@@ -138,7 +138,7 @@ def test_live_updates_match_server_rendering(
     page.locator("[aria-valuenow='3']").wait_for()
     assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
     assert page.locator("#live ul").inner_text() == numbers
-    assert page.locator("#why").inner_text() == why
+    assert page.locator("#explanation").inner_text() == why
 
 
 def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page) -> None:
@@ -146,7 +146,7 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     page.get_by_label("Source").fill(
         "import os\nprint(1 + 1e-12 * int(os.environ['ACCORD_REPLICA']))\n"
     )
-    page.get_by_text("Run it several times").click()
+    page.get_by_text("Redundancy:").click()
     page.get_by_label("Quorum").fill("2")
     page.get_by_label("Run on").select_option("any executor")
     page.get_by_label("Compare replicas").select_option("numbers with tolerance")
@@ -156,7 +156,7 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     page.get_by_role("link", name="Link to this run").click()
     rows = page.get_by_role("table").get_by_role("row").filter(has_text="agrees")
     expect(rows).to_have_count(2)
-    expect(rows.filter(has_text="result of the task")).to_have_count(1)
+    expect(rows.filter(has_text="canonical")).to_have_count(1)
     expect(page.locator("main")).to_contain_text("2 of 2 must agree")
     page.set_viewport_size({"width": 360, "height": 740})
     overflow = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
@@ -185,7 +185,7 @@ def test_task_list_updates_live_and_filters_by_status_and_local_time(
         page.get_by_text("any status").click()
         for status in ("success", "run failed"):
             page.get_by_role("checkbox", name=status).check()
-        page.get_by_role("button", name="Show").click()
+        page.get_by_role("button", name="Filter").click()
         page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)
         expect(page.get_by_label("Added after")).to_have_value("2020-01-01T09:00")
         with Client(server.url) as client:

@@ -264,8 +264,8 @@ class Client(CourseMethods):
     def list(self, *, limit: int | None = None, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first, fetching pages as needed.
 
-        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``, ``dead_letter_group``,
-        ``order``.
+        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``,
+        ``dead_letter_group``, ``order``.
         """
         for item in listed(self._http, "/api/v1/tasks", limit, filters):
             yield Task.from_json(item)

@@ -25,7 +25,7 @@ def pin(name: str) -> Response:
     """Pin a pool's size, or unpin it."""
     current_caller().require_role(Role.ADMIN)
     size = None
-    if not request.form.get("follow"):
+    if not request.form.get("unpin"):
         size = forms.parse_integer(request.form.get("number", ""), "number")
     api.pin_size(name, size)
     return redirect(url_for(".index"), 303)

@@ -316,7 +316,8 @@ def _remove_cluster_files(run_dir: Path) -> None:
 def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], object]) -> None:
     if report.median_recovery_seconds is not None:
         echo(
-            f"Faults: {len(report.faults)}. Tasks ran again after {report.median_recovery_seconds:.1f} s (median), "
+            f"Faults: {len(report.faults)}. "
+            f"Tasks ran again after {report.median_recovery_seconds:.1f} s (median), "
             f"{report.max_recovery_seconds:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
         )
     if report.programs:

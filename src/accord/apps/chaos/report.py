@@ -52,10 +52,10 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     def summary(self) -> str:
         if self.violations:
             number = len(self.violations)
-            return f"{number} promise{'s were' if number > 1 else ' was'} broken."
+            return f"{number} guarantee{'s were' if number > 1 else ' was'} violated."
         if not self.faults:
-            return "No fault was played, so nothing is proved."
-        return "No promise was broken."
+            return "No fault was injected, so nothing was tested."
+        return "No guarantee was violated."
 
 
 def with_totals(report: CampaignReport) -> CampaignReport:

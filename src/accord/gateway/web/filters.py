@@ -21,7 +21,7 @@ _COLOR_BY_STATUS = {
     "format_error": "danger",
     "failed": "danger",
     "cancelled": "secondary",
-    "pending": "waiting",
+    "pending": "pending",
     "retrying": "warning",
     "online": "success",
     "draining": "warning",

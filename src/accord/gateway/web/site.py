@@ -183,10 +183,10 @@ def home() -> PageResponse:
     ]
     return render_cooperatively(
         "home.html",
-        seen=overview,
+        overview=overview,
         chart=slot_chart.build_slot_chart(overview, principal.user, admin=principal.admin),
         latest=latest,
-        waiting=current_services().backlog("").for_user(recent_query.user),
+        backlog=current_services().backlog("").for_user(recent_query.user),
     )
 
 
@@ -225,7 +225,7 @@ def _render_submit_form(values: MultiDict[str, str], error: str | None) -> str:
         caps=services.settings.caps,
         samples=forms.sample_programs(),
         comparators=_comparison_choices(Comparator),
-        answers=_comparison_choices(ExpectedOutput),
+        output_comparisons=_comparison_choices(ExpectedOutput),
     )
 
 

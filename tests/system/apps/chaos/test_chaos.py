@@ -73,7 +73,7 @@ def test_clean_run_reports_success_and_leaves_only_the_report(folder):
     ) as process:
         output, _ = process.communicate()
     assert process.returncode == 0
-    assert "No promise was broken." in output
+    assert "No guarantee was violated." in output
     assert "work flowed again after" in output
     assert "Right programs that were judged as right: 20." in output
     assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}
@@ -117,7 +117,7 @@ def test_ctrl_c_stops_with_a_partial_report(folder):
         process.send_signal(signal.SIGINT)  # by somebody impatient
         output, _ = process.communicate()
     assert process.returncode == 130
-    assert "No promise was broken." in output
+    assert "No guarantee was violated." in output
     assert read_report(directory)["interrupted"]
     assert len(read_report(directory)["faults"]) == 1
     assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}

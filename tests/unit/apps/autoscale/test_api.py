@@ -100,7 +100,7 @@ def test_page_shows_decisions_and_errors(site: Site) -> None:
     assert PoolStub(site.judicator.channel).list_pools().items[0].pinned_size == 1
     for number in ("", "-1", "1.5", "9" * 5000):
         assert site.call("POST", "/pools/lab", data={"number": number}).status_code == 422
-    site.call("POST", "/pools/lab", data={"number": "1", "follow": "1"})
+    site.call("POST", "/pools/lab", data={"number": "1", "unpin": "1"})
     assert PoolStub(site.judicator.channel).list_pools().items[0].pinned_size is None
 
 

@@ -33,19 +33,19 @@ def test_statistics_are_computed_from_the_faults():
     summary = a_report(a_fault(0, 2.0), a_fault(20, 9.0), a_fault(40, 4.0))
     assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (4.0, 9.0)
     assert (summary.added, summary.done, summary.retried) == (30, 30, 3)
-    assert summary.summary == "No promise was broken."
+    assert summary.summary == "No guarantee was violated."
 
 
 def test_fault_without_recovery_has_no_recovery_time():
     summary = a_report(a_fault(0, 2.0), a_fault(20, None, violations=["stopped: it hangs"]))
     assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (2.0, 2.0)
-    assert summary.summary == "1 promise was broken."
+    assert summary.summary == "1 guarantee was violated."
     assert "never" in render_html(summary)
 
 
 def test_campaign_without_faults_proves_nothing():
-    assert a_report().summary == "No fault was played, so nothing is proved."
-    assert "nothing is proved" in render_html(a_report())
+    assert a_report().summary == "No fault was injected, so nothing was tested."
+    assert "nothing was tested" in render_html(a_report())
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
@@ -61,7 +61,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
         )
     )
     for text in (
-        "1 promise was broken.",
+        "1 guarantee was violated.",
         "ran twice: replica 0 of &lt;A&gt;",
         "/proof",
         "the gateway is killed",
@@ -72,7 +72,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
         "accord chaos --seed 4711",
     ):
         assert text in page
-    assert ("ended before its time" in page) == interrupted
+    assert ("; interrupted" in page) == interrupted
     assert not re.search(r"<script|<link|src=|https?://|url\(", page)
 
 

@@ -108,7 +108,7 @@ def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Clas
         "/courses/algo/scores"
     )
     assert "zoe" in course.page("/courses/algo/scores")
-    assert "Test 2: wrong answer" in course.page("/courses/algo/scores?problem=sum")
+    assert "Test case 2: wrong answer" in course.page("/courses/algo/scores?problem=sum")
     own = course.page("/courses/algo/scores", sam)
     assert (">40<" in own, "zoe" in own) == (True, False)
     for path in ("/courses/algo", "/courses", "/courses/algo/scores?problem=sum"):

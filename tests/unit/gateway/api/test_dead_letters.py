@@ -205,5 +205,5 @@ def test_binary_or_multi_file_input_is_not_editable_on_the_page(site: Site) -> N
     )
     site.executor.finish(site.executor.take(), a_result())
     page = site.get(f"/tasks/{task['id']}/retry").text
-    assert "not one text file" in page
+    assert "not a single text file" in page
     assert 'name="stdin"' not in page

@@ -120,7 +120,7 @@ def test_slowest_and_failing_tasks_are_listed_by_parameters(site: Site) -> None:
 def test_empty_batch_has_a_page(site: Site) -> None:
     page = page_of(site, submit(site, tasks=[], open=True))
     assert "receiving" in page
-    assert "There are no tasks yet" in page
+    assert "No tasks yet" in page
 
 
 def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
@@ -131,7 +131,7 @@ def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
     result = section(page, "result")
     assert "joined &lt;2&gt;" in result
     assert "outputs/table.csv" in result
-    (source,) = re.findall(r'<img class="picture" src="([^"]+)"', result)
+    (source,) = re.findall(r'<img class="output-image" src="([^"]+)"', result)
     response = site.get(source)
     assert response.data == PNG
     assert response.content_type == "image/png"
@@ -175,13 +175,13 @@ def test_image_content_type_is_detected_from_its_bytes(site: Site, head: bytes, 
     task_id = finish_with_outputs(
         site, {"one.png": inline_content(head + b"<script>alert(1)</script>")}
     )
-    response = site.get(f"/tasks/{task_id}/pictures/one.png")
+    response = site.get(f"/tasks/{task_id}/images/one.png")
     assert response.content_type == media
     assert response.headers["X-Content-Type-Options"] == "nosniff"
     assert response.headers["Content-Security-Policy"] == "sandbox; default-src 'none'"
     assert response.headers["Content-Disposition"].startswith("attachment")
     assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
-    assert f"/tasks/{task_id}/pictures/one.png" in site.get(f"/tasks/{task_id}").text
+    assert f"/tasks/{task_id}/images/one.png" in site.get(f"/tasks/{task_id}").text
 
 
 @pytest.mark.parametrize(
@@ -200,7 +200,7 @@ def test_non_image_is_never_served_as_an_image(site: Site, data: bytes) -> None:
         site, {"one.png": inline_content(data), "one.svg": inline_content(data)}
     )
     for name in ("one.png", "one.svg"):
-        response = site.get(f"/tasks/{task_id}/pictures/{name}")
+        response = site.get(f"/tasks/{task_id}/images/{name}")
         assert response.status_code == 404
         assert data[1:] not in response.data or not data[1:]
     assert "<img" not in site.get(f"/tasks/{task_id}").text
@@ -212,7 +212,7 @@ def test_only_output_files_are_served_as_images_and_only_to_their_owner(guarded:
     task_id = guarded.submit(mine, execute={"command": "true"})["id"]
     kept, printed = {"one.png": inline_content(PNG)}, a_step_result(PNG)
     guarded.executor.finish(guarded.executor.take(), a_result(execute=printed, output_files=kept))
-    path = f"/tasks/{task_id}/pictures/"
+    path = f"/tasks/{task_id}/images/"
     assert guarded.get(f"{path}one.png", token=mine).status_code == 200
     assert guarded.get(f"{path}one.png", token=others).status_code == 404
     assert guarded.get(f"{path}stdout", token=mine).status_code == 404
@@ -319,7 +319,7 @@ def test_task_page_links_to_its_batch(site: Site) -> None:
         task["id"] for task in get_json(site, f"{batch['links']['tasks']}?order=oldest")["items"]
     ]
     page = site.get(f"/tasks/{ids[1]}").text
-    assert f'number 1 in <a href="{batch["links"]["page"]}"' in page
+    assert f'index 1 in <a href="{batch["links"]["page"]}"' in page
     assert parameters_in(page)[0] == "n=1"
     reduce = get_json(site, batch["links"]["self"])["reduce_task"]
     assert f'reduce task of <a href="{batch["links"]["page"]}"' in site.get(f"/tasks/{reduce}").text
@@ -382,5 +382,5 @@ def test_batch_page_shows_dependencies_and_dependents(site: Site) -> None:
     positions = [order.index(text) for text in ("&lt;more&gt;", "prepare", last["id"])]
     assert positions == sorted(positions)
     page = site.get(f"/tasks/{last['id']}").text
-    assert "Waits for" in page
+    assert "Dependencies" in page
     assert batch["links"]["page"] in page

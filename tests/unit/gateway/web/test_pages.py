@@ -32,7 +32,7 @@ def submit(site: Site, **fields: Any) -> Any:
 def test_empty_home_page_says_what_to_do(site: Site) -> None:
     page = site.get("/").text
     assert "There is no executor" in page
-    assert "Run the first one" in page
+    assert "Run a sample program" in page
 
 
 def test_home_shows_what_runs_and_why_others_wait(site: Site) -> None:
@@ -136,7 +136,7 @@ def test_task_page_shows_the_result(site: Site) -> None:
     for message in (
         "exit code 3",
         "limit hit: wall",
-        "Run again",
+        "Retry",
         "box1",
         "\N{REPLACEMENT CHARACTER}",
     ):
@@ -161,7 +161,7 @@ def test_task_page_shows_running_state_and_timing(site: Site) -> None:
     assert re.search(r'box1 <span class="live">', site.get(f"/tasks/{task['id']}").text)
     site.executor.finish(job, a_result())
     page = site.get(f"/tasks/{task['id']}").text
-    assert "waited" in page
+    assert "<title>pending " in page
     assert '<span class="live">' not in page
 
 
@@ -205,8 +205,8 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
     words = ["agrees" in row or "differs" in row for _, row in rows]
     assert [number for number, _ in rows] == ["0", "1", "2"]
     assert all(words)
-    assert ("differs" in rows[1][1], "result of the task" in rows[0][1]) == (True, True)
-    assert [row.count("result of the task") for _, row in rows] == [1, 0, 0]
+    assert ("differs" in rows[1][1], "canonical" in rows[0][1]) == (True, True)
+    assert [row.count("canonical") for _, row in rows] == [1, 0, 0]
     digest = inline_content(b"2.0\n").digest
     assert f'stdout?replica=1" title="SHA-256 {digest}"' in rows[1][1]
     assert f">{digest[:8]}<" in rows[1][1]
@@ -297,7 +297,7 @@ def test_invalid_filter_is_reported_and_other_filters_are_preserved(
 
 def apply_bulk_action(site: Site, url: str, verb: str, token: str) -> str:
     """Press a bulk action button and follow the continuation forms. Return the last page."""
-    page = site.post(url, data={"verb": verb}, token=token).text
+    page = site.post(url, data={"action_name": verb}, token=token).text
     while next_url := re.search(r'action="([^"]+)" data-continue', page):
         fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page))
         page = site.post(html.unescape(next_url[1]), data=fields, token=token).text
@@ -313,7 +313,7 @@ def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
         guarded.submit(token, execute={"command": "true"}, name=name)
     query = "text=wanted&order=oldest&limit=1"
     assert "5 tasks cancelled" in apply_bulk_action(guarded, f"/tasks?{query}", "cancel", ann)
-    assert "5 tasks started again" in apply_bulk_action(guarded, f"/tasks?{query}", "retry", ann)
+    assert "5 tasks retried" in apply_bulk_action(guarded, f"/tasks?{query}", "retry", ann)
     with guarded.get(f"/tasks.jsonl?{query}", token=ann) as download:
         statuses = [json.loads(line)["status"] for line in download.data.splitlines()]
     assert sorted(statuses) == ["cancelled"] * 5 + ["pending"] * 5
@@ -340,7 +340,7 @@ def test_the_list_has_the_points_of_a_task(site: Site) -> None:
 def test_the_list_says_why_own_tasks_cannot_start(guarded: Site) -> None:
     ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
     guarded.submit(ann)
-    assert "1 task in the queue cannot start" in guarded.get("/tasks", token=ann).text
+    assert "1 task cannot start" in guarded.get("/tasks", token=ann).text
     assert "cannot start" not in guarded.get("/tasks", token=bob).text
 
 
@@ -376,7 +376,7 @@ def test_language_list_shows_availability(site: Site) -> None:
     site.executor.take()
     page = site.get("/submit").text
     assert re.search(r'value="python"[^>]* selected>\s*Python\W+Python 3.11.2', page)
-    assert re.search(r"Rust\W+not available now", page)
+    assert re.search(r"Rust\W+unavailable", page)
 
 
 @pytest.mark.parametrize("path", ["/nothing", "/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV", "/tasks?x=1"])
@@ -425,4 +425,4 @@ def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
     page = site.get("/").text
     assert '<line x1="10.0%" x2="50.0%"' in page
     assert '<path class="ended-success" d="M20.00 2.00' in page
-    assert "1,000</strong> runs a minute" in page
+    assert "1,000</strong> runs per minute" in page

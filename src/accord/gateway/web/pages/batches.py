@@ -56,7 +56,7 @@ class ReduceTaskSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskOut
     explanation: str
-    pictures: list[OutputImage]
+    images: list[OutputImage]
 
 
 @blueprint.get("")
@@ -157,7 +157,7 @@ def _reduce_task_summary(batch: Batch) -> ReduceTaskSummary | None:
     return ReduceTaskSummary(
         task=task_out(view, judicator),
         explanation=judicator.explain(view.task.id),
-        pictures=list_images(view.task),
+        images=list_images(view.task),
     )
 
 

@@ -56,9 +56,9 @@ def template_context(view: TaskView) -> dict[str, Any]:
     task_response = task_out(view, services.judicator)
     return {
         "task": task_response,
-        "why": explain_task(view),
+        "explanation": explain_task(view),
         "live_output": _live_output(view) if task.spec.live_input else "",
-        "pictures": list_images(task),
+        "images": list_images(task),
         "attestation": _attestation_summary(task),
         "sources": _source_files(task, _error_locations(task_response)),
         "dependencies": build_graph(task.spec.after),

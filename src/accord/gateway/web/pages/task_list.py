@@ -58,7 +58,7 @@ def index() -> tuple[str, int]:
         any_failing=FAILED_STATUS_FILTER,
         statuses=list(Status),
         stuck=[group for group in backlog if group.stuck and principal.sees_machines],
-        address=cache(_list_url),
+        list_url=cache(_list_url),
         next=_list_url(cursor=rows[-1].id) if has_more else None,
         error=error,
     )
@@ -108,20 +108,20 @@ def _bulk_query() -> TaskQuery:
 @blueprint.post("/tasks")
 def apply_bulk_action() -> str:
     """Cancel or retry one page of matching tasks. The response has a form for the next page."""
-    verb = request.form.get("verb")
-    if verb not in {"cancel", "retry"}:
-        raise Invalid("verb must be cancel or retry.", field="verb")
+    action = request.form.get("action_name")
+    if action not in {"cancel", "retry"}:
+        raise Invalid("action_name must be cancel or retry.", field="action_name")
     query = _bulk_query()
     eligible_statuses = tuple(
-        status for status in query.status or Status if status.done == (verb == "retry")
+        status for status in query.status or Status if status.done == (action == "retry")
     )
     page = TaskPage(items=(), total=0)
     if eligible_statuses:
         page = current_services().judicator.search(replace(query, status=eligible_statuses))
     return render_template(
         "changed.html",
-        verb=verb,
-        number=request.form.get("number", 0, type=int) + sum(map(_cancel_or_retry, page.items)),
+        action=action,
+        count=request.form.get("count", 0, type=int) + sum(map(_cancel_or_retry, page.items)),
         next=_list_url(cursor=page.next) if page.next else None,
         back=_list_url(),
     )

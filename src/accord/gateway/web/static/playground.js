@@ -1,24 +1,24 @@
-// Makes an editor of the form of a program, and shows what comes of it on the same page.
-import { pageIn, refresh } from "./site.js";
+// Turns a program form into an editor, and shows the result on the same page.
+import { parsePage, refresh } from "./site.js";
 import { follow } from "./task.js";
 
-const LARGEST = 256 << 10; // bytes of a file that the editor takes
+const MAX_EDITABLE_BYTES = 256 << 10; // larger files are uploaded instead of opened in the editor
 const form = document.querySelector("form[data-playground]");
 const area = form.querySelector("[data-editor]");
-const language = form.querySelector("#language"); // this, and the next two, are only where a language can be chosen
+const language = form.querySelector("#language"); // this and the next two are absent from the retry form
 const files = form.querySelector("#files");
-const chosen = form.querySelector("#chosen");
+const selection = form.querySelector("#chosen");
 const options = [...(language?.options ?? [])];
 const samples = options.map((option) => option.dataset.sample).filter(Boolean);
-let following = null;
-let editor = { speak() {}, write: (text) => (area.value = text) }; // the plain field
+let eventSource = null;
+let editor = { speak() {}, write: (text) => (area.value = text) }; // fallback: the plain textarea
 
 try {
   if (area) editor = (await import("./editor.js")).edit(area, language?.value ?? form.dataset.language);
 } catch (error) {
-  console.info("The plain field is used, because the editor did not load.", error);
+  console.info("The editor failed to load. Using a plain textarea.", error);
 }
-form.dataset.ready = ""; // from now on, the field of the program stays the same
+form.dataset.ready = ""; // the source field is not replaced after this point
 
 language?.addEventListener("change", () => {
   editor.speak(language.value);
@@ -30,84 +30,84 @@ language?.addEventListener("change", () => {
 
 const suffix = (name) => name.slice(name.lastIndexOf(".")).toLowerCase();
 
-// A single text comes into the editor. Anything else is sent as it is, in place of the text.
-async function open(list) {
+// A single text file opens in the editor. Anything else is uploaded and replaces the editor's content.
+async function openFiles(list) {
   const [file] = list;
-  const known = options.find((option) => option.dataset.file && suffix(option.dataset.file) === suffix(file.name));
-  if (known) language.value = known.value;
+  const match = options.find((option) => option.dataset.file && suffix(option.dataset.file) === suffix(file.name));
+  if (match) language.value = match.value;
   editor.speak(language.value);
-  const text = list.length === 1 && file.size <= LARGEST ? await file.text() : "\0";
+  const text = list.length === 1 && file.size <= MAX_EDITABLE_BYTES ? await file.text() : "\0";
   if (text.includes("\0") || text.includes("\ufffd")) {
     files.files = list;
   } else {
     editor.write(text);
     files.value = "";
   }
-  tell();
+  showSelectedFiles();
 }
 
-function tell() {
+function showSelectedFiles() {
   const names = [...files.files].map((file) => file.name);
-  chosen.textContent = names.length ? `${names.slice(0, 3).join(", ")}${names.length > 3 ? " …" : ""} instead of the text ` : "";
+  selection.textContent = names.length ? `${names.slice(0, 3).join(", ")}${names.length > 3 ? " …" : ""} instead of the editor ` : "";
   if (!names.length) return;
-  const back = document.createElement("button");
-  back.type = "button";
-  back.className = "btn btn-link";
-  back.textContent = "Use the text";
-  back.addEventListener("click", () => {
+  const undo = document.createElement("button");
+  undo.type = "button";
+  undo.className = "btn btn-link";
+  undo.textContent = "Use the editor";
+  undo.addEventListener("click", () => {
     files.value = "";
-    tell();
+    showSelectedFiles();
   });
-  chosen.append(back);
+  selection.append(undo);
 }
 
-files?.addEventListener("change", () => files.files.length && open(files.files));
+files?.addEventListener("change", () => files.files.length && openFiles(files.files));
 form.addEventListener("dragover", (event) => event.preventDefault());
 form.addEventListener("drop", (event) => {
   if (!files || !event.dataTransfer.files.length) return;
   event.preventDefault();
-  open(event.dataTransfer.files);
+  openFiles(event.dataTransfer.files);
 });
 
 // -- running --------------------------------------------------------------------------------
 
-function say(text, role) {
-  const said = document.createElement("p");
-  said.className = role === "alert" ? "alert alert-danger" : "empty";
-  said.role = role;
-  said.textContent = text;
-  document.getElementById("result").replaceChildren(said);
-  said.parentElement.scrollIntoView({ block: "nearest" });
+function showMessage(text, role) {
+  const message = document.createElement("p");
+  message.className = role === "alert" ? "alert alert-danger" : "empty";
+  message.role = role;
+  message.textContent = text;
+  document.getElementById("result").replaceChildren(message);
+  message.parentElement.scrollIntoView({ block: "nearest" });
 }
 
-function show(result, address) {
+function showResult(result, url) {
   document.getElementById("result").replaceWith(result);
   const share = document.getElementById("share");
   share.hidden = false;
-  share.href = address;
+  share.href = url;
   if (!result.dataset.events) return;
-  following = follow(result, (page) => result.replaceWith(page.getElementById("result")));
+  eventSource = follow(result, (page) => result.replaceWith(page.getElementById("result")));
 }
 
 async function run(event) {
   event.preventDefault();
-  following?.close();
-  say("Sending …", "status");
+  eventSource?.close();
+  showMessage("Sending …", "status");
   const button = event.submitter ?? form.querySelector("button.btn-primary");
   button.disabled = true;
   try {
-    const to = event.submitter?.getAttribute("formaction") ?? form.action;
-    const answer = await fetch(to, { method: "POST", body: new FormData(form) });
-    const page = pageIn(await answer.text());
-    const result = page.querySelector("#result:has(#answer)");
-    if (!answer.ok) say((page.querySelector("[role=alert]") ?? page.querySelector("main p")).textContent, "alert");
-    else if (result) show(result, answer.url);
+    const target = event.submitter?.getAttribute("formaction") ?? form.action;
+    const response = await fetch(target, { method: "POST", body: new FormData(form) });
+    const page = parsePage(await response.text());
+    const result = page.querySelector("#result:has(#outcome)");
+    if (!response.ok) showMessage((page.querySelector("[role=alert]") ?? page.querySelector("main p")).textContent, "alert");
+    else if (result) showResult(result, response.url);
     else {
-      refresh(page); // a problem, with what was submitted to it
-      say("Submitted. The result appears in the list of submissions.", "status");
+      refresh(page); // a problem page, with its list of submissions
+      showMessage("Submitted. The result appears in the list of submissions.", "status");
     }
   } catch {
-    say("The site did not answer. Try again.", "alert");
+    showMessage("The server did not respond. Try again.", "alert");
   } finally {
     button.disabled = false;
   }
@@ -117,6 +117,6 @@ form.addEventListener("submit", run);
 form.addEventListener("keydown", (event) => {
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
     event.preventDefault();
-    form.requestSubmit(form.querySelector("[formaction]")); // a key never costs an attempt at a problem
+    form.requestSubmit(form.querySelector("[formaction]")); // the shortcut starts a test run, so it never uses up an attempt
   }
 });

@@ -1,4 +1,4 @@
-// Fills in the token of a link such as /sign-in#TOKEN. This part of an address is never sent, so no log has it.
+// Fills in the token from a link such as /sign-in#TOKEN. Browsers never send the fragment, so it stays out of logs.
 (() => {
   const token = decodeURIComponent(window.location.hash.slice(1));
   if (!token) return;

@@ -1,10 +1,10 @@
-// For all pages: times in the reader's zone, and parts that are drawn anew as things happen.
-const PAUSE = 2000; // milliseconds
-const PATIENCE = 30000;
+// Shared by all pages: local times and live refresh.
+const POLL_INTERVAL_MS = 2000;
+const FETCH_TIMEOUT_MS = 30000;
 const today = new Date().toDateString();
 
-function showTimes(within) {
-  for (const time of within.querySelectorAll("time[datetime]")) {
+function localizeTimes(root) {
+  for (const time of root.querySelectorAll("time[datetime]")) {
     const moment = new Date(time.dateTime);
     const day = moment.toDateString() === today ? {} : { day: "numeric", month: "short", year: "numeric" };
     time.title ||= time.textContent;
@@ -12,59 +12,59 @@ function showTimes(within) {
   }
 }
 
-export function pageIn(text) {
+export function parsePage(text) {
   const page = new DOMParser().parseFromString(text, "text/html");
-  showTimes(page);
+  localizeTimes(page);
   return page;
 }
 
-// Who has no mouse scrolls a wide table by keys, once it can have the focus.
-function letScroll() {
-  for (const box of document.querySelectorAll(".table-responsive")) {
-    if (box.scrollWidth > box.clientWidth || box.scrollHeight > box.clientHeight) box.tabIndex = 0;
+// A wide table must be focusable to be scrolled by keyboard.
+function makeTablesFocusable() {
+  for (const wrapper of document.querySelectorAll(".table-responsive")) {
+    if (wrapper.scrollWidth > wrapper.clientWidth || wrapper.scrollHeight > wrapper.clientHeight) wrapper.tabIndex = 0;
   }
 }
 
-// The page at an address as it is now; null where the site is away for a moment.
-export async function pageAt(address) {
+// Fetches and parses a page. Returns null on an error or a redirect.
+export async function fetchPage(url) {
   try {
-    const answer = await fetch(address, { signal: AbortSignal.timeout(PATIENCE) });
-    return answer.ok && !answer.redirected ? pageIn(await answer.text()) : null;
+    const response = await fetch(url, { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+    return response.ok && !response.redirected ? parsePage(await response.text()) : null;
   } catch {
     return null;
   }
 }
 
-// Draws those parts anew that a fresh page has otherwise.
-export function refresh(page, within = document) {
-  for (const part of within.querySelectorAll("[data-fresh]")) {
+// Replaces each [data-fresh] element that differs in the newly fetched page.
+export function refresh(page, root = document) {
+  for (const part of root.querySelectorAll("[data-fresh]")) {
     const fresh = page.getElementById(part.id);
-    // Whoever has the keyboard in a part keeps it as it is.
+    // Replacing an element that is in use would take the focus away.
     if (!fresh || part.matches(":focus-visible, :active, :has(:focus-visible)")) continue;
-    const folds = (one) => [one, ...one.querySelectorAll("details")];
-    const now = folds(fresh);
-    folds(part).forEach((fold, place) => fold.open && now[place]?.setAttribute("open", ""));
+    const detailsIn = (element) => [element, ...element.querySelectorAll("details")];
+    const freshDetails = detailsIn(fresh);
+    detailsIn(part).forEach((details, index) => details.open && freshDetails[index]?.setAttribute("open", ""));
     if (part.outerHTML === fresh.outerHTML) continue;
-    const table = (one) => one.querySelector(".table-responsive") ?? one;
+    const table = (element) => element.querySelector(".table-responsive") ?? element;
     const { scrollLeft, scrollTop } = table(part);
     part.replaceWith(fresh);
     table(fresh).scrollTo(scrollLeft, scrollTop);
   }
-  letScroll();
+  makeTablesFocusable();
 }
 
-async function look() {
+async function poll() {
   if (document.querySelector("[data-live]") && !document.hidden) {
-    const page = await pageAt(window.location.href);
+    const page = await fetchPage(window.location.href);
     if (page) refresh(page);
     const stale = document.getElementById("stale");
     if (page) stale.textContent = "";
-    else stale.textContent ||= "This page is not up to date. It keeps trying; reload it to see why.";
+    else stale.textContent ||= "This page is not up to date. Retrying; reload it to see the error.";
   }
-  setTimeout(look, PAUSE);
+  setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-// Fields for times come in UTC and are sent in UTC. Between, they are in the reader's zone.
+// The server reads and writes UTC, but the user edits local time.
 for (const field of document.querySelectorAll("input[type=datetime-local]")) {
   if (field.defaultValue) {
     const moment = new Date(`${field.defaultValue}Z`);
@@ -75,19 +75,19 @@ for (const field of document.querySelectorAll("input[type=datetime-local]")) {
   });
 }
 
-// A list of choices closes by Escape, or by a click beside it.
-function closeChoices(event) {
+// Escape or a click outside closes a dropdown.
+function closeDropdowns(event) {
   for (const open of document.querySelectorAll(".choice[open]")) {
     if (event.key === "Escape") open.firstElementChild.focus();
     if (event.key === "Escape" || !open.contains(event.target)) open.open = false;
   }
 }
 
-document.addEventListener("click", closeChoices);
-document.addEventListener("keyup", closeChoices);
-document.addEventListener("toggle", letScroll, true);
-window.addEventListener("resize", letScroll);
+document.addEventListener("click", closeDropdowns);
+document.addEventListener("keyup", closeDropdowns);
+document.addEventListener("toggle", makeTablesFocusable, true);
+window.addEventListener("resize", makeTablesFocusable);
 document.querySelector("form[data-continue]")?.submit();
-showTimes(document);
-letScroll();
-setTimeout(look, PAUSE);
+localizeTimes(document);
+makeTablesFocusable();
+setTimeout(poll, POLL_INTERVAL_MS);

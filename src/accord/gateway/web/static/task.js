@@ -1,80 +1,80 @@
-// Shows a task's state and output as they come, and its result at the end.
-import { pageAt, refresh } from "./site.js";
+// Streams a task's status and output, then shows its result.
+import { fetchPage, refresh } from "./site.js";
 
-const KEPT = 200000; // characters on the page; the download has all
+const MAX_OUTPUT_CHARS = 200000; // the download has the full output
 
-function bytes(piece) {
-  if (piece.text !== undefined) return new TextEncoder().encode(piece.text);
-  return Uint8Array.from(atob(piece.base64), (c) => c.charCodeAt(0));
+function chunkBytes(chunk) {
+  if (chunk.text !== undefined) return new TextEncoder().encode(chunk.text);
+  return Uint8Array.from(atob(chunk.base64), (c) => c.charCodeAt(0));
 }
 
-function show(pane, name, text) {
+function appendOutput(pane, name, text) {
   const span = document.createElement("span");
   span.textContent = text;
   if (name === "stderr") span.className = "from-stderr";
   if (name.startsWith("compile_")) span.className = "from-compiler";
   const atEnd = pane.scrollHeight - pane.scrollTop - pane.clientHeight < 40;
   pane.append(span);
-  while (pane.textContent.length > KEPT && pane.childNodes.length > 1) pane.firstChild.remove();
+  while (pane.textContent.length > MAX_OUTPUT_CHARS && pane.childNodes.length > 1) pane.firstChild.remove();
   if (atEnd) pane.scrollTop = pane.scrollHeight;
 }
 
-// Follows the task whose result is in 'result'. 'ended' gets its page at the end.
-export function follow(result, ended) {
-  const { events, page: address } = result.dataset;
+// Follows the task shown in the 'result' element, and calls 'onDone' with its final page.
+export function follow(result, onDone) {
+  const { events, page: url } = result.dataset;
   const pane = result.querySelector("#live-output");
-  const streams = new Map(); // what is known of each stream of the newest run
-  let newest = -1;
-  let asked = 0; // looks at the page: only the newest counts
+  const streams = new Map(); // decoding state per stream of the newest replica
+  let newestReplica = -1;
+  let latestRequest = 0; // responses to older requests are ignored
 
-  async function look() {
-    asked += 1;
-    const mine = asked;
-    const page = await pageAt(address);
-    if (page && mine === asked && source.readyState !== EventSource.CLOSED) refresh(page);
+  async function refreshStatus() {
+    latestRequest += 1;
+    const request = latestRequest;
+    const page = await fetchPage(url);
+    if (page && request === latestRequest && source.readyState !== EventSource.CLOSED) refresh(page);
   }
 
-  async function end() {
+  async function finish() {
     source.close();
-    const page = await pageAt(address);
-    if (page) ended(page);
-    else setTimeout(end, 1000);
+    const page = await fetchPage(url);
+    if (page) onDone(page);
+    else setTimeout(finish, 1000);
   }
 
   const source = new EventSource(events);
   source.addEventListener("output", (event) => {
-    const piece = JSON.parse(event.data);
-    if (piece.replica < newest) return;
-    if (piece.replica > newest) {
-      newest = piece.replica;
+    const chunk = JSON.parse(event.data);
+    if (chunk.replica < newestReplica) return;
+    if (chunk.replica > newestReplica) {
+      newestReplica = chunk.replica;
       streams.clear();
       pane.textContent = "";
     }
-    if (!streams.has(piece.stream)) streams.set(piece.stream, { seen: 0, decoder: new TextDecoder() });
-    const known = streams.get(piece.stream);
-    const skip = known.seen - piece.offset; // what came before a reconnection comes again
-    if (skip >= piece.size) return;
-    known.seen = piece.offset + piece.size;
-    show(pane, piece.stream, known.decoder.decode(bytes(piece).subarray(Math.max(0, skip)), { stream: true }));
+    if (!streams.has(chunk.stream)) streams.set(chunk.stream, { seen: 0, decoder: new TextDecoder() });
+    const state = streams.get(chunk.stream);
+    const skip = state.seen - chunk.offset; // a reconnect repeats earlier output
+    if (skip >= chunk.size) return;
+    state.seen = chunk.offset + chunk.size;
+    appendOutput(pane, chunk.stream, state.decoder.decode(chunkBytes(chunk).subarray(Math.max(0, skip)), { stream: true }));
   });
-  source.addEventListener("state", look);
+  source.addEventListener("state", refreshStatus);
   let sent = Promise.resolve(); // lines arrive in the order in which they were typed
   result.addEventListener("submit", (event) => {
-    event.preventDefault(); // to cancel, or to send a line: the stream tells what comes of it
-    event.stopPropagation(); // the result may be within the form of a program
-    const address = event.target.action;
+    event.preventDefault(); // the event stream reports the effect of a cancel or an input line
+    event.stopPropagation(); // the result may be nested in the playground form
+    const url = event.target.action;
     const body = new FormData(event.target, event.submitter);
     const line = body.get("line");
-    if (line) show(pane, "stdin", `${line}\n`);
+    if (line) appendOutput(pane, "stdin", `${line}\n`);
     event.target.reset();
     sent = sent
-      .then(() => fetch(address, { method: "POST", body }))
-      .then((answer) => answer.ok, () => false)
-      .then((taken) => taken || show(pane, "stderr", "The platform did not take this. Try again.\n"));
+      .then(() => fetch(url, { method: "POST", body }))
+      .then((response) => response.ok, () => false)
+      .then((accepted) => accepted || appendOutput(pane, "stderr", "The request failed. Try again.\n"));
   });
-  source.addEventListener("done", end);
+  source.addEventListener("done", finish);
   source.addEventListener("error", () => {
-    // An answer that is no stream (the site has just started, say) ends an EventSource for good.
+    // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
     if (source.readyState === EventSource.CLOSED) setTimeout(() => window.location.reload(), 3000);
   });
   return source;

@@ -50,7 +50,7 @@ def compare(
     actual: str,
     type_: str = "exact",
     options: Mapping[str, Any] | None = None,
-    titles: tuple[str, str] = ("Expected", "Found"),
+    titles: tuple[str, str] = ("Expected", "Actual"),
 ) -> SideBySideDiff | None:
     r"""Diff two strings with a comparison type of ``core.grading.diff``. Return None if no line differs.
 

@@ -33,7 +33,7 @@ _MEDIA_TYPE_BY_SIGNATURE = {
 _MAX_SIGNATURE_BYTES = 8
 _IMAGE_SUFFIXES = (".png", ".jpg", ".jpeg", ".gif")
 
-blueprint = Blueprint("pictures", __name__)
+blueprint = Blueprint("images", __name__)
 
 
 class OutputImage(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,13 +94,13 @@ def _image_type_of(content: Content) -> str | None:
     )
 
 
-@blueprint.get("/tasks/<task_id>/pictures/<path:name>")
-def picture(task_id: str, name: str) -> Response:
+@blueprint.get("/tasks/<task_id>/images/<path:name>")
+def image(task_id: str, name: str) -> Response:
     """Serve an output file as an image. Raises NotFound if it is not one."""
     content = _output_files(get_task(task_id).task).get(name)
     media_type = _image_type_of(content) if content else None
     if content is None or media_type is None:
-        raise NotFound("The task has no such picture. The page of the task lists its files.")
+        raise NotFound("The task has no such image. The task page lists its files.")
     return download_response(_make_download(name, content, media_type))
 
 

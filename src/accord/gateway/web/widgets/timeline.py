@@ -17,19 +17,19 @@ from accord.core.model.task import Task
 _MIN_BAR_PERCENT = 0.6
 """Keeps short phases visible."""
 _FINISHED_LABELS = {
-    "wait": "waited",
-    "fetch": "got its files",
-    "compile": "compiled",
-    "run": "ran",
-    "check": "checked and reported",
+    "wait": "pending",
+    "fetch": "fetching",
+    "compile": "compiling",
+    "run": "running",
+    "check": "checking",
     "lost": "lost",
 }
 _LIVE_KIND_AND_LABEL = {
-    None: ("fetch", "gets its files"),
-    Phase.FETCHING: ("fetch", "gets its files"),
-    Phase.COMPILING: ("compile", "compiles"),
-    Phase.RUNNING: ("run", "runs"),
-    Phase.CHECKING: ("check", "is being checked"),
+    None: ("fetch", "fetching"),
+    Phase.FETCHING: ("fetch", "fetching"),
+    Phase.COMPILING: ("compile", "compiling"),
+    Phase.RUNNING: ("run", "running"),
+    Phase.CHECKING: ("check", "checking"),
 }
 
 
@@ -98,7 +98,7 @@ def _replica_spans(
     since = max(replica.ready_time, task.add_time)
     if replica.sent_time is None:
         if replica.outcome is None:
-            yield _Span("wait", since, max(since, now), "waits")
+            yield _Span("wait", since, max(since, now), "pending")
         return
     sent = replica.sent_time
     yield _Span("wait", min(since, sent), sent)
