@@ -125,7 +125,7 @@ class TaskFactory:
         self._validate_spec(new_task)
         self._dependencies.validate(new_task)
         for field, content in contents_in(new_task.spec):
-            case_pack = new_task.spec.case_pack if field == "tests.pack" else None
+            case_pack = new_task.spec.case_pack if field == "case_pack.pack" else None
             self._check_blob_exists(
                 field, content, case_pack.owner or new_task.user if case_pack else new_task.user
             )
