@@ -15,7 +15,13 @@ from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, Server, Task
 from accord.client.problems.courses import CourseMethods
 from accord.client.specs import EnvValue, Source, UploadRef, spec
-from accord.client.transport import HELD, Transport, fresh_key, listed, waited
+from accord.client.transport import (
+    LONG_POLL_SECONDS,
+    Transport,
+    fresh_key,
+    paginate,
+    wait_until_done,
+)
 
 DEFAULT_URL = "http://127.0.0.1:7000"
 _ENVIRONMENTS_PATH = "/api/v1/environments"
@@ -116,7 +122,11 @@ class Client(CourseMethods):
             **extra_fields,
         )
         headers = {"Idempotency-Key": key or fresh_key()}
-        options = {"headers": headers, "json": self._http.fitting(document), "extra_time": wait}
+        options = {
+            "headers": headers,
+            "json": self._http.shrink_to_fit(document),
+            "extra_time": wait,
+        }
         path = "/api/v1/tasks" + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("POST", path, repeat=True, **options))
 
@@ -130,7 +140,7 @@ class Client(CourseMethods):
 
     def upload_shared_content(self, document: Mapping[str, Any]) -> dict[str, Any]:
         """Return a task spec with its large content uploaded, so that many tasks can share it."""
-        shared_document: dict[str, Any] = self._http.without_texts(document)
+        shared_document: dict[str, Any] = self._http.offload_strings(document)
         return shared_document
 
     def upload(self, file: str | Path | IO[bytes]) -> dict[str, str]:
@@ -156,7 +166,7 @@ class Client(CourseMethods):
 
         Raises TimeoutError after ``timeout`` seconds.
         """
-        first_wait = HELD if timeout is None else min(timeout, HELD)
+        first_wait = LONG_POLL_SECONDS if timeout is None else min(timeout, LONG_POLL_SECONDS)
         task = self.submit(source, wait=first_wait, **options)
         if task.done:
             return task
@@ -169,7 +179,7 @@ class Client(CourseMethods):
 
     def wait(self, task_id: str, timeout: float | None = None) -> Task:
         """Wait until a task is done and return it. Raises TimeoutError after ``timeout`` seconds."""
-        return waited(self._http, self.get, task_id, timeout)
+        return wait_until_done(self._http, self.get, task_id, timeout)
 
     def cancel(self, task_id: str) -> Task:
         """Cancel a task and return it, ``cancelling`` or ``cancelled``. Raises Conflict if it is done."""
@@ -253,7 +263,7 @@ class Client(CourseMethods):
                 last_event_id = event.id or last_event_id
                 yield event
 
-        yield from self._http.lasting(resume, lambda event: event.kind == "done")
+        yield from self._http.resume_stream(resume, lambda event: event.kind == "done")
 
     def _stream_events(self, task_id: str, after: str) -> Iterator[Event]:
         headers = {"Accept": "text/event-stream"}
@@ -267,7 +277,7 @@ class Client(CourseMethods):
         Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``,
         ``dead_letter_group``, ``order``.
         """
-        for item in listed(self._http, "/api/v1/tasks", limit, filters):
+        for item in paginate(self._http, "/api/v1/tasks", limit, filters):
             yield Task.from_json(item)
 
     def count(self, **filters: Any) -> int:

@@ -10,20 +10,21 @@ import asyncio
 import contextvars
 import functools
 import inspect
-import io
+import os
+import socket
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from http.client import HTTPResponse
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+import urllib3
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # it has no types
+from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from accord.client.api import Client
-from accord.client.connections import Connections
+from accord.client.connections import MAX_CONNECTIONS, GatewayPool
 from accord.client.transport import Transport
 
-MAX_CONNECTIONS = 90
-"""Below the gateway's limit of 100 concurrent connections per user."""
 CONTENDED_LONG_POLL_SECONDS = 0.5
 """Long polls are this short while calls outnumber connections, so that every call gets a turn."""
 
@@ -55,70 +56,111 @@ def _await_from_greenlet(awaitable: Awaitable[T]) -> T:
     return result
 
 
-async def _with_timeout(seconds: float, awaitable: Awaitable[T]) -> T:
+async def _with_timeout(seconds: float | None, awaitable: Awaitable[T]) -> T:
     async with asyncio.timeout(seconds):
         return await awaitable
 
 
-class _AsyncioSocket:
-    """Adapts asyncio streams to the subset of the socket interface that ``Connections`` uses."""
-
-    def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout: float
-    ) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._timeout = timeout
-
-    def settimeout(self, seconds: float) -> None:
-        self._timeout = seconds
-
-    def sendall(self, data: bytes) -> None:
-        self._writer.write(data)
-        _await_from_greenlet(_with_timeout(self._timeout, self._writer.drain()))
-
-    def recv(self, size: int) -> bytes:
-        return _await_from_greenlet(_with_timeout(self._timeout, self._reader.read(size)))
-
-    def makefile(self, _mode: str) -> io.BufferedReader:
-        return io.BufferedReader(_SocketReader(self))
-
-    def close(self) -> None:
-        self._writer.transport.abort()
+async def _wait_until_ready(fd: int, *, writing: bool) -> None:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    (loop.add_writer if writing else loop.add_reader)(fd, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        (loop.remove_writer if writing else loop.remove_reader)(fd)
 
 
-class _SocketReader(io.RawIOBase):
-    """A readable raw file over an ``_AsyncioSocket``."""
+class _LoopSocket(socket.socket):
+    """A socket that looks blocking to urllib3, but waits on the event loop."""
 
-    def __init__(self, connection: _AsyncioSocket) -> None:
-        self._connection = connection
+    _timeout_seconds: float | None = None
 
-    def readable(self) -> bool:
-        return True
+    def settimeout(self, seconds: float | None) -> None:
+        self._timeout_seconds = seconds
+        super().settimeout(0)
 
-    def readinto(self, buffer: Any) -> int:
-        data = self._connection.recv(len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
+    def gettimeout(self) -> float | None:
+        return self._timeout_seconds
+
+    def recv(self, *args: Any) -> bytes:
+        return self._call_when_ready(super().recv, *args)
+
+    def recv_into(self, *args: Any, **options: Any) -> int:
+        return self._call_when_ready(functools.partial(super().recv_into, *args, **options))
+
+    def sendall(self, data: Any, flags: int = 0) -> None:
+        unsent = memoryview(data)
+        while unsent:
+            unsent = unsent[self._call_when_ready(self.send, unsent, flags, writing=True) :]
+
+    def _call_when_ready(self, call: Callable[..., T], *args: Any, writing: bool = False) -> T:
+        while True:
+            try:
+                return call(*args)
+            except BlockingIOError:
+                needs_write = writing
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+                needs_write = isinstance(error, ssl.SSLWantWriteError)
+            ready = _wait_until_ready(self.fileno(), writing=needs_write)
+            _await_from_greenlet(_with_timeout(self._timeout_seconds, ready))
 
 
-class _AsyncConnections(Connections):
+class _LoopTlsSocket(_LoopSocket, ssl.SSLSocket):  # type: ignore[misc]  # wider signatures
+    """A TLS socket that waits on the event loop."""
+
+    def do_handshake(self, *_: Any) -> None:  # type: ignore[override]  # it never blocks
+        try:
+            self._call_when_ready(super().do_handshake)
+        except asyncio.CancelledError:
+            self.close()  # urllib3 has no reference to it yet
+            raise
+
+
+async def _connect(host: str, port: int) -> _LoopSocket:
+    """Let asyncio resolve the name and connect, then take over the socket."""
+    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+    try:
+        return _LoopSocket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+    finally:
+        transport.abort()
+
+
+class _LoopConnection(HTTPConnection):
+    """A urllib3 connection over a ``_LoopSocket``."""
+
+    def _new_conn(self) -> socket.socket:
+        seconds = urllib3.Timeout.resolve_default_timeout(self.timeout)
+        sock = _await_from_greenlet(_with_timeout(seconds, _connect(self.host, self.port)))
+        sock.settimeout(seconds)
+        return sock
+
+
+class _LoopTlsConnection(_LoopConnection, HTTPSConnection):
+    """A urllib3 connection over a ``_LoopTlsSocket``."""
+
+
+class _AsyncGatewayPool(GatewayPool):
     """A connection pool that does its I/O on the event loop."""
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
         self._connection_limit = asyncio.Semaphore(MAX_CONNECTIONS)
 
-    def _connect(self, timeout: float) -> _AsyncioSocket:
-        host, port, tls, *_ = self._address
-        opening = asyncio.open_connection(host, port, ssl=tls)
-        return _AsyncioSocket(*_await_from_greenlet(_with_timeout(timeout, opening)), timeout)
+    def _create_pool(self) -> urllib3.HTTPConnectionPool:
+        pool = super()._create_pool()
+        pool.ConnectionCls = _LoopTlsConnection if pool.scheme == "https" else _LoopConnection
+        return pool
+
+    def _create_tls_context(self) -> ssl.SSLContext:
+        context = super()._create_tls_context()
+        context.sslsocket_class = _LoopTlsSocket
+        return context
 
     @contextmanager
-    def exchange(self, *request: Any, **options: Any) -> Iterator[HTTPResponse]:
+    def request(self, *args: Any, **options: Any) -> Iterator[urllib3.BaseHTTPResponse]:
         _await_from_greenlet(self._connection_limit.acquire())
         try:
-            with super().exchange(*request, **options) as response:
+            with super().request(*args, **options) as response:
                 yield response
         finally:
             self._connection_limit.release()
@@ -130,14 +172,15 @@ class _AsyncTransport(Transport):
     active_calls = 0
 
     @functools.cached_property
-    def _connections(self) -> Connections:
-        return _AsyncConnections(self.url)
+    def _pool(self) -> GatewayPool:
+        return _AsyncGatewayPool(self.url)
 
     @property
-    def held(self) -> float:
-        return super().held if self.active_calls <= MAX_CONNECTIONS else CONTENDED_LONG_POLL_SECONDS
+    def long_poll_seconds(self) -> float:
+        is_contended = self.active_calls > MAX_CONNECTIONS
+        return CONTENDED_LONG_POLL_SECONDS if is_contended else super().long_poll_seconds
 
-    def pause(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         _await_from_greenlet(asyncio.sleep(seconds))
 
 

@@ -11,7 +11,13 @@ from accord.client.errors import AccordClientError
 from accord.client.events import parse_frames
 from accord.client.model import Batch
 from accord.client.specs import to_json_value
-from accord.client.transport import LARGEST_REQUEST, Transport, fresh_key, listed, waited
+from accord.client.transport import (
+    MAX_REQUEST_BYTES,
+    Transport,
+    fresh_key,
+    paginate,
+    wait_until_done,
+)
 
 _BATCHES_PATH = "/api/v1/batches"
 _NDJSON_CONTENT_TYPE = "application/x-ndjson"
@@ -68,8 +74,8 @@ class BatchMethods:
             **extra_fields,
         }
         set_fields = {field: value for field, value in document.items() if value is not None}
-        body = self._http.fitting(set_fields)
-        if tasks and len(json.dumps(body)) > LARGEST_REQUEST:
+        body = self._http.shrink_to_fit(set_fields)
+        if tasks and len(json.dumps(body)) > MAX_REQUEST_BYTES:
             return self.stream_batch(key=key, **body)
         return self._request_batch(
             "POST", _BATCHES_PATH, headers={"Idempotency-Key": key or fresh_key()}, json=body
@@ -157,14 +163,14 @@ class BatchMethods:
 
     def wait_batch(self, batch_id: str, timeout: float | None = None) -> Batch:
         """Wait until a batch is done or cancelled, and return it. Raises TimeoutError."""
-        return waited(self._http, self.batch, batch_id, timeout)
+        return wait_until_done(self._http, self.batch, batch_id, timeout)
 
     def batches(self, *, limit: int | None = None, **filters: Any) -> Iterator[Batch]:
         """Yield batches, newest first, fetching pages as needed.
 
         Filters: ``user``, ``label``, ``live`` ("true" or "false"), ``since``, ``until``, ``text``.
         """
-        for item in listed(self._http, _BATCHES_PATH, limit, filters):
+        for item in paginate(self._http, _BATCHES_PATH, limit, filters):
             yield Batch.from_json(item)
 
     def cancel_batch(self, batch_id: str) -> Batch:
@@ -214,7 +220,7 @@ class BatchMethods:
             # None marks the end of the stream, as opposed to a broken connection.
             yield None
 
-        for result in self._http.lasting(resume, lambda item: item is None):
+        for result in self._http.resume_stream(resume, lambda item: item is None):
             if result is not None:
                 yield result
 
@@ -238,7 +244,7 @@ class BatchMethods:
                 if frame.kind == "state":
                     yield Batch.from_json(frame.document)
 
-        yield from self._http.lasting(resume, lambda batch: batch.done)
+        yield from self._http.resume_stream(resume, lambda batch: batch.done)
 
     def _request_batch(
         self, method: str, path: str, *, repeat: bool = True, **options: Any

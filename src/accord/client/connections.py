@@ -1,189 +1,188 @@
-"""Connections to a gateway. ``http.client`` writes the requests and reads the answers.
-
-It gets no socket of its own, so that the same code works on those of an event loop (``async_client``).
-"""
+"""The urllib3 connection pool for one gateway, with proxy and TLS settings from the environment."""
 
 from __future__ import annotations
 
 import base64
 import functools
-import io
+import ipaddress
 import os
-import socket
 import ssl
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
-from typing import Any, NamedTuple
-from urllib.parse import quote, unquote, urlsplit
+from contextlib import contextmanager
+from urllib.parse import unquote
+from urllib.request import getproxies, proxy_bypass
+
+import urllib3
+from urllib3.util import Url, parse_url
 
 from accord.client.errors import AccordClientError, Unreachable
 
-_PIECE = 64 * 1024
-_PORTS = {"http": 80, "https": 443}
+MAX_CONNECTIONS = 90
+"""Below the gateway's limit of 100 concurrent connections per user."""
+_CHUNK_BYTES = 64 * 1024
 
 Body = bytes | Iterable[bytes] | None
 
 
-class Address(NamedTuple):
-    """The parts of a gateway's URL."""
-
-    host: str
-    port: int
-    tls: ssl.SSLContext | None
-    prefix: str
-    """The path below which a proxy has the gateway."""
-    headers: Mapping[str, str]
-
-
-def _address(url: str) -> Address:
-    try:
-        parts = urlsplit(url)
-        host, port = (parts.hostname or "").encode("idna").decode(), parts.port
-    except ValueError as error:
-        raise AccordClientError(f"{url} is not a valid address: {error}.") from error
-    if not parts.netloc.rpartition("@")[2].isascii():  # Python's old rules may find another host
-        raise AccordClientError(f"{url} is not a valid address. Write its host in ASCII (xn--).")
-    if parts.scheme not in _PORTS or not host:
-        raise AccordClientError(f"{url} is not an address that begins with http://.")
-    usual, name = _PORTS[parts.scheme], f"[{host}]" if ":" in host else host
-    headers = {"Host": name if port in (None, usual) else f"{name}:{port}", "User-Agent": "accord"}
-    if parts.username or parts.password:
-        pair = unquote(f"{parts.username}:{parts.password or ''}")
-        headers["Authorization"] = f"Basic {base64.b64encode(pair.encode()).decode()}"
-    tls = _trusted() if parts.scheme == "https" else None
-    return Address(host, usual if port is None else port, tls, quote(parts.path, "/%"), headers)
-
-
-def _trusted() -> ssl.SSLContext:
-    """Return the certificates to trust: those of ``SSL_CERT_FILE``, else those that are widely known."""
-    import certifi
-
-    return ssl.create_default_context(cafile=os.environ.get("SSL_CERT_FILE") or certifi.where())
-
-
-class Connections:
-    """The connections to one gateway, for several threads. Those that a proxy leaves open are used again."""
+class GatewayPool:
+    """Keep-alive connections to one gateway. Thread-safe, and usable after a fork."""
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._idle: deque[Any] = deque()
+        self._pool: urllib3.HTTPConnectionPool | None = None
+        self._pid = os.getpid()
 
     @functools.cached_property
-    def _address(self) -> Address:
-        return _address(self._url)
-
-    def _connect(self, timeout: float) -> Any:
-        """Return a new socket. Raises OSError."""
-        host, port, tls, *_ = self._address
-        found = socket.create_connection((host, port), timeout)
-        found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return tls.wrap_socket(found, server_hostname=host) if tls else found
-
-    def _take(self, timeout: float) -> Any:
-        with suppress(IndexError):  # none is left
-            while not _is_quiet(found := self._idle.pop()):
-                found.close()
-            found.settimeout(timeout)
-            return found
-        return self._connect(timeout)
+    def _gateway(self) -> Url:
+        return _parse_http_url(self._url, self._url)
 
     def close(self) -> None:
-        """Close those that are not in use."""
-        with suppress(IndexError):  # none is left
-            while True:
-                self._idle.pop().close()
+        """Close the idle connections. A later request opens new ones."""
+        pool, self._pool = self._pool, None
+        if pool is not None:
+            pool.close()
 
     @contextmanager
-    def exchange(
+    def request(
         self, method: str, target: str, headers: Mapping[str, str], body: Body, timeout: float
-    ) -> Iterator[HTTPResponse]:
-        """Send a request, and return the answer with its body unread. Raises Unreachable, also for what goes
-        wrong while that is read, and what ``body`` raises.
+    ) -> Iterator[urllib3.BaseHTTPResponse]:
+        """Send one request, without retries or redirects, and yield the response with its body unread.
+
+        ``timeout`` is in seconds per socket operation. Network errors raise Unreachable, also while the
+        body is read. An exception from iterating over ``body`` propagates unchanged.
         """
-        there, keep = self._address, False
-        with _as_ours(self._url):
-            connection = self._take(timeout)
-        try:
-            writer = _Writer(connection, self._url)
-            whole = writer.write(method, there.prefix + target, {**headers, **there.headers}, body)
-            with _as_ours(self._url), HTTPResponse(connection, method=method) as answer:
-                answer.begin()
-                yield answer
-                keep = whole and answer.isclosed() and not answer.will_close
-        finally:
-            if keep:
-                self._idle.append(connection)
-            else:
-                connection.close()
-
-    @staticmethod
-    def lines_of(answer: HTTPResponse) -> Iterator[str]:
-        """Yield the lines of a body as they come. Only a newline ends one."""
-        rest = b""
-        while piece := answer.read1(_PIECE):
-            *whole, rest = (rest + piece).split(b"\n")
-            for line in whole:
-                yield line.removesuffix(b"\r").decode("utf-8", "replace")
-        if rest or answer.length:
-            raise IncompleteRead(rest, answer.length)
-
-
-def _is_quiet(connection: Any) -> bool:
-    """Return whether the other side has neither closed an idle connection nor said anything."""
-    connection.settimeout(0)
-    try:
-        connection.recv(1)
-    except OSError as error:
-        return isinstance(error, BlockingIOError | TimeoutError | ssl.SSLWantReadError)
-    return False
-
-
-class _CutOffError(Exception):
-    """The other side reads no more."""
-
-
-class _Writer(HTTPConnection):
-    """Writes one request. A short one goes in one packet, so that the gateway wakes up once."""
-
-    def __init__(self, connection: Any, url: str) -> None:
-        super().__init__("", 0)
-        self._connection = connection
-        self._url = url
-        self._unsent = io.BytesIO()
-
-    def write(self, method: str, target: str, headers: Mapping[str, str], body: Body) -> bool:
-        """Return whether all was sent. If not, the answer may say why."""
+        headers = {"User-Agent": "accord", **headers, **_basic_auth("Authorization", self._gateway)}
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             raise AccordClientError("A token or key can have only printable ASCII characters.")
+        if isinstance(body, bytes):
+            headers["Content-Length"], body = str(len(body)), [body]
+        pool = self._current_pool()
+        # A proxy needs the absolute URL, unless it only tunnels TLS.
+        is_forwarded = pool.proxy is not None and self._gateway.scheme == "http"
+        base = self._gateway._replace(auth=None).url if is_forwarded else self._gateway.path or ""
         try:
-            self.request(method, target, body, headers)
-            self._flush()
-        except _CutOffError:
-            return False
-        return True
+            response = pool.urlopen(
+                method,
+                base + target,
+                body=None if body is None else _body_chunks(body),
+                headers=headers,
+                timeout=timeout,
+                retries=False,
+                redirect=False,
+                assert_same_host=False,
+                preload_content=False,
+            )
+            try:
+                yield response
+            finally:
+                response.close()  # closes the connection only if the body was not read completely
+                response.release_conn()
+        except _BodyError as wrapper:
+            raise wrapper.error from wrapper.error.__cause__
+        except urllib3.exceptions.HTTPError as error:
+            route = f" through the proxy {pool.proxy.netloc}" if pool.proxy else ""
+            raise Unreachable(f"No response from {self._url}{route}: {_reason(error)}.") from error
 
-    def send(self, data: Any) -> None:
-        self._unsent.write(data)
-        if self._unsent.tell() >= _PIECE:
-            self._flush()
+    def _current_pool(self) -> urllib3.HTTPConnectionPool:
+        pool = self._pool
+        # A forked child that shared its parent's sockets would read the parent's responses.
+        if pool is None or self._pid != os.getpid():
+            pool = self._pool = self._create_pool()
+            self._pid = os.getpid()
+        return pool
 
-    def _flush(self) -> None:
-        data, self._unsent = self._unsent.getbuffer(), io.BytesIO()
-        try:
-            for begin in range(0, len(data), _PIECE):  # the time-out is for each piece
-                self._connection.sendall(data[begin : begin + _PIECE])
-        except TimeoutError as error:
-            raise Unreachable(f"No answer from {self._url}: timed out.") from error
-        except OSError as error:
-            raise _CutOffError from error
+    def _create_pool(self) -> urllib3.HTTPConnectionPool:
+        gateway, proxy = self._gateway, _find_proxy(self._gateway)
+        tls = self._create_tls_context() if gateway.scheme == "https" else None
+        if proxy is None:
+            manager = urllib3.PoolManager(maxsize=MAX_CONNECTIONS, ssl_context=tls)
+        else:
+            manager = urllib3.ProxyManager(
+                proxy._replace(auth=None).url,
+                proxy_headers=_basic_auth("Proxy-Authorization", proxy),
+                proxy_ssl_context=self._create_tls_context() if proxy.scheme == "https" else None,
+                maxsize=MAX_CONNECTIONS,
+                ssl_context=tls,
+            )
+        return manager.connection_from_host(gateway.host, gateway.port, gateway.scheme)
+
+    def _create_tls_context(self) -> ssl.SSLContext:
+        """Trust the certificates in ``SSL_CERT_FILE``, or else the public authorities."""
+        import certifi
+
+        return ssl.create_default_context(cafile=os.environ.get("SSL_CERT_FILE") or certifi.where())
 
 
-@contextmanager
-def _as_ours(url: str) -> Iterator[None]:
+def iter_lines(response: urllib3.BaseHTTPResponse) -> Iterator[str]:
+    """Yield the lines of a body as they arrive. Only a newline ends a line."""
+    partial = b""
+    while chunk := response.read1(_CHUNK_BYTES):
+        *lines, partial = (partial + chunk).split(b"\n")
+        for line in lines:
+            yield line.removesuffix(b"\r").decode("utf-8", "replace")
+    if partial:
+        raise urllib3.exceptions.ProtocolError("the stream ended in the middle of a line")
+
+
+def _parse_http_url(url: str, label: str) -> Url:
+    """Parse a URL. Error messages call it ``label``."""
     try:
-        yield
-    except (OSError, HTTPException) as error:
-        reason = str(error) or type(error).__name__
-        raise Unreachable(f"No answer from {url}: {reason}.") from error
+        parts = parse_url(url)
+    except ValueError:
+        raise AccordClientError(f"{label} is not a valid URL.") from None
+    if parts.scheme not in {"http", "https"} or not parts.host:
+        raise AccordClientError(f"{label} is not a URL that starts with http:// or https://.")
+    return parts
+
+
+def _find_proxy(gateway: Url) -> Url | None:
+    """Apply ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``. A proxy cannot reach our loopback."""
+    scheme = gateway.scheme or ""
+    proxy = getproxies().get(scheme)
+    if not proxy or _is_local(gateway.host or "") or proxy_bypass(gateway.netloc or ""):
+        return None
+    return _parse_http_url(
+        proxy if "://" in proxy else f"http://{proxy}", f"{scheme.upper()}_PROXY"
+    )
+
+
+def _is_local(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        return host.rpartition(".")[2] == "localhost"
+    return address.is_loopback or address.is_unspecified
+
+
+def _basic_auth(header: str, url: Url) -> dict[str, str]:
+    if not url.auth:
+        return {}
+    user, _, password = url.auth.partition(":")
+    return {header: f"Basic {base64.b64encode(unquote(f'{user}:{password}').encode()).decode()}"}
+
+
+class _BodyError(Exception):
+    """Carries the caller's exception past urllib3, which would take an OSError for a network error."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+def _body_chunks(body: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield small chunks: the timeout applies to each, so a slow upload does not time out."""
+    try:
+        for data in body:
+            for start in range(0, len(data), _CHUNK_BYTES):
+                yield data[start : start + _CHUNK_BYTES]
+    except Exception as error:
+        raise _BodyError(error) from error
+
+
+def _reason(error: BaseException) -> str:
+    """Return the message of the socket error that urllib3 wrapped, which is more readable."""
+    while not isinstance(error, OSError):
+        wrapped = [arg for arg in (*error.args, error.__cause__) if isinstance(arg, Exception)]
+        if not wrapped:
+            break
+        error = wrapped[0]
+    return str(error) or type(error).__name__

@@ -1,6 +1,6 @@
-"""HTTP: requests with repeats, and answers as JSON or as errors by class.
+"""HTTP requests to the API: retries, resumable uploads and streams, and paging.
 
-Whatever can be repeated safely is repeated while the gateway is away.
+Idempotent requests are retried while the gateway is unreachable or unavailable.
 """
 
 from __future__ import annotations
@@ -23,37 +23,37 @@ from accord.client.errors import AccordClientError, Unavailable, Unreachable, pa
 from accord.client.model import Batch, Task
 
 if TYPE_CHECKING:
-    from http.client import HTTPMessage, HTTPResponse
+    from urllib3 import BaseHTTPResponse
 
-    from accord.client.connections import Body, Connections
+    from accord.client.connections import Body, GatewayPool
 
-PAUSES = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
-"""Seconds between the attempts of a call that may be repeated: about nine in all."""
-HELD = 30.0
-"""Seconds for which one waiting call is held."""
+RETRY_DELAYS_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
+"""About nine seconds in total, to outlast a restart of the gateway."""
+LONG_POLL_SECONDS = 30.0
+"""How long the gateway may hold one request that waits for a result."""
 
-_PIECE = 1 << 20
-_STORED = 10 << 20
-"""Bytes that a gateway stores in a second at least, once it has them all."""
+_CHUNK_BYTES = 1 << 20
+_MIN_STORE_BYTES_PER_SECOND = 10 << 20
+"""The slowest rate at which a gateway stores a received blob. It extends an upload's timeout."""
 
-LARGEST_REQUEST = 4 << 20
-"""Bytes of a document that a gateway takes."""
-_LONGEST_DOCUMENT = LARGEST_REQUEST // 2
-_LONGEST_TEXT = 32 << 10
-"""Characters. Only contents may be longer, and those may be uploaded."""
-_SHORT_TEXT = 200
-"""Characters of a content that are no more than its digest and a request would be."""
-_OF_CASES = ("stdin", "expected")
+MAX_REQUEST_BYTES = 4 << 20
+"""The gateway's limit for a JSON request body."""
+_MAX_INLINE_DOCUMENT_BYTES = MAX_REQUEST_BYTES // 2
+_MAX_INLINE_CHARS = 32 << 10
+"""Only file contents can be longer, and the API accepts a blob reference in their place."""
+_MAX_INLINE_CASE_CHARS = 200
+"""Uploading a shorter string would save nothing over its digest."""
+_CASE_CONTENT_FIELDS = ("stdin", "expected")
 
 T = TypeVar("T")
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
-class Answer(NamedTuple):
-    """The whole answer to a request."""
+class Response(NamedTuple):
+    """A response with its complete body."""
 
     status: int
-    headers: HTTPMessage
+    headers: Mapping[str, str]
     content: bytes
 
     @property
@@ -62,7 +62,7 @@ class Answer(NamedTuple):
 
 
 class Transport:
-    """A connection to one gateway. May be used from several threads."""
+    """Sends requests to one gateway. Thread-safe. ``timeout`` is in seconds."""
 
     def __init__(self, url: str, token: str | None, timeout: float) -> None:
         self.url = url.rstrip("/")
@@ -70,23 +70,23 @@ class Transport:
         self._timeout = timeout
 
     @functools.cached_property
-    def _connections(self) -> Connections:
-        from accord.client.connections import Connections
+    def _pool(self) -> GatewayPool:
+        # Imported on first use: urllib3 is slow to import, and some commands send no request.
+        from accord.client.connections import GatewayPool
 
-        return Connections(self.url)
+        return GatewayPool(self.url)
 
     @property
-    def held(self) -> float:
-        """The seconds for which one waiting call is held."""
-        return HELD
+    def long_poll_seconds(self) -> float:
+        return LONG_POLL_SECONDS
 
-    def pause(self, seconds: float) -> None:
+    def sleep(self, seconds: float) -> None:
         """Wait before the next attempt."""
         threading.Event().wait(seconds)
 
     def close(self) -> None:
-        """Close its connections; may be called twice."""
-        self._connections.close()
+        """Close all connections. Idempotent."""
+        self._pool.close()
 
     def request(
         self,
@@ -97,29 +97,31 @@ class Transport:
         extra_time: float = 0.0,
         expected: int = 200,
         **options: Any,
-    ) -> Answer:
-        """Make a call. Raises an AccordClientError unless it succeeds or has the ``expected`` status."""
-        for pause in (*PAUSES, None):
+    ) -> Response:
+        """Send a request. ``repeat`` says that it is idempotent and may be retried.
+
+        ``extra_time`` is added to the timeout, in seconds. Raises an AccordClientError unless the status
+        is 2xx or ``expected``.
+        """
+        for delay in RETRY_DELAYS_SECONDS if repeat else ():
             try:
-                return self._once(method, path, extra_time, expected, options)
+                return self._request_once(method, path, extra_time, expected, options)
             except (Unreachable, Unavailable):
-                if not repeat or pause is None:
-                    raise
-                self.pause(pause)
-        raise Unreachable(f"No platform answers at {self.url}.")
+                self.sleep(delay)
+        return self._request_once(method, path, extra_time, expected, options)
 
-    def _once(
+    def _request_once(
         self, method: str, path: str, extra_time: float, expected: int, options: Mapping[str, Any]
-    ) -> Answer:
-        with self._exchange(method, path, extra_time, **options) as response:
-            answer = Answer(response.status, response.headers, response.read())
-        if answer.status >= 300 and answer.status != expected:
-            raise _error_of(answer.status, answer.content)
-        if warning := answer.headers.get("Accord-Warning"):
-            warnings.warn(warning, stacklevel=5)  # where a program calls the client
-        return answer
+    ) -> Response:
+        with self._open(method, path, extra_time, **options) as stream:
+            response = Response(stream.status, stream.headers, stream.read())
+        if response.status >= 300 and response.status != expected:
+            raise _parse_error_response(response.status, response.content)
+        if warning := response.headers.get("Accord-Warning"):
+            warnings.warn(warning, stacklevel=5)  # the line that called the client
+        return response
 
-    def _exchange(
+    def _open(
         self,
         method: str,
         path: str,
@@ -129,74 +131,77 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         json: object = None,
         content: Body = None,
-    ) -> AbstractContextManager[HTTPResponse]:
-        sent = {**self._headers, **(headers or {})}
+    ) -> AbstractContextManager[BaseHTTPResponse]:
+        all_headers = {**self._headers, **(headers or {})}
         if json is not None:
-            content, sent["Content-Type"] = _encode(json).encode(), "application/json"
-        target = f"{path}?{_query(params)}" if params else path
-        return self._connections.exchange(method, target, sent, content, self._timeout + extra_time)
+            content, all_headers["Content-Type"] = _encode(json).encode(), "application/json"
+        target = f"{path}?{_encode_query(params)}" if params else path
+        return self._pool.request(method, target, all_headers, content, self._timeout + extra_time)
 
     def upload(self, content: IO[bytes]) -> str:
-        """Upload what ``content`` holds, unless it is there. Return its SHA-256."""
-        begin = content.tell()
+        """Upload the rest of a file, unless the gateway has it already. Return its SHA-256."""
+        origin = content.tell()
         hasher = hashlib.sha256()
-        while piece := content.read(_PIECE):
-            hasher.update(piece)
-        digest, size = hasher.hexdigest(), content.tell() - begin
+        while chunk := content.read(_CHUNK_BYTES):
+            hasher.update(chunk)
+        digest, size = hasher.hexdigest(), content.tell() - origin
         path = f"/api/v1/blobs/{digest}"
-        sent, attempt = -1, 0
-        while (there := self._received(path)) is not None:
-            sent, attempt = there, attempt + 1 if there <= sent else 0
-            # Where only the answer was lost, the last byte goes again.
-            start = max(0, min(there, size - 1))
-            content.seek(begin + start)
+        previous_offset, attempt = -1, 0
+        while (offset := self._upload_offset(path)) is not None:
+            attempt = attempt + 1 if offset <= previous_offset else 0
+            previous_offset = offset
+            # If only the response was lost, resend the last byte: a range cannot be empty.
+            start = max(0, min(offset, size - 1))
+            content.seek(origin + start)
             try:
-                self._send(path, content, start, size)
+                self._upload_from(path, content, start, size)
             except (Unreachable, Unavailable):
-                if attempt >= len(PAUSES):
+                if attempt >= len(RETRY_DELAYS_SECONDS):
                     raise
-                self.pause(PAUSES[attempt])
+                self.sleep(RETRY_DELAYS_SECONDS[attempt])
             else:
                 break
         return digest
 
-    def fitting(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Return the document of a request, without its large texts if it is too long: they are uploaded."""
-        if len(json.dumps(document)) <= _LONGEST_DOCUMENT:
+    def shrink_to_fit(self, document: dict[str, Any]) -> dict[str, Any]:
+        """Return a request body that fits the size limit, uploading its large strings if necessary."""
+        if len(json.dumps(document)) <= _MAX_INLINE_DOCUMENT_BYTES:
             return document
-        sent: dict[str, Any] = self.without_texts(document)
-        if "cases" in sent and len(json.dumps(sent)) > _LONGEST_DOCUMENT:
-            sent["cases"] = [self._without_contents(case) for case in sent["cases"]]
-        return sent
+        reduced: dict[str, Any] = self.offload_strings(document)
+        if "cases" in reduced and len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
+            reduced["cases"] = [self._offload_case(case) for case in reduced["cases"]]
+        return reduced
 
-    def _without_contents(self, case: dict[str, Any]) -> dict[str, Any]:
-        """Return a case of thousands, of which even short contents are too long together."""
+    def _offload_case(self, case: dict[str, Any]) -> dict[str, Any]:
+        """Upload even short strings of a test case: thousands of them exceed the limit together."""
         return {
-            name: self.without_texts(value, _SHORT_TEXT) if name in _OF_CASES else value
+            name: self.offload_strings(value, _MAX_INLINE_CASE_CHARS)
+            if name in _CASE_CONTENT_FIELDS
+            else value
             for name, value in case.items()
         }
 
-    def without_texts(self, value: Any, longest: int = _LONGEST_TEXT) -> Any:
-        """Return a document in whose place of large texts is what stands for them: they are uploaded."""
+    def offload_strings(self, value: Any, max_chars: int = _MAX_INLINE_CHARS) -> Any:
+        """Upload the strings longer than ``max_chars``, and return ``value`` with blob references."""
         if isinstance(value, Mapping):
-            if value.keys() == {"base64"} and len(value["base64"]) > longest:
-                return self._uploaded(base64.b64decode(value["base64"]))
-            return {key: self.without_texts(inner, longest) for key, inner in value.items()}
+            if value.keys() == {"base64"} and len(value["base64"]) > max_chars:
+                return self._upload_bytes(base64.b64decode(value["base64"]))
+            return {key: self.offload_strings(inner, max_chars) for key, inner in value.items()}
         if isinstance(value, list | tuple):
-            return [self.without_texts(inner, longest) for inner in value]
-        if isinstance(value, str) and len(value) > longest:
-            return self._uploaded(value.encode())
+            return [self.offload_strings(inner, max_chars) for inner in value]
+        if isinstance(value, str) and len(value) > max_chars:
+            return self._upload_bytes(value.encode())
         return value
 
-    def _uploaded(self, content: bytes) -> dict[str, str]:
+    def _upload_bytes(self, content: bytes) -> dict[str, str]:
         return {"sha256": self.upload(io.BytesIO(content))}
 
-    def _received(self, path: str) -> int | None:
-        """Return the number of bytes that the gateway has of a blob; None: all."""
+    def _upload_offset(self, path: str) -> int | None:
+        """Return the number of bytes of a blob that the gateway has, or None if it is complete."""
         response = self.request("HEAD", path, repeat=True, expected=404)
         return None if response.status != 404 else int(response.headers.get("Upload-Offset", 0))
 
-    def _send(self, path: str, content: IO[bytes], start: int, size: int) -> None:
+    def _upload_from(self, path: str, content: IO[bytes], start: int, size: int) -> None:
         headers = {"Content-Length": str(size - start)}
         if start:
             headers["Content-Range"] = f"bytes {start}-{size - 1}/{size}"
@@ -204,9 +209,9 @@ class Transport:
             "PUT",
             path,
             repeat=False,
-            extra_time=size / _STORED,
+            extra_time=size / _MIN_STORE_BYTES_PER_SECOND,
             headers=headers,
-            content=iter(lambda: content.read(_PIECE), b""),
+            content=iter(lambda: content.read(_CHUNK_BYTES), b""),
         )
 
     def json(self, method: str, path: str, *, repeat: bool = False, **options: Any) -> Any:
@@ -214,90 +219,95 @@ class Transport:
         try:
             return json.loads(response.content)
         except ValueError as error:
-            message = f"{self.url} is not an Accord platform: its answer is not JSON."
+            message = f"{self.url} is not an Accord server: its response is not JSON."
             raise AccordClientError(message, status=response.status) from error
 
-    def lasting(
-        self, go_on: Callable[[], Iterator[T]], is_last: Callable[[T], bool]
+    def resume_stream(
+        self, resume: Callable[[], Iterator[T]], is_last: Callable[[T], bool]
     ) -> Iterator[T]:
-        """Yield the pieces of a stream up to the last one; ``go_on`` continues after a lost connection."""
+        """Yield the items of a stream up to the last one, calling ``resume`` after each disconnect."""
         attempt = 0
         while True:
             try:
-                for found in go_on():
+                for item in resume():
                     attempt = 0
-                    yield found
-                    if is_last(found):
+                    yield item
+                    if is_last(item):
                         return
             except (Unreachable, Unavailable):
-                if attempt >= len(PAUSES):
+                if attempt >= len(RETRY_DELAYS_SECONDS):
                     raise
-            self.pause(PAUSES[min(attempt, len(PAUSES) - 1)])
+            self.sleep(RETRY_DELAYS_SECONDS[min(attempt, len(RETRY_DELAYS_SECONDS) - 1)])
             attempt += 1
 
     def lines(self, path: str, **options: Any) -> Iterator[str]:
-        """Yield the lines of a stream as they come. Raises an AccordClientError."""
-        with self._exchange("GET", path, **options) as response:
+        """Yield the lines of a stream as they arrive. Raises an AccordClientError."""
+        from accord.client.connections import iter_lines
+
+        with self._open("GET", path, **options) as response:
             if response.status >= 300:
-                raise _error_of(response.status, response.read())
-            yield from self._connections.lines_of(response)
+                raise _parse_error_response(response.status, response.read())
+            yield from iter_lines(response)
 
 
-Awaited = TypeVar("Awaited", Task, Batch)
+TaskOrBatch = TypeVar("TaskOrBatch", Task, Batch)
 
 
-def waited(
-    http: Transport, read: Callable[[str, float], Awaited], id_: str, timeout: float | None
-) -> Awaited:
-    """Return a task or batch at its end. Raises TimeoutError after ``timeout`` seconds."""
-    left = math.inf if timeout is None else timeout
+def wait_until_done(
+    http: Transport,
+    read: Callable[[str, float], TaskOrBatch],
+    resource_id: str,
+    timeout: float | None,
+) -> TaskOrBatch:
+    """Long-poll until a task or batch is done. Raises TimeoutError after ``timeout`` seconds."""
+    remaining = math.inf if timeout is None else timeout
     while True:
-        held = max(0.0, min(http.held, left))
-        found = read(id_, held)
-        if found.done:
-            return found
-        id_ = found.id  # "last" may be another one by now
-        left -= held
-        if left <= 0:
-            raise TimeoutError(f"{type(found).__name__} {id_} is still {found.status}.")
+        wait_seconds = max(0.0, min(http.long_poll_seconds, remaining))
+        current = read(resource_id, wait_seconds)
+        if current.done:
+            return current
+        resource_id = current.id  # "last" could refer to a newer one by the next poll
+        remaining -= wait_seconds
+        if remaining <= 0:
+            raise TimeoutError(f"{type(current).__name__} {resource_id} is still {current.status}.")
 
 
 def fresh_key() -> str:
-    """Return an idempotency key that nobody has."""
+    """Return a random idempotency key."""
     return base64.b32encode(os.urandom(20)).decode()
 
 
-def listed(
+def paginate(
     http: Transport, path: str, limit: int | None, filters: Mapping[str, Any]
 ) -> Iterator[Mapping[str, Any]]:
     """Yield the items of a list, fetched page by page."""
     query = {k: v for k, v in filters.items() if v not in (None, "", ())}
-    left = limit
-    while left is None or left > 0:
-        size = 100 if left is None else min(100, left)
+    remaining = limit
+    while remaining is None or remaining > 0:
+        size = 100 if remaining is None else min(100, remaining)
         page = http.json("GET", path, repeat=True, params={**query, "limit": size})
         yield from page["items"]
-        left = None if left is None else left - len(page["items"])
+        remaining = None if remaining is None else remaining - len(page["items"])
         if not page.get("next"):
             return
         query["cursor"] = page["next"]
 
 
-def _query(params: Mapping[str, Any]) -> str:
-    """Return parameters as the gateway reads them.
+def _encode_query(params: Mapping[str, Any]) -> str:
+    """Encode query parameters in the format that the gateway parses.
 
-    >>> _query({"label": ["a:b", "c d"], "failed": True, "until": None})
+    >>> _encode_query({"label": ["a:b", "c d"], "failed": True, "until": None})
     'label=a%3Ab&label=c+d&failed=true&until='
     """
     pairs = [
-        (name, str(one).lower() if isinstance(one, bool) else "" if one is None else one)
+        (name, str(item).lower() if isinstance(item, bool) else "" if item is None else item)
         for name, value in params.items()
-        for one in (value if isinstance(value, list | tuple) else [value])
+        for item in (value if isinstance(value, list | tuple) else [value])
     ]
     return urlencode(pairs)
 
 
-def _error_of(status: int, content: bytes) -> AccordClientError:
+def _parse_error_response(status: int, content: bytes) -> AccordClientError:
     try:
         document = json.loads(content)
     except ValueError:

@@ -18,7 +18,7 @@ class FakeGateway:
     """Serves tasks. Each task is done from its second read on."""
 
     def __init__(self) -> None:
-        self.open = self.most = 0
+        self.open = self.max_open = 0
         self.read: dict[str, int] = {}
         self.queries: list[str] = []
 
@@ -26,7 +26,7 @@ class FakeGateway:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self.open += 1
-        self.most = max(self.most, self.open)
+        self.max_open = max(self.max_open, self.open)
         try:
             while head := await reader.readuntil(b"\r\n\r\n"):
                 path, _, query = head.split()[1].decode().partition("?")
@@ -80,7 +80,7 @@ def test_many_concurrent_waits_use_no_threads_and_few_connections() -> None:
         return [task.id for task in tasks]
 
     assert run_with_client(gateway, use) == [f"t{n}" for n in range(TASK_COUNT)]
-    assert gateway.most <= 90
+    assert gateway.max_open <= 90
     assert set(gateway.queries[:90]) == {"wait=0.5"}  # short waits share the connections
 
 

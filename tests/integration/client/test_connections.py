@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 import inspect
 import itertools
+import os
 import queue
+import select
 import socket
+import ssl
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from accord.client import AccordClientError, AsyncClient, Client, TooLarge, Unreachable, transport
 
@@ -22,13 +31,14 @@ Call = Callable[..., Any]
 
 
 class Server:
-    """Responds to each request head with the next of ``answers``. Never reads a body."""
+    """Responds to each request head with the next of ``responses``. Never reads a body."""
 
     def __init__(self, listening: socket.socket) -> None:
         self.url = f"127.0.0.1:{listening.getsockname()[1]}"
-        self.answers: list[bytes] = []
+        self.responses: list[bytes] = []
         self.heads: list[bytes] = []
         self.connections = 0
+        self.tls: ssl.SSLContext | None = None
         self.closed: queue.SimpleQueue[None] = queue.SimpleQueue()
         threading.Thread(target=self._serve, args=(listening,), daemon=True).start()
 
@@ -36,16 +46,18 @@ class Server:
         while True:
             try:
                 connection = listening.accept()[0]
-            except OSError:  # the test is over
+                if self.tls:
+                    connection = self.tls.wrap_socket(connection, server_side=True)
+            except OSError:  # the test is over, or the client rejected the certificate
                 return
             self.connections += 1
             with connection, connection.makefile("rb") as file:
                 while head := b"".join(itertools.takewhile(b"\r\n".__ne__, file)):
                     self.heads.append(head)
-                    if self.answers:
-                        connection.sendall(self.answers.pop(0))
-                    if self.answers[:1] == [CLOSE]:
-                        self.answers.pop(0)
+                    if self.responses:
+                        connection.sendall(self.responses.pop(0))
+                    if self.responses[:1] == [CLOSE]:
+                        self.responses.pop(0)
                         break
             self.closed.put(None)
 
@@ -60,7 +72,7 @@ def server() -> Iterator[Server]:
 @pytest.fixture(params=[Client, AsyncClient])
 def connect(request, monkeypatch) -> Iterator[Callable[..., Call]]:
     """Create a client and return a function that calls its methods by name."""
-    monkeypatch.setattr(transport, "PAUSES", (0.0,))
+    monkeypatch.setattr(transport, "RETRY_DELAYS_SECONDS", (0.0,))
     calls: list[Call] = []
 
     async def resolve(result: Any) -> Any:
@@ -85,15 +97,15 @@ def connect(request, monkeypatch) -> Iterator[Callable[..., Call]]:
 
 
 def test_connection_is_reused_until_the_server_closes_it(server, connect):
-    server.answers = [OK, OK, CLOSE, OK]
+    server.responses = [OK, OK, CLOSE, OK]
     call = connect(server.url)
     assert (call("health"), call("health"), server.connections) == ({}, {}, 1)
     server.closed.get(timeout=30)
-    assert (call("health"), server.connections) == ({}, 2)  # this call is never repeated
+    assert (call("health"), server.connections) == ({}, 2)  # this call is never retried
 
 
 def test_url_path_and_credentials_are_used(server, connect):
-    server.answers = [OK]
+    server.responses = [OK]
     connect(f"http://ada:a%20b@{server.url}/accord/")("health")
     assert server.heads[0].startswith(b"GET /accord/api/v1/health HTTP/1.1\r\n")
     assert b"\r\nAuthorization: Basic YWRhOmEgYg==\r\n" in server.heads[0]
@@ -110,15 +122,15 @@ def test_url_path_and_credentials_are_used(server, connect):
 )
 def test_broken_stream_resumes_after_its_last_complete_line(server, connect, broken):
     begin = b"HTTP/1.1 200 OK\r\n"
-    server.answers = [begin + broken, CLOSE, begin + '\r\n{"id": "b\u2028"}\n'.encode(), CLOSE]
+    server.responses = [begin + broken, CLOSE, begin + '\r\n{"id": "b\u2028"}\n'.encode(), CLOSE]
     assert connect(server.url)("batch_results", "B") == [{"id": "a"}, {"id": "b\u2028"}]
     assert b"?after=a " in server.heads[1]
 
 
-def test_early_error_response_is_raised_while_still_sending(server):
-    server.answers = [b'HTTP/1.1 413 X\r\nContent-Length: 21\r\n\r\n{"code": "too_large"}', CLOSE]
-    with Client(server.url) as client, pytest.raises(TooLarge):  # asyncio drops this response
-        client.stream_batch(itertools.repeat(b" " * 100_000))
+def test_early_error_response_is_raised_while_still_sending(server, connect):
+    server.responses = [b'HTTP/1.1 413 X\r\nContent-Length: 21\r\n\r\n{"code": "too_large"}', CLOSE]
+    with pytest.raises(TooLarge):
+        connect(server.url)("stream_batch", itertools.repeat(b" " * 100_000))
 
 
 def test_error_from_task_iterator_is_not_treated_as_network_error(server, connect):
@@ -131,7 +143,7 @@ def test_error_from_task_iterator_is_not_treated_as_network_error(server, connec
 
 
 def test_silent_server_times_out(server, connect):
-    with pytest.raises(Unreachable, match="No answer"):
+    with pytest.raises(Unreachable, match="No response"):
         connect(server.url, timeout=0.05)("health")
 
 
@@ -143,3 +155,110 @@ def test_invalid_url_or_token_is_rejected_without_leaking_the_token(server, conn
         connect(url or server.url, token)("health")
     assert not isinstance(refused.value, Unreachable)
     assert "secret" not in str(refused.value)
+
+
+class Proxy:
+    """Relays one connection to the server, whatever host the client asks for."""
+
+    def __init__(self, listening: socket.socket, server: Server) -> None:
+        self.url = f"127.0.0.1:{listening.getsockname()[1]}"
+        self.heads: list[bytes] = []
+        self._server_port = int(server.url.rpartition(":")[2])
+        threading.Thread(target=self._relay, args=(listening,), daemon=True).start()
+
+    def _relay(self, listening: socket.socket) -> None:
+        with (
+            suppress(OSError),  # the test is over
+            listening.accept()[0] as client,
+            client.makefile("rb", buffering=0) as file,
+            socket.create_connection(("127.0.0.1", self._server_port)) as upstream,
+        ):
+            head = b"".join(itertools.takewhile(b"\r\n".__ne__, file))
+            self.heads.append(head)
+            if head.startswith(b"CONNECT "):
+                client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            else:
+                upstream.sendall(head + b"\r\n")
+            peers = {client: upstream, upstream: client}
+            while data := (source := select.select(list(peers), [], [])[0][0]).recv(65536):
+                peers[source].sendall(data)
+
+
+@pytest.fixture
+def proxy(server, monkeypatch) -> Iterator[Proxy]:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        yield Proxy(listening, server)
+        listening.shutdown(socket.SHUT_RDWR)
+
+
+@pytest.fixture
+def certificate(server, tmp_path) -> Path:
+    """Make the server use TLS as gateway.invalid, and return its self-signed certificate."""
+    key, path = ec.generate_private_key(ec.SECP256R1()), tmp_path / "gateway.pem"
+    name = x509.Name.from_rfc4514_string("CN=gateway.invalid")
+    start, end = (datetime.datetime(year, 1, 1, tzinfo=datetime.UTC) for year in (2020, 2120))
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, start, end)
+    names = x509.SubjectAlternativeName([x509.DNSName("gateway.invalid")])
+    signed = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
+    pem = serialization.Encoding.PEM
+    key_pem = key.private_bytes(
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    path.write_bytes(signed.public_bytes(pem) + key_pem)
+    server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.tls.load_cert_chain(path)
+    return path
+
+
+def test_http_proxy_forwards_the_request(server, proxy, connect, monkeypatch):
+    monkeypatch.setenv("HTTP_PROXY", f"http://ada:a%20b@{proxy.url}")
+    server.responses = [OK]
+    assert connect("gateway.invalid:7000/accord")("health") == {}
+    assert proxy.heads[0].startswith(b"GET http://gateway.invalid:7000/accord/api/v1/health ")
+    assert b"\r\nHost: gateway.invalid:7000\r\n" in proxy.heads[0]
+    assert b"\r\nProxy-Authorization: Basic YWRhOmEgYg==\r\n" in proxy.heads[0]
+
+
+def test_https_proxy_tunnels_without_seeing_the_token(
+    server, proxy, certificate, connect, monkeypatch
+):
+    monkeypatch.setenv("HTTPS_PROXY", proxy.url)
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+    server.responses = [OK, OK]
+    call = connect("https://gateway.invalid", "secret")
+    assert (call("health"), call("health"), server.connections) == ({}, {}, 1)
+    assert proxy.heads[0].startswith(b"CONNECT gateway.invalid:443 ")
+    assert b"secret" not in proxy.heads[0]
+    assert server.heads[0].startswith(b"GET /api/v1/health ")
+    assert b"Bearer secret" in server.heads[0]
+
+
+def test_certificate_of_another_host_is_rejected(server, certificate, connect, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+    with pytest.raises(Unreachable, match="certificate verify failed"):
+        connect(f"https://{server.url}")("health")
+
+
+@pytest.mark.parametrize(
+    ("host", "no_proxy"), [("127.0.0.1", ""), ("localhost", ""), ("127.1", "other,127.1")]
+)
+def test_loopback_and_no_proxy_hosts_bypass_the_proxy(
+    server, proxy, connect, monkeypatch, host, no_proxy
+):
+    # The resolver accepts the short form 127.1, but the client does not know it as loopback.
+    monkeypatch.setenv("HTTP_PROXY", proxy.url)
+    monkeypatch.setenv("NO_PROXY", no_proxy)
+    server.responses = [OK]
+    assert connect(server.url.replace("127.0.0.1", host))("health") == {}
+    assert proxy.heads == []
+
+
+def test_forked_child_does_not_reuse_its_parents_connection(server, monkeypatch):
+    server.responses = [OK, OK]
+    with Client(server.url, timeout=5) as client:
+        client.health()
+        monkeypatch.setattr(os, "getpid", lambda: 0)
+        client.health()
+    assert server.connections == 2

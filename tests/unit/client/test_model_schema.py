@@ -38,7 +38,7 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
         "disputed_by",
         "done",
         "hr_class",
-        "judging",
+        "comparison",
         "key",
         "links",
         "need_validate",
@@ -47,7 +47,7 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
         "stderr_truncated",
         "stdout_truncated",
     },
-    "Batch": {"cancel_requested_at", "cushion", "finish", "links", "omitted", "template"},
+    "Batch": {"cancel_requested_at", "cushion", "reduce", "links", "omitted", "template"},
     "Problem": {"audience", "counts", "created", "language_limits", "links", "show"},
     "Executor": {
         "address",

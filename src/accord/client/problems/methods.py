@@ -9,7 +9,7 @@ from urllib.parse import quote
 from accord.client.batches import STORE_TIMEOUT_SECONDS, BatchMethods, TaskLine
 from accord.client.model import Batch, Problem, Score, Task
 from accord.client.specs import Source, UploadRef, spec
-from accord.client.transport import fresh_key, listed
+from accord.client.transport import fresh_key, paginate
 
 _PROBLEMS_PATH = "/api/v1/problems"
 
@@ -24,14 +24,14 @@ class ProblemMethods(BatchMethods):
         test cases first with ``Client.upload``. Raises Invalid (naming the field), or Conflict if the name
         is taken.
         """
-        document = self._http.fitting(dict(problem))
+        document = self._http.shrink_to_fit(dict(problem))
         return self._request_problem(
             "PUT", _problem_path(name), json=document, extra_time=STORE_TIMEOUT_SECONDS
         )
 
     def problems(self, *, limit: int | None = None, **filters: Any) -> Iterator[Problem]:
         """Yield the problems visible to you, sorted by name, fetching pages as needed. Filter: ``text``."""
-        for item in listed(self._http, _PROBLEMS_PATH, limit, filters):
+        for item in paginate(self._http, _PROBLEMS_PATH, limit, filters):
             yield Problem.from_json(item)
 
     def problem(self, name: str, version: int = 0) -> Problem:
@@ -81,7 +81,7 @@ class ProblemMethods(BatchMethods):
         self, problem: str, *, limit: int | None = None, user: str | None = None
     ) -> Iterator[Task]:
         """Yield your submissions to a problem, newest first. Its teachers see those of all users."""
-        for item in listed(
+        for item in paginate(
             self._http, f"{_problem_path(problem)}/submissions", limit, {"user": user}
         ):
             yield Task.from_json(item)
