@@ -98,9 +98,10 @@ def test_batch_get_downloads_output_files(server, tmp_path):
     (tmp_path / "join.py").write_text("open('all.txt', 'w').write('joined')")
     accord(
         server, "batch", "submit", "--template", "echo {n} >one.txt", "--param", "n=5..6",
-        "--keep", "*.txt", "--finish", str(tmp_path / "join.py"), "--finish-keep", "*.txt", "-w",
+        "--output-files", "*.txt", "--reduce", str(tmp_path / "join.py"),
+        "--reduce-output-files", "*.txt", "-w",
     )  # fmt: skip
-    result = accord(server, "batch", "get", "last", "-o", str(tmp_path / "home"))
+    result = accord(server, "get", "last", "-o", str(tmp_path / "home"))
     assert result.returncode == 0, result.stderr
     files = {"0/one.txt": "5\n", "1/one.txt": "6\n", "all.txt": "joined"}
     assert {path: (tmp_path / "home" / path).read_text() for path in files} == files
@@ -116,7 +117,7 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     stderr_lines = result.stderr.decode().splitlines()
     assert "1 failed" in stderr_lines[-2]
     assert stderr_lines[-1].startswith(f"accord: batch {batch_id}: ")
-    again = accord(server, "batch", "retry", batch_id, "--wait", "-q")
+    again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
     assert accord(server, "batch", "wait", batch_id, "-q").returncode == 1
     assert b"2 success, 1 run_failed" in normalize_counts(
@@ -133,7 +134,7 @@ def test_reduce_task_sees_all_results_of_a_stream(server, tmp_path, client):
     tasks = [spec(execute=f"echo {n}; echo {n * n} > f.txt", outputs=["*.txt"]) for n in range(9)]
     (tmp_path / "tasks.ndjson").write_text("".join(json.dumps(t) + "\n" for t in tasks))
     result = accord(
-        server, "batch", "submit", str(tmp_path / "tasks.ndjson"), "--finish",
+        server, "batch", "submit", str(tmp_path / "tasks.ndjson"), "--reduce",
         str(tmp_path / "finish.py"), "--wait", "--quiet", "--json",
     )  # fmt: skip
     assert result.returncode == 0, result.stderr
@@ -144,7 +145,7 @@ def test_reduce_task_sees_all_results_of_a_stream(server, tmp_path, client):
 
 
 def test_a_repeated_key_is_the_same_batch(server):
-    argv = ("batch", "submit", "-", "--key", "once-and-again")
+    argv = ("batch", "submit", "-", "--idempotency-key", "once-and-again")
     first = accord(server, *argv, stdin=ndjson_tasks("echo 1", "echo 2"))
     again = accord(server, *argv, stdin=ndjson_tasks("echo 1", "echo 2"))
     assert first.returncode == again.returncode == 0
@@ -174,12 +175,12 @@ def test_a_batch_is_cancelled_and_purged(server, client):
     batch_id = accord(
         server, "batch", "submit", "--template", "sleep 300 # {n}", "--param", "n=1..5"
     ).stdout.decode()
-    refused = accord(server, "batch", "purge", batch_id.strip())
+    refused = accord(server, "purge", batch_id.strip())
     assert refused.returncode == 1
-    result = accord(server, "batch", "cancel", batch_id.strip(), "--wait")
+    result = accord(server, "cancel", batch_id.strip(), "--wait")
     assert result.stdout.decode() == f"{batch_id.strip()} cancelled\n"
     assert {task.status for task in client.list(batch=batch_id.strip())} == {"cancelled"}
-    assert accord(server, "batch", "purge", batch_id.strip()).returncode == 0
+    assert accord(server, "purge", batch_id.strip()).returncode == 0
     gone = accord(server, "batch", "status", batch_id.strip())
     assert (gone.returncode, gone.stdout) == (1, b"")
 
@@ -197,7 +198,7 @@ def test_interrupted_wait_prints_how_to_cancel(server, client):
         _, errors = process.communicate(timeout=30)
     assert process.returncode == 130
     assert errors.decode().endswith(
-        f"batch {batch_id} continues. To cancel it: accord batch cancel {batch_id}\n"
+        f"batch {batch_id} continues. To cancel it: accord cancel {batch_id}\n"
     )
     assert not client.batch(batch_id).done
     client.cancel_batch(batch_id)
@@ -245,7 +246,7 @@ def test_map_prints_output_in_argument_order(server):
 
 
 def test_map_can_print_in_completion_order(server):
-    argv = ("map", "-q", "--as-it-comes", "-j", "2", "test {} = 1 && sleep 300; echo {}", "1", "2")
+    argv = ("map", "-q", "--unordered", "-j", "2", "test {} = 1 && sleep 300; echo {}", "1", "2")
     with start_accord(server, *argv) as process:
         assert process.stdout
         assert process.stdout.readline() == b"2\n"
@@ -304,7 +305,7 @@ def test_map_uploads_argument_files_and_downloads_output_files(server, tmp_path)
         "map",
         "-q",
         "rev {} >{.}.rev; cat {.}.rev",
-        "--keep",
+        "--output-files",
         "**/*.rev",
         "in/one.txt",
         "in/two.txt",
@@ -316,9 +317,9 @@ def test_map_uploads_argument_files_and_downloads_output_files(server, tmp_path)
     assert b"--force" in again.stderr
     assert b"accord get" in again.stderr
     unmatched = accord(
-        server, "map", "-q", "echo >{.}.rev", "--keep", "*.rev", *argv[-2:], cwd=tmp_path
+        server, "map", "-q", "echo >{.}.rev", "--output-files", "*.rev", *argv[-2:], cwd=tmp_path
     )
-    assert (unmatched.returncode, unmatched.stderr.count(b"--keep '**/*.png'")) == (0, 1), (
+    assert (unmatched.returncode, unmatched.stderr.count(b"--output-files '**/*.png'")) == (0, 1), (
         unmatched.stderr
     )
     elsewhere = accord(server, "map", "-q", "up.py", str(tmp_path / "in/two.txt"), cwd=tmp_path)
@@ -337,7 +338,7 @@ def test_failed_tasks_run_again_with_another_source(server, client, tmp_path):
     (failed,) = (row for row in csv.DictReader(io.StringIO(table)) if row["error_class"])
     assert (failed["n"], failed["error_code"]) == ("2", "exception")
     assert "ZeroDivisionError" in failed["error"]
-    retry = ("batch", "retry", batch_id, "--source", "fixed.py", "--wait", "-q")
+    retry = ("retry", batch_id, "--source", "fixed.py", "--wait", "-q")
     assert accord(server, *retry, cwd=tmp_path).returncode == 0
     assert [line["stdout"] for line in client.batch_results(batch_id)] == [
         "-6\n",
@@ -468,15 +469,15 @@ def test_tasks_and_reduce_task_store_requested_output_files(server, tmp_path, cl
         "kept = sorted(p.read_text() for p in pathlib.Path('data/files').glob('*/*.txt'))\n"
         "pathlib.Path('joined').write_text(''.join(kept))\n"
     )
-    template = ["--template", "echo {n} > {n}.txt", "--param", "n=1..3", "--keep", "*.txt"]
-    reduce_options = ["--finish", str(finish), "--finish-keep", "joined"]
+    template = ["--template", "echo {n} > {n}.txt", "--param", "n=1..3", "--output-files", "*.txt"]
+    reduce_options = ["--reduce", str(finish), "--reduce-output-files", "joined"]
     result = accord(server, "batch", "submit", *template, *reduce_options, "--wait")
     assert result.returncode == 0, result.stderr
     reduce_id = client.batch(result.stdout.decode().split()[0]).reduce_task
     assert client.file(reduce_id, "outputs/joined") == b"1\n2\n3\n"
-    refused = accord(server, "batch", "submit", *template, "--finish-keep", "joined")
+    refused = accord(server, "batch", "submit", *template, "--reduce-output-files", "joined")
     assert refused.returncode != 0
-    assert b"--finish-keep" in refused.stderr
+    assert b"--reduce-output-files" in refused.stderr
 
 
 # -- one program, many tasks -----------------------------------------------------------------
@@ -494,7 +495,7 @@ def test_batch_of_one_program_compiles_once(client):
 
 def test_a_batch_waits_for_a_task_and_a_task_for_a_batch(server):
     """``last`` means the newest task or batch, in whichever order they were created."""
-    first = ("submit", "-", "-l", "bash", "--keep", "n")
+    first = ("submit", "-", "-l", "bash", "--output-files", "n")
     accord(server, *first, stdin=b"sleep 0.3; echo 6 > n")
     sweep = ("batch", "submit", "--template", "echo $(($(cat n) * {f}))", "--param", "f=7,8")
     batch = accord(server, *sweep, "--after", "last").stdout.decode().strip()
@@ -512,5 +513,5 @@ def test_a_batch_is_retried_with_other_cases(server, tmp_path):
     wrong = {**task, "cases": [{"stdin": "2", "expected": "5"}]}
     batch = server.post("/api/v1/batches", {"tasks": [wrong, {**wrong, "name": "b"}]})[1]
     accord(server, "batch", "wait", batch["id"])
-    result = accord(server, "batch", "retry", batch["id"], "--cases", str(tmp_path), "--wait")
+    result = accord(server, "retry", batch["id"], "--cases", str(tmp_path), "--wait")
     assert result.returncode == 0, result.stderr

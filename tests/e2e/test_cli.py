@@ -33,7 +33,7 @@ def run(server, source, *options, language="python", **more):
         ("while True: pass", ("--cpu", "0.3"), 124, b"time limit"),
         ("import time; time.sleep(60)", ("--wall", "300ms"), 124, b"time limit"),
         ("x = bytearray(400 << 20); print(len(x))", ("--memory", "64M"), 137, b"memory limit"),
-        ("print('x' * 5000)", ("--output", "1K"), 1, b"output limit"),
+        ("print('x' * 5000)", ("--max-output", "1K"), 1, b"output limit"),
     ],
     ids=["ok", "exit code", "signal", "cpu", "wall", "memory", "output"],
 )
@@ -53,7 +53,7 @@ def test_submit_wait_exits_with_program_status(server):
 def test_get_downloads_output_files_and_overwrites_only_with_force(server, tmp_path):
     source = b"import os; os.mkdir('a'); open('a/b.csv', 'w').write('1'); open('c.csv', 'w')"
     task_id = accord(
-        server, "submit", "-", "-l", "python", "--keep", "**/*.csv", "--wait", stdin=source
+        server, "submit", "-", "-l", "python", "--output-files", "**/*.csv", "--wait", stdin=source
     ).stdout.split()[0].decode()  # fmt: skip
     result = accord(server, "get", task_id[:-2], "-o", str(tmp_path))
     assert result.returncode == 0, result.stderr
@@ -66,7 +66,26 @@ def test_get_downloads_output_files_and_overwrites_only_with_force(server, tmp_p
     assert accord(server, "get", task_id, "-o", str(tmp_path), "--force").returncode == 0
     assert (tmp_path / "a/b.csv").read_text() == "1"
     none = accord(server, "submit", "-", "-l", "python", "--wait", stdin=b"").stdout.split()[0]
-    assert b"--keep" in accord(server, "get", none.decode()).stderr
+    assert b"--output-files" in accord(server, "get", none.decode()).stderr
+
+
+def test_run_downloads_output_files(server, tmp_path):
+    argv = ("run", "-", "-l", "bash", "--output-files", "*.txt", "-o", str(tmp_path))
+    result = accord(server, *argv, stdin=b"echo 1 >a.txt; echo done")
+    assert (result.returncode, result.stdout) == (0, b"done\n"), result.stderr
+    assert (tmp_path / "a.txt").read_text() == "1\n"
+
+
+def test_map_and_batch_submit_pass_task_options_to_every_task(server, tmp_path):
+    (tmp_path / "expected").write_text("1\n")
+    shared = ("--retry", "exit:75=1", "--priority", "-1", "--expected", str(tmp_path / "expected"))
+    sweep = ("batch", "submit", "--template", "echo {n}", "--param", "n=1", "--wait")
+    for command in (("map", "echo {}", "1"), sweep):
+        result = accord(server, *command, *shared)
+        assert result.returncode == 0, result.stderr
+        task = json.loads(accord(server, "show", "last", "--json").stdout)
+        assert (task["priority"], task["spec"]["expected"]["type"]) == (-1, "lines")
+        assert "exit:75" in task["spec"]["retry"]
 
 
 def test_compile_error_exits_65_with_diagnostics_on_stderr(server):
@@ -128,8 +147,8 @@ def test_submit_show_logs_list_cancel_retry(server, tmp_path):
     shown = json.loads(accord(server, "show", task_id, "--json").stdout)
     assert shown["name"] == "summing"
     assert shown["explanation"]
-    assert b"status     success" in accord(server, "show", task_id).stdout
-    listed = accord(server, "list", "--text", "summing", "--json").stdout
+    assert b"status success" in b" ".join(accord(server, "show", task_id).stdout.split())
+    listed = accord(server, "list", "--search", "summing", "--json").stdout
     assert [json.loads(line)["id"] for line in listed.splitlines()] == [task_id]
     again = accord(server, "retry", task_id).stdout.decode().strip()
     assert again != task_id
@@ -146,10 +165,10 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
     task = {"language": "python", "source": "import sys\nsys.exit(9)", "retry": retry_policy}
     _, created = server.post("/api/v1/tasks", task)
     accord(server, "show", created["id"], "--wait")
-    groups = json.loads(accord(server, "dead", "list", "--json").stdout)
+    groups = json.loads(accord(server, "dead-letters", "--json").stdout)
     (group,) = (item["name"] for item in groups if item["latest"]["id"] == created["id"])
-    assert group in accord(server, "dead", "list").stdout.decode()
-    listed = accord(server, "list", "--dead", group, "--json").stdout
+    assert group in accord(server, "dead-letters").stdout.decode()
+    listed = accord(server, "list", "--dead-letter-group", group, "--json").stdout
     assert json.loads(listed)["id"] == created["id"]
     fixed, stdin_file = tmp_path / "mended.py", tmp_path / "given"
     fixed.write_text("import sys; sys.exit(sys.stdin.buffer.read() != b'\\xffx')")
@@ -166,14 +185,14 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
         "600M",
         *check_options,
     )
-    for command in (["dead", "replay", group], ["retry", created["id"]]):
+    for command in (["retry", group], ["retry", created["id"]]):
         fresh = accord(server, *command, *changes).stdout.decode().strip()
         shown = json.loads(accord(server, "show", fresh, "--wait", "--json").stdout)
         assert (shown["status"], shown["retry_of"]) == ("success", created["id"])
         assert shown["spec"]["execute"]["limits"]["memory"] == 600 << 20
         assert shown["spec"]["expected"]["type"] == "exact"
         assert [check["type"] for check in shown["spec"]["check"]] == ["encoding"]
-    assert group not in accord(server, "dead", "list").stdout.decode()
+    assert group not in accord(server, "dead-letters").stdout.decode()
 
 
 @pytest.mark.parametrize("command", ["submit", "run"])

@@ -177,7 +177,7 @@ def test_show_lists_the_replicas_and_the_agreement(server):
     task_id, status = submitted.stdout.decode().split()
     assert status == "success"
     shown = accord(server, "show", task_id).stdout.decode()
-    assert "agreement  2 of 2 agree\n" in shown
+    assert "agreement 2 of 2 agree " in " ".join(shown.split())
     rows = [line for line in shown.splitlines() if "agrees" in line]
     assert len(rows) == 2
     assert sum(" * " in row for row in rows) == 1

@@ -61,7 +61,7 @@ class RunningCluster(GatewayClient):
             *("--judicators", str(judicators)),
             *("--executors", str(executors)),
             *("--gateways", str(gateways)),
-            *(["--plain"] if plain else []),
+            *(["--no-tls"] if plain else []),
         ]
         self._env = clean_env(**{**UID_ENV, **env})
         self._watcher: subprocess.Popen[bytes] | None = None

@@ -48,19 +48,31 @@ def _resolve_id(client: Client, id_or_prefix: str) -> str:
     """Return the full id of a task or batch, given an id prefix or ``last``."""
     if len(id_or_prefix) == _FULL_ID_CHARS:
         return id_or_prefix
+    return find_task_or_batch(client, id_or_prefix).id
+
+
+def find_task_or_batch(client: Client, reference: str) -> Task | Batch:
+    """Return the task or batch with this id or id prefix. Raises CliError if there is none, or both.
+
+    ``last`` is the newer of the user's last task and last batch. A task of that batch stands for the batch.
+    """
     matches: list[Task | Batch] = []
     for fetch in (client.get, client.batch):
         with suppress(NotFound):
-            matches.append(fetch(id_or_prefix))
+            matches.append(fetch(reference))
+        if matches and len(reference) == _FULL_ID_CHARS:
+            break
     match matches:
-        case [Task(batch=batch), Batch(id=batch_id)] if (
-            batch == batch_id
-        ):  # the task is in that batch
-            return batch_id
         case []:
-            raise CliError(f"You have no task or batch {id_or_prefix}.")
+            raise CliError(f"You have no task or batch {reference}.")
+        case [_, _] if reference != "last":
+            raise CliError(f"{reference} matches a task and a batch. Give more of the id.")
+        case [Task() as task, Batch() as batch] if (
+            task.batch == batch.id or task.id == batch.finish_task
+        ):
+            return batch
     # Ids sort by creation time, so this picks the newer one.
-    return max(candidate.id for candidate in matches)
+    return max(matches, key=lambda candidate: candidate.id)
 
 
 def is_reachable(client: Client) -> bool:

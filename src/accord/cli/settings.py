@@ -12,6 +12,7 @@ import msgspec
 import typer
 
 from accord import config
+from accord.cli.flags import PlainFlagsCommand
 
 ALLOW_EXTRA_OPTIONS: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
 """Click context settings for a command that accepts every setting as an option."""
@@ -114,7 +115,7 @@ def run_with_setting_options(
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
-    app.command()(run)
+    app.command(cls=PlainFlagsCommand)(run)
     return app(list(arguments), prog_name=prog_name, standalone_mode=False)
 
 

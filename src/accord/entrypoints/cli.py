@@ -14,6 +14,7 @@ import typer
 
 from accord import __version__, logs
 from accord.cli.errors import EXIT_USAGE, print_error
+from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 
 
@@ -21,7 +22,7 @@ class Command(NamedTuple):
     """A command, or a group of commands."""
 
     panel: str
-    """The heading under which ``accord --help`` lists it; empty to hide it."""
+    """The heading under which ``accord --help`` lists it."""
     name: str
     target: str
     """A function or a ``typer.Typer``, as ``module:attribute``."""
@@ -29,8 +30,8 @@ class Command(NamedTuple):
     """Click's context settings."""
 
 
-_PANELS = ("Programs", "Server", "Clusters", "Attestations", "")
-_PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS, _HIDDEN = _PANELS
+_PANELS = ("Programs", "Server", "Clusters", "Attestations")
+_PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
 
 KERNEL_COMMANDS = (
     Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
@@ -40,12 +41,12 @@ KERNEL_COMMANDS = (
     Command(_PROGRAMS, "show", "accord.cli.user.tasks:show"),
     Command(_PROGRAMS, "logs", "accord.cli.user.tasks:logs"),
     Command(_PROGRAMS, "get", "accord.cli.user.download:get"),
-    Command(_PROGRAMS, "cancel", "accord.cli.user.tasks:cancel"),
-    Command(_PROGRAMS, "retry", "accord.cli.user.tasks:retry"),
+    Command(_PROGRAMS, "cancel", "accord.cli.user.control:cancel"),
+    Command(_PROGRAMS, "retry", "accord.cli.user.control:retry"),
     Command(_PROGRAMS, "purge", "accord.cli.user.storage:purge"),
     Command(_PROGRAMS, "storage", "accord.cli.user.storage:storage"),
     Command(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
-    Command(_PROGRAMS, "dead", "accord.cli.user.tasks:dead_letters_app"),
+    Command(_PROGRAMS, "dead-letters", "accord.cli.user.tasks:list_dead_letters"),
     Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
     Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
     Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
@@ -66,7 +67,6 @@ KERNEL_COMMANDS = (
     Command(_ATTESTATIONS, "certificate", "accord.cli.user.certificates:certificate"),
     Command(_ATTESTATIONS, "key", "accord.cli.user.certificates:key"),
     Command(_ATTESTATIONS, "verify", "accord.cli.user.certificates:verify"),
-    Command(_HIDDEN, "tasks", "accord.cli.user.tasks:list_tasks"),
 )
 APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
@@ -119,10 +119,19 @@ def build_app(only: str | None = None) -> typer.Typer:
         if isinstance(command, typer.Typer):
             app.add_typer(command, name=name, rich_help_panel=panel)
         else:
-            app.command(name, rich_help_panel=panel, hidden=not panel, context_settings=context)(
-                command
-            )
+            app.command(name, rich_help_panel=panel, context_settings=context)(command)
+    _use_plain_flags(app)
     return app
+
+
+def _use_plain_flags(app: typer.Typer) -> None:
+    """Make the help of every command and group show flags without a value type."""
+    app.info.cls = PlainFlagsGroup
+    for command in app.registered_commands:
+        command.cls = PlainFlagsCommand
+    for group in app.registered_groups:
+        if group.typer_instance is not None:
+            _use_plain_flags(group.typer_instance)
 
 
 def run() -> int:

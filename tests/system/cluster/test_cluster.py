@@ -159,7 +159,7 @@ def test_the_command_line_kills_nodes_by_their_role_and_starts_them_again(
     cluster.start()
     primary = cluster.wait_for_leader("mongodb-primary")
     mongod = cluster.pid(primary, "mongodb")
-    cluster.accord("kill", primary, "--only", "mongodb")
+    cluster.accord("kill", primary, "--service", "mongodb")
     poll_until(
         lambda: cluster.pid(primary, "mongodb") != mongod, 60.0, "Boot starts another mongod"
     )
@@ -177,7 +177,7 @@ def test_live_output_is_seen_whichever_judicator_the_executor_reports_to(client:
 def test_impossible_commands_are_rejected_with_advice(cluster: RunningCluster) -> None:
     for arguments, advice in (
         (("up", "--judicators", "5"), "accord cluster add judicator"),
-        (("kill", "gateway-1", "--only", "mongodb"), "It has: etcd, gateway"),
+        (("kill", "gateway-1", "--service", "mongodb"), "It has: etcd, gateway"),
     ):
         result = cluster.try_accord(*arguments)
         assert result.returncode == 1

@@ -15,6 +15,7 @@ import pytest
 from accord.cli import progress
 from accord.cli.errors import CliError
 from accord.cli.progress import PlainProgress, ProgressState
+from accord.cli.task_options import TaskOptions
 from accord.cli.user.batch_params import (
     build_template,
     check_parameters_used,
@@ -106,17 +107,21 @@ def test_a_template_is_a_command_a_source_or_a_task(tmp_path, monkeypatch):
     (tmp_path / "task.json").write_text(
         '{"language": "python", "source": "x", "limits": {"cpu": 1}}'
     )
-    assert build_template("echo {n}") == {"execute": {"command": "echo {n}"}}
-    assert build_template("true") == {"execute": {"command": "true"}}
-    assert build_template("echo x > out.py")["execute"] == {"command": "echo x > out.py"}
-    assert build_template("prog.py", None, ["{n}"], None, {"wall": 2.0}) == {
+    assert build_template("echo {n}", TaskOptions()) == {"execute": {"command": "echo {n}"}}
+    assert build_template("true", TaskOptions()) == {"execute": {"command": "true"}}
+    assert build_template("echo x > out.py", TaskOptions())["execute"] == {
+        "command": "echo x > out.py"
+    }
+    assert build_template(
+        "prog.py", TaskOptions(args=["{n}"], fields={"limits": {"wall": 2.0}})
+    ) == {
         "language": "python",
         "source": "print(1)",
         "execute": {"args": ["{n}"]},
         "limits": {"wall": 2.0},
     }
-    assert build_template("prog.py", "bash")["language"] == "bash"
-    assert build_template("task.json", None, (), None, {"wall": 2.0})["limits"] == {
+    assert build_template("prog.py", TaskOptions(language="bash"))["language"] == "bash"
+    assert build_template("task.json", TaskOptions(fields={"limits": {"wall": 2.0}}))["limits"] == {
         "cpu": 1,
         "wall": 2.0,
     }
@@ -129,14 +134,16 @@ def test_a_command_gets_the_files_that_it_names(tmp_path, monkeypatch, capsys):
     (tmp_path / "sum.py").write_text("print(1)")
     (tmp_path.parent / "other").write_text("?")
     command = "python3 sum.py <data/a.csv; ls -d /usr {n} # data"
-    assert build_template(command)["source"] == {"files": {"sum.py": "print(1)", "data/a.csv": "1"}}
+    assert build_template(command, TaskOptions())["source"] == {
+        "files": {"sum.py": "print(1)", "data/a.csv": "1"}
+    }
     assert "add --file data" in capsys.readouterr().err
-    assert "source" not in build_template("cat ../other")
+    assert "source" not in build_template("cat ../other", TaskOptions())
     assert "write other in the command" in capsys.readouterr().err
-    assert build_template("cat other", files=[Path("../other")])["source"] == {
+    assert build_template("cat other", TaskOptions(files=[Path("../other")]))["source"] == {
         "files": {"other": "?"}
     }
-    assert "source" not in build_template("echo it's sum.py")
+    assert "source" not in build_template("echo it's sum.py", TaskOptions())
 
 
 def test_files_and_directories_are_placed_beside_the_program(tmp_path, monkeypatch):
@@ -145,7 +152,7 @@ def test_files_and_directories_are_placed_beside_the_program(tmp_path, monkeypat
     (tmp_path / "data" / "a.csv").write_text("1")
     (tmp_path / "prog.py").write_text("print(1)")
     (tmp_path / "b.csv").write_text("2")
-    result = build_template("prog.py", files=[Path("b.csv"), Path("data")])["source"]
+    result = build_template("prog.py", TaskOptions(files=[Path("b.csv"), Path("data")]))["source"]
     assert result["files"] == {"main.py": "print(1)", "b.csv": "2"}
     with zipfile.ZipFile(io.BytesIO(base64.b64decode(result["zip"]["base64"]))) as archive:
         assert archive.namelist() == ["data/a.csv"]
@@ -155,7 +162,7 @@ def test_missing_file_is_not_treated_as_a_command(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in ("missing.py", "missing.json"):
         with pytest.raises(FileNotFoundError):
-            build_template(name)
+            build_template(name, TaskOptions())
 
 
 def test_reduce_task_is_a_source_or_a_task(tmp_path):
@@ -182,7 +189,7 @@ def test_argument_is_appended_without_a_placeholder():
 
 
 def made_by(command):
-    return task_builder(command, build_base_task(command))
+    return task_builder(command, build_base_task(command, TaskOptions()))
 
 
 def test_a_program_gets_the_argument_as_it_is(tmp_path):
@@ -190,6 +197,15 @@ def test_a_program_gets_the_argument_as_it_is(tmp_path):
     task = made_by(str(tmp_path / "prog.py"))(MapJob(number=1, argument="a {} 'b'"))
     assert task["execute"] == {"args": ["a {} 'b'"]}
     assert task["source"] == "print(1)"
+
+
+def test_jobs_keep_the_shared_arguments_and_secrets(tmp_path):
+    program = tmp_path / "prog.py"
+    program.write_text("print(1)")
+    env = {"T": {"secret": "x"}}
+    task = build_base_task(str(program), TaskOptions(args=["-v"], fields={"env": env}))
+    job = task_builder(str(program), task)(MapJob(number=1, argument="a"))
+    assert job["execute"] == {"args": ["-v", "a"], "env": env}
 
 
 def test_tags_stand_before_each_line():

@@ -8,15 +8,18 @@ import os
 import re
 import signal
 import sys
+from typing import Any
 
 import pytest
+import typer.main
 from examples.run import load_examples
 
 from accord import __version__
 from accord.cli import connection, errors
 from accord.cli.errors import CliError
-from accord.cli.options import checking_fields, parse_duration, parse_size, parse_typed_object
+from accord.cli.options import parse_duration, parse_size, parse_typed_object
 from accord.cli.output import print_table
+from accord.cli.task_options import TASK_OPTIONS, checking_fields
 from accord.cli.user.tasks import format_agreement, replica_row, wait_for_task
 from accord.client import Client, Executor, Task, Unauthenticated
 from accord.entrypoints import cli
@@ -40,7 +43,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
 
 COMMANDS = [
-    "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead",
+    "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead-letters",
     "certificate", "key", "verify", "executors", "judicators", "maintain", "doctor", "version", "token",
     "node", "cluster", "leave",
 ]  # fmt: skip
@@ -83,6 +86,47 @@ def test_every_command_explains_itself(accord, command):
     code, out, _ = accord(command, "--help")
     assert code == 0
     assert "Usage: accord" in out
+
+
+def all_commands(command: Any = None, path: tuple[str, ...] = ()) -> dict[tuple[str, ...], Any]:
+    """Return every command and group, keyed by its words."""
+    command = command or typer.main.get_command(cli.build_app())
+    commands = {path: command}
+    for name, child in getattr(command, "commands", {}).items():
+        commands |= all_commands(child, (*path, name))
+    return commands
+
+
+def test_commands_that_start_tasks_share_one_option_set():
+    commands = all_commands()
+    declared = [
+        [(p.name, p.opts, p.help) for p in commands[path].params if p.name in TASK_OPTIONS]
+        for path in [("run",), ("submit",), ("batch", "submit"), ("map",)]
+    ]
+    assert tuple(name for name, _, _ in declared[0]) == TASK_OPTIONS
+    assert all(options == declared[0] for options in declared)
+
+
+def test_no_help_shows_a_type_after_a_flag(accord):
+    for path in all_commands():
+        code, out, _ = accord(*path, "--help")
+        assert (code, "<bool>" in out) == (0, False), path
+
+
+@pytest.mark.parametrize(
+    ("argv", "named"),
+    [
+        (("batch", "submit", "tasks.json", "--name", "a", "--wall", "1"), "--wall cannot"),
+        (("batch", "submit", "--template", "echo 1", "--execute", "a"), "--execute"),
+        (("map", "echo", "1", "--idempotency-key", "k"), "--idempotency-key"),
+        (("map", "echo", "-", "--stdin", "-"), "stdin cannot be both"),
+        (("map", "echo", "1", "--force"), "--output-files"),
+        (("run", "main.py", "-o", "results"), "--output-files"),
+    ],
+)
+def test_an_option_that_cannot_be_honored_is_rejected(accord, argv, named):
+    code, _, err = accord(*argv)
+    assert (code, named in err) == (2, True), err
 
 
 def test_no_command_at_all_shows_the_help(accord):
@@ -400,7 +444,7 @@ def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     assert out.endswith("You have stored too much.\n")
 
 
-@pytest.mark.parametrize("asked", [(), ("01J", "--done")])
+@pytest.mark.parametrize("asked", [(), ("01J", "--done"), ("01J", "--older-than", "1d")])
 def test_purge_takes_either_ids_or_done(accord, asked):
     code, _, err = accord("purge", *asked)
     assert (code, "--done" in err) == (2, True)
@@ -460,7 +504,7 @@ def test_interrupted_wait_prints_the_task_id(capsys):
 def test_cases_are_loaded_from_a_directory_by_name(tmp_path):
     for name, text in {"10.in": "c", "2.in": "b", "2.out": "B", "x.in": "d", "x.ans": "D"}.items():
         (tmp_path / name).write_text(text)
-    assert checking_fields(cases=tmp_path, unanswered=True, stop_at_failure=True) == {
+    assert checking_fields(cases=tmp_path, allow_missing_expected=True, stop_at_failure=True) == {
         "cases": [
             {"name": "2", "stdin": b"b", "expected": b"B"},
             {"name": "10", "stdin": b"c"},
@@ -489,6 +533,9 @@ def test_expected_output_and_format_may_be_short_or_json(tmp_path):
         (("--check", "no-such"), "--check does not allow"),
         (("--check", "{"), "is not valid JSON"),
         (("--cases", "."), "1.in"),
+        (("--stop-at-failure",), "--cases"),
+        (("--allow-missing-expected",), "--cases"),
+        (("--protocol", "kattis"), "--checker"),
     ],
 )
 def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, options, said):

@@ -79,7 +79,7 @@ def _format_counts(counts: Mapping[str, int]) -> str:
 
 
 @app.command()
-def fix(
+def pin(
     name: PoolName,
     number: Annotated[int, Argument(min=0, help="The number of executors.")],
     url: Url = None,
@@ -87,17 +87,17 @@ def fix(
 ) -> None:
     """Keep a pool at a fixed number of executors. Only administrators can do this.
 
-    Example: accord scaling fix lab 4
+    Example: accord scaling pin lab 4
     """
     with connect(url, token) as client:
         client.pin_pool_size(name, number)
 
 
 @app.command()
-def follow(name: PoolName, url: Url = None, token: Token = None) -> None:
+def unpin(name: PoolName, url: Url = None, token: Token = None) -> None:
     """Let a pool start and stop executors automatically again. Only administrators can do this.
 
-    Example: accord scaling follow lab
+    Example: accord scaling unpin lab
     """
     with connect(url, token) as client:
         client.pin_pool_size(name, None)

@@ -45,9 +45,9 @@ def push(
     everybody: Annotated[
         bool, Option("--everybody", help="Show it to all signed-in users.")
     ] = False,
-    anyway: Annotated[
+    force: Annotated[
         bool,
-        Option("--anyway", help="Store it even if an example submission gets the wrong verdict."),
+        Option("--force", help="Store it even if an example submission gets the wrong verdict."),
     ] = False,
     json: Json = False,
     url: Url = None,
@@ -71,7 +71,7 @@ def push(
     audience = {"courses": course or [], "everybody": everybody} if course or everybody else None
     with connect(url, token) as client:
         name = name or folder.resolve().name
-        stored, trials = push_package(client, name, package, audience, force=anyway)
+        stored, trials = push_package(client, name, package, audience, force=force)
         has_submissions = stored and stored.version > 1 and client.scores(name)
     if json and stored:
         print_json(stored.raw)
@@ -81,7 +81,7 @@ def push(
         failed = next(trial for trial in trials if not trial.passed)
         raise CliError(
             f"The problem was not stored, because {failed.name} got an unexpected verdict. Fix the "
-            "program or the tests, or store it with --anyway."
+            "program or the tests, or store it with --force."
         )
     if not json:
         case_count = sum(group["case_count"] for group in stored.groups)
@@ -235,16 +235,16 @@ def rejudge(
 
 
 @app.command()
-def use(
+def activate(
     name: ProblemName,
     version: Annotated[int, Argument(min=1, help="The version to use.")],
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Use another version of a problem, for new submissions and for scores."""
+    """Activate another version of a problem, for new submissions and for scores."""
     with connect(url, token) as client:
         client.activate_problem_version(name, version)
-    print(f"{name} version {version} is used")
+    print(f"{name} version {version} is active")
 
 
 @app.command()

@@ -38,8 +38,8 @@ def add(
         Option(help="A problem of the course. Repeat it for several, in their order."),
     ] = None,
     teacher: Annotated[list[str] | None, Option(help="Another teacher. Can be repeated.")] = None,
-    again: Annotated[
-        bool, Option("--again", help="Issue new tokens and revoke the old ones.")
+    reissue: Annotated[
+        bool, Option("--reissue", help="Issue new tokens and revoke the old ones.")
     ] = False,
     output: Annotated[
         Path | None, Option("--output", "-o", help="Write the tokens to this file instead.")
@@ -68,7 +68,7 @@ def add(
         client.update_course(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
-        added = client.add_people(name, people, reissue_tokens=again) if people else ()
+        added = client.add_people(name, people, reissue_tokens=reissue) if people else ()
     issued = {person["user"]: person for person in added if person["token"]}
     token_rows = [
         {**row, **issued[user]} for row, user in zip(rows, people, strict=True) if user in issued

@@ -111,10 +111,10 @@ def up(
         int | None,
         Option(min=0, max=65535, help="The port of the first gateway. 0 takes a free port."),
     ] = None,
-    plain: Annotated[
+    no_tls: Annotated[
         bool,
         Option(
-            "--plain",
+            "--no-tls",
             help="Disable TLS between nodes, to measure its overhead. Any local user then has full access.",
         ),
     ] = False,
@@ -136,7 +136,7 @@ def up(
     is_new_directory = not cluster.directory.exists()
     with cluster.lock():
         if cluster.nodes():
-            _check_matches_existing(cluster, counts, port, plain=plain)
+            _check_matches_existing(cluster, counts, port, no_tls=no_tls)
             cluster.start(cluster.nodes())
         else:
             default_counts = {"judicator": 3, "executor": 2, "gateway": 1}
@@ -151,7 +151,7 @@ def up(
                 gateway_port,
                 config,
                 is_new_directory=is_new_directory,
-                tls=not plain,
+                tls=not no_tls,
             )
     _print_location(cluster, json=json)
 
@@ -181,10 +181,10 @@ def _create_and_start(
 
 
 def _check_matches_existing(
-    cluster: LocalCluster, counts: dict[str, int | None], port: int | None, *, plain: bool
+    cluster: LocalCluster, counts: dict[str, int | None], port: int | None, *, no_tls: bool
 ) -> None:
     """Raise CliError if the options conflict with the existing cluster."""
-    if plain and cluster.nodes()[0].settings.node.tls:
+    if no_tls and cluster.nodes()[0].settings.node.tls:
         raise CliError(
             f"The nodes in {cluster.directory} use TLS. Create another cluster with --dir"
         )
@@ -254,9 +254,9 @@ def kill(
     node: Annotated[
         str, Argument(help="A node, leader, mongodb-primary or etcd-leader.", metavar="NODE")
     ],
-    only: Annotated[
+    service: Annotated[
         str | None,
-        Option(metavar="SERVICE", help="Kill only this service of the node. Boot starts it again."),
+        Option(metavar="NAME", help="Kill only this service of the node. Boot starts it again."),
     ] = None,
     folder: ClusterDirectory = None,
 ) -> None:
@@ -265,7 +265,7 @@ def kill(
     Examples:
       accord cluster kill leader
 
-      accord cluster kill mongodb-primary --only mongodb
+      accord cluster kill mongodb-primary --service mongodb
     """
     cluster = _open_existing_cluster(folder)
     target = _resolve_node(cluster, node)
@@ -273,9 +273,9 @@ def kill(
         raise CliError(
             f"{target.name} is not running. Start it with: accord cluster start {target.name}"
         )
-    killed_count = cluster.kill(target, only)
-    if only:
-        print(f"Killed {only} of {target.name}")
+    killed_count = cluster.kill(target, service)
+    if service:
+        print(f"Killed {service} of {target.name}")
     else:
         print(
             f"Killed {target.name} ({killed_count} processes). Start it: accord cluster start {target.name}"

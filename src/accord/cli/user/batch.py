@@ -17,43 +17,24 @@ from typer import Argument, Exit, Option, Typer
 from accord.cli.connection import connect, resolve_dependency_ids
 from accord.cli.errors import EXIT_FAILURE, EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.options import (
-    BASIC_LIMIT_OPTIONS,
-    EXECUTION_OPTIONS,
-    LIMIT_OPTIONS,
-    QUORUM_OPTIONS,
-    TEST_CASE_OPTIONS,
-    Args,
-    Files,
-    IdempotencyKey,
     Json,
     Labels,
-    Language,
     Limit,
-    Name,
     OutputPath,
-    OutputPatterns,
     Quiet,
-    ReplacementFiles,
     SearchText,
     Since,
-    Source,
-    Stdin,
-    TaskFields,
     Token,
     Until,
     Url,
     UserFilter,
     Wait,
-    WaitStopped,
-    parse_labels,
-    with_task_options,
     without_none,
 )
 from accord.cli.output import print_fields, print_json, print_json_lines, print_status, print_table
 from accord.cli.progress import batch_progress, create_progress_display, format_rate
+from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user import batch_params
-from accord.cli.user.download import get_batch
-from accord.cli.user.run import retry_overrides
 from accord.client import AccordClientError, Batch, Client, Unreachable, fresh_key
 from accord.client.batches import flatten_result
 from accord.clock import SystemClock
@@ -61,6 +42,10 @@ from accord.core.model.units import format_duration
 
 _NDJSON_SUFFIXES = frozenset({".ndjson", ".jsonl"})
 _MAX_NAME_CHARS = 200
+_BATCH_LEVEL_OPTIONS = frozenset(
+    {"--name", "--label", "--after", "--on-finish", "--idempotency-key"}
+)
+"""The task options that also work with a file of tasks."""
 app = Typer(help="Submit and monitor batches of tasks.", no_args_is_help=True)
 
 BatchId = Annotated[str, Argument(help="The batch id, an id prefix, or 'last'.")]
@@ -75,9 +60,7 @@ class ResultFormat(enum.StrEnum):
 
 
 @app.command()
-@with_task_options(
-    "after", "on_finish", "environment", "secret_env", "public", *LIMIT_OPTIONS, *QUORUM_OPTIONS
-)
+@with_task_options()
 def submit(
     file: Annotated[
         str | None,
@@ -102,22 +85,18 @@ def submit(
     csv: Annotated[
         Path | None, Option(help="A CSV file of parameters. The first line has their names.")
     ] = None,
-    language: Language = None,
-    arg: Args = None,
-    stdin: Stdin = None,
-    files: Files = None,
-    keep: OutputPatterns = None,
-    name: Name = None,
-    label: Labels = None,
-    finish: Annotated[
+    *,
+    options: TaskOptions,
+    reduce: Annotated[
         str | None,
         Option(
-            help="The reduce task, which receives all results: a source file, or a .json file with a task."
+            metavar="FILE",
+            help="The reduce task, which receives all results: a source file, or a .json file with a task.",
         ),
     ] = None,
-    finish_keep: Annotated[
+    reduce_output_files: Annotated[
         list[str] | None,
-        Option(help="Output files of the reduce task to keep. Can be repeated."),
+        Option(metavar="GLOB", help="Files to collect from the reduce task. Can be repeated."),
     ] = None,
     cushion: Annotated[
         int | None, Option(min=1, help="How many tasks are created in advance.")
@@ -125,9 +104,6 @@ def submit(
     open_: Annotated[
         bool, Option("--open", help="Keep the batch open, so that tasks can be added.")
     ] = False,
-    key: IdempotencyKey = None,
-    *,
-    asked: TaskFields,
     wait: Wait = False,
     quiet: Quiet = False,
     json: Json = False,
@@ -141,67 +117,56 @@ def submit(
     Examples:
       accord batch submit --template 'echo {n}' --param n=1..1000 --wait
 
-      accord batch submit --template tile.cpp -a '{x}' -a '{y}' --keep '*.ppm' \
-        --param x=0..7 --param y=0..7 --finish join.py --finish-keep '*.png'
+      accord batch submit --template tile.cpp -a '{x}' -a '{y}' --output-files '*.ppm' \
+        --param x=0..7 --param y=0..7 --reduce join.py --reduce-output-files '*.png'
 
-      generate-tasks | accord batch submit - --name night --finish report.py
+      generate-tasks | accord batch submit - --name night --reduce report.py
     """
-    workflow_fields: TaskFields = {
-        name: asked.pop(name) for name in ("after", "on_finish") if name in asked
-    }
     if (file is None) == (template is None):
         raise CliError(
             "Name a file with tasks, or a template, such as --template 'echo {n}' --param n=1..10.",
             EXIT_USAGE,
         )
-    if template is None and any(
-        value is not None for value in (language, arg, stdin, files, keep, asked or None)
+    if template is None and (
+        per_task := [option for option in options.given if option not in _BATCH_LEVEL_OPTIONS]
     ):
         raise CliError(
-            "These options do not work with a file of tasks. Write arguments, input, "
-            "limits, quorum and output files into the file.",
+            f"{', '.join(per_task)} cannot be used with a file of tasks. Set this in the file, or use "
+            "--template.",
             EXIT_USAGE,
         )
+    reduce_task = batch_params.load_reduce_task(reduce)
+    if reduce_task is None and reduce_output_files:
+        raise CliError(
+            "--reduce-output-files needs a reduce task. Name it with --reduce.", EXIT_USAGE
+        )
     batch_fields = without_none(
-        name=name or None,
-        labels=parse_labels(label) or None,
-        reduce=batch_params.with_output_patterns(
-            batch_params.load_reduce_task(finish), finish_keep, "--finish-keep"
-        ),
+        name=options.name or None,
+        labels=options.labels or None,
+        finish=reduce_task and batch_params.with_output_patterns(reduce_task, reduce_output_files),
         open=open_ or None,
-        key=key or fresh_key(),
+        key=options.idempotency_key or fresh_key(),
     )
     parameters = batch_params.parse_parameters(param or ()) or None
     sweep = without_none(parameters=parameters, csv=_read_utf8(csv), cushion=cushion)
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))
-        task_template = batch_params.build_template(
-            template, language, arg or (), stdin, asked.get("limits"), files
-        )
-        with_outputs = batch_params.with_output_patterns(task_template, keep, "--keep")
-        with_env = batch_params.with_secrets(with_outputs, asked.get("env", {}))
-        task_template = (
-            batch_params.with_redundancy(template, with_env, asked.get("redundancy")) or {}
-        )
+        task_template = batch_params.build_template(template, options)
         header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
         batch_params.check_parameters_used(task_template, [*(parameters or {}), *header])
-        extra_fields = without_none(
-            environment=asked.get("environment"), public=asked.get("public")
-        )
-        sweep["template"] = {**task_template, **extra_fields}
+        sweep["template"] = task_template
     with connect(url, token) as client:
-        batch = _create_batch(
-            client, file, {**batch_fields, **resolve_dependency_ids(client, workflow_fields)}, sweep
-        )
+        batch_fields |= resolve_dependency_ids(client, batch_params.batch_level_fields(options))
+        batch = _create_batch(client, file, batch_fields, sweep)
         if not json:
             print(batch.id, flush=True)
         elif not wait:
             print_json(batch.raw)
         if wait:
-            batch = _wait_with_progress(client, batch.id, quiet)
+            batch = wait_with_progress(client, batch.id, quiet)
             if json:
                 print_json(batch.raw)
-            _exit_with_batch_status(batch)
+            exit_with_batch_status(batch)
 
 
 def _read_utf8(path: Path | None) -> str | None:
@@ -280,7 +245,7 @@ class _FileLines:
 @contextmanager
 def _resume_hint_on_error(key: str) -> Iterator[None]:
     """Tell the user how to resume if the upload of a task stream is interrupted."""
-    hint = f"To continue, send everything again with --key {key}. No task runs twice."
+    hint = f"To continue, send everything again with --idempotency-key {key}. No task runs twice."
     try:
         yield
     except KeyboardInterrupt:
@@ -291,10 +256,10 @@ def _resume_hint_on_error(key: str) -> Iterator[None]:
     except AccordClientError as error:
         if "batch" not in error.document:
             raise
-        raise CliError(f"{error.message} Its key is set by --key {key}.") from error
+        raise CliError(f"{error.message} Its key is set by --idempotency-key {key}.") from error
 
 
-def _wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
+def wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
     """Show the progress of a batch, and return it when it is done."""
     progress = create_progress_display(SystemClock(), quiet=quiet)
     batch: Batch | None = None
@@ -303,7 +268,7 @@ def _wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
             progress.update(batch_progress(batch))
     except KeyboardInterrupt:
         progress.finish(None)
-        print_error(f"batch {batch_id} continues. To cancel it: accord batch cancel {batch_id}")
+        print_error(f"batch {batch_id} continues. To cancel it: accord cancel {batch_id}")
         raise
     except AccordClientError:
         progress.finish(None)
@@ -312,7 +277,7 @@ def _wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
     return client.batch(batch_id)
 
 
-def _exit_with_batch_status(*batches: Batch) -> None:
+def exit_with_batch_status(*batches: Batch) -> None:
     """Exit with 0 if all tasks succeeded. Otherwise report the failed batches and exit with 1."""
     unsuccessful = [batch for batch in batches if not batch.ok]
     for batch in unsuccessful:
@@ -343,11 +308,11 @@ def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
         ("user", batch.user),
         ("labels", ", ".join(f"{key}:{value}" for key, value in batch.labels.items())),
         ("status", batch.status),
-        ("why", batch.explanation),
+        ("explanation", batch.explanation),
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
         ("speed", format_rate(batch.rate) if batch.rate else ""),
-        ("left", format_duration(batch.eta) if batch.eta is not None else ""),
-        ("finish", f"{batch.reduce_task} {batch.reduce_status}".strip()),
+        ("eta", format_duration(batch.eta) if batch.eta is not None else ""),
+        ("reduce task", f"{batch.reduce_task} {batch.reduce_status}".strip()),
         ("created", batch.created),
         ("done", batch.done_time),
     ]
@@ -414,63 +379,10 @@ def wait(
     The exit code is 0 only if all their tasks succeeded.
     """
     with connect(url, token) as client:
-        done = [_wait_with_progress(client, batch_id, quiet) for batch_id in batch_ids]
+        done = [wait_with_progress(client, batch_id, quiet) for batch_id in batch_ids]
     if json:
         print_json_lines(batch.raw for batch in done)
-    _exit_with_batch_status(*done)
-
-
-app.command(name="get")(get_batch)
-
-
-@app.command()
-def cancel(
-    batch_ids: BatchIds,
-    wait: WaitStopped = False,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Cancel batches. Their running programs are killed."""
-    with connect(url, token) as client:
-        for batch_id in batch_ids:
-            batch = client.cancel_batch(batch_id)
-            print_status(client.wait_batch(batch_id) if wait else batch, json=json)
-
-
-@app.command()
-@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *TEST_CASE_OPTIONS)
-def retry(
-    batch_id: BatchId,
-    source: Source = None,
-    files: ReplacementFiles = None,
-    stdin: Stdin = None,
-    arg: Args = None,
-    *,
-    asked: TaskFields,
-    wait: Wait = False,
-    quiet: Quiet = False,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Run the failed tasks of a batch again, in the same batch.
-
-    A cancelled batch resumes its unfinished tasks. Options override the settings of the retried tasks.
-
-    Examples:
-      accord batch retry last --source fixed.py --wait
-
-      accord batch retry last --memory 2G
-    """
-    overrides = retry_overrides(source, stdin, arg, asked, files)
-    with connect(url, token) as client:
-        batch = client.retry_batch(batch_id, **overrides)
-        if wait:
-            batch = _wait_with_progress(client, batch_id, quiet)
-    print_status(batch, json=json)
-    if wait:
-        _exit_with_batch_status(batch)
+    exit_with_batch_status(*done)
 
 
 @app.command()
@@ -499,14 +411,6 @@ def close(batch_id: BatchId, json: Json = False, url: Url = None, token: Token =
     """Close an open batch. No more tasks can be added to it."""
     with connect(url, token) as client:
         print_status(client.close_batch(batch_id), json=json)
-
-
-@app.command()
-def purge(batch_ids: BatchIds, url: Url = None, token: Token = None) -> None:
-    """Delete done batches and all their tasks. They cannot be restored."""
-    with connect(url, token) as client:
-        for batch_id in batch_ids:
-            client.purge_batch(batch_id)
 
 
 @app.command()

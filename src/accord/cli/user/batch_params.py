@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
+from accord.cli.task_options import TaskFields, TaskOptions
 from accord.cli.user.run import program_fields, read_file_or_stdin, with_files
 from accord.client import spec
+from accord.client.specs import to_json_value
 from accord.core.model.languages import language_from_suffix
 from accord.core.model.parameters import placeholder_names
 
@@ -24,6 +27,9 @@ _DASH_RANGE_PATTERN = re.compile(r"(\d+)-(\d+)")
 _ZERO_PADDED_PATTERN = re.compile(r"(?:^|[ -])0\d")
 _MAX_ZERO_PADDED_VALUES = 10_000
 """Zero-padded ranges are sent as explicit lists."""
+_BATCH_FIELDS = frozenset({"after", "on_finish"})
+_PROGRAM_FIELDS = ("source", "expected", "cases", "interactor")
+"""Fields that can hold source code, whose braces are not placeholders."""
 
 Number = int | float
 
@@ -101,36 +107,54 @@ def parse_value(text: str) -> str | Number:
     return text
 
 
-def build_template(
-    file_or_command: str,
-    language: str | None = None,
-    args: Sequence[str] = (),
-    stdin: str | None = None,
-    limits: Mapping[str, float] | None = None,
-    files: Sequence[Path] | None = None,
-) -> dict[str, Any]:
-    """Build a task template from a .json task file, a source file or a shell command.
+def build_template(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
+    """Build a task template from a .json task file, a source file or a shell command, and the options.
 
-    Local files that a shell command mentions are attached. Raises CliError if the language of a file is
-    unknown or the JSON is invalid.
+    Local files that a shell command mentions are attached. Options that apply to the batch as a whole
+    (name, labels, idempotency key, ``after`` and ``on_finish``) are left out. Raises CliError if the
+    language of a file is unknown, the JSON is invalid, or it sets a field that an option sets too.
     """
-    limits = dict(limits or {})
+    fields = {name: value for name, value in options.fields.items() if name not in _BATCH_FIELDS}
+    limits, env, patterns = (fields.pop(name, {}) for name in ("limits", "env", "outputs"))
+    task = _load_program(file_or_command, options)
+    _check_not_set(file_or_command, task, fields)
+    if limits:
+        task["limits"] = {**task.get("limits", {}), **limits}
+    return with_output_patterns(with_secrets(task | to_json_value(fields), env), patterns)
+
+
+def batch_level_fields(options: TaskOptions) -> TaskFields:
+    """Return the submission fields that ``build_template`` leaves to the batch."""
+    return {name: value for name, value in options.fields.items() if name in _BATCH_FIELDS}
+
+
+def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
+    language, stdin, commands = options.language, options.stdin, options.commands
+    args, files = options.args or [], options.files or []
     if file_or_command.endswith(".json") and language is None and not _is_command(file_or_command):
-        return _template_from_json(
-            file_or_command, args, limits, {**_stdin_field(stdin), **with_files({}, files)}
+        from_file = read_json_object(file_or_command)
+        inputs: dict[str, Any] = {**_stdin_field(stdin), **with_files({}, files), **commands}
+        from_options = spec(args=args, **inputs)
+        _check_not_set(file_or_command, from_file, from_options)
+        return from_file | from_options
+    if commands and not os.path.exists(file_or_command):  # noqa: PTH110  # may be too long for Path
+        raise CliError(
+            "--compile and --execute need a source file, a directory or a .zip file.", EXIT_USAGE
         )
-    if language is not None or (
-        language_from_suffix(file_or_command) and not _is_command(file_or_command)
+    if (
+        commands
+        or language is not None
+        or (language_from_suffix(file_or_command) and not _is_command(file_or_command))
     ):
-        fields = with_files(program_fields(file_or_command, language, stdin, list(args)), files)
-        return spec(limits=limits, **{**fields, "name": ""})
+        fields = with_files(program_fields(file_or_command, language, stdin, args, commands), files)
+        return spec(**{**fields, "name": ""})
     if _is_file(file_or_command):
         raise CliError(f"The language of {file_or_command} is unknown. Name it with --language.")
     inputs = {
         **_stdin_field(stdin),
-        **with_files({}, [*(files or ()), *_files_in_command(file_or_command, files or ())]),
+        **with_files({}, [*files, *_files_in_command(file_or_command, files)]),
     }
-    return spec(execute=file_or_command, args=args, limits=limits, **inputs)
+    return spec(execute=file_or_command, args=args, **inputs)
 
 
 def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
@@ -174,17 +198,13 @@ def _is_file(text: str) -> bool:
         return False
 
 
-def _template_from_json(
-    file: str, args: Sequence[str], limits: Mapping[str, float], extra_fields: Mapping[str, Any]
-) -> dict[str, Any]:
-    from_file = read_json_object(file)
-    from_options = spec(args=args, **extra_fields)
+def _check_not_set(
+    file: str, from_file: Mapping[str, Any], from_options: Mapping[str, Any]
+) -> None:
     for name in from_options.keys() & from_file.keys():
         raise CliError(
             f"{file} has {name} already. Set it in the file or on the command line, not in both."
         )
-    merged_limits = {**from_file.get("limits", {}), **limits}
-    return {**from_file, **from_options, **({"limits": merged_limits} if merged_limits else {})}
 
 
 def _stdin_field(stdin: str | None) -> dict[str, bytes]:
@@ -216,9 +236,10 @@ def check_parameters_used(task: Mapping[str, Any], names: Sequence[str]) -> None
 
     >>> check_parameters_used({"execute": {"command": "echo {n}"}}, ["n"])
     """
-    placeholders = list(placeholder_names(json.dumps({**task, "source": None}, default=repr)))
-    unused = [name for name in names if name not in placeholders]
-    unknown = [placeholder for placeholder in placeholders if placeholder not in names]
+    used = set(placeholder_names(json.dumps({**task, "source": None}, default=repr)))
+    without_code = json.dumps({**task, **dict.fromkeys(_PROGRAM_FIELDS)}, default=repr)
+    unused = [name for name in names if name not in used]
+    unknown = [name for name in placeholder_names(without_code) if name not in names]
     if not unused:
         for name in dict.fromkeys(unknown):  # only warn: awk '{print}' looks the same
             print_error(
@@ -234,28 +255,13 @@ def check_parameters_used(task: Mapping[str, Any], names: Sequence[str]) -> None
     )
 
 
-def with_redundancy(
-    template_name: str, task: dict[str, Any] | None, policy: Mapping[str, Any] | None
-) -> dict[str, Any] | None:
-    """Return the task with the redundancy policy added. Raises CliError if it already has one."""
-    if task is None or policy is None:
-        return task
-    if "redundancy" in task:
-        raise CliError(
-            f"{template_name} has redundancy already. Set it in the file or on the command line, not in both."
-        )
-    return {**task, "redundancy": dict(policy)}
-
-
-def with_secrets(
-    task: dict[str, Any] | None, env: Mapping[str, Mapping[str, str]]
-) -> dict[str, Any] | None:
+def with_secrets(task: dict[str, Any], env: Mapping[str, Mapping[str, str]]) -> dict[str, Any]:
     """Return the task with these secret environment variables added.
 
     >>> with_secrets({"env": {"A": "1"}}, {"T": {"secret": "x"}})
     {'env': {'A': '1', 'T': {'secret': 'x'}}}
     """
-    if task is None or not env:
+    if not env:
         return task
     if "env" in task:
         return {**task, "env": {**task["env"], **env}}
@@ -263,18 +269,10 @@ def with_secrets(
     return {**task, "execute": {**step, "env": {**step.get("env", {}), **env}}}
 
 
-def with_output_patterns(
-    task: dict[str, Any] | None, globs: Sequence[str] | None, option: str
-) -> dict[str, Any] | None:
-    """Return the task with more output file patterns. Raises CliError if there is no task.
+def with_output_patterns(task: dict[str, Any], globs: Sequence[str] | None) -> dict[str, Any]:
+    """Return the task with more output file patterns.
 
-    >>> with_output_patterns({"outputs": ["a"]}, ["b"], "--keep")
+    >>> with_output_patterns({"outputs": ["a"]}, ["b"])
     {'outputs': ['a', 'b']}
     """
-    if not globs:
-        return task
-    if task is None:
-        raise CliError(
-            f"{option} selects the output files of a task, but that task is missing. Specify it too."
-        )
-    return {**task, "outputs": [*task.get("outputs", ()), *globs]}
+    return {**task, "outputs": [*task.get("outputs", ()), *globs]} if globs else task

@@ -22,28 +22,19 @@ from typing import Annotated, Any, BinaryIO
 import msgspec
 from typer import Argument, Exit, Option
 
-from accord.cli.connection import connect
+from accord.cli.connection import connect, resolve_dependency_ids
 from accord.cli.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError, print_error
-from accord.cli.options import (
-    LIMIT_OPTIONS,
-    QUORUM_OPTIONS,
-    Files,
-    Labels,
-    Language,
-    Name,
-    OutputPatterns,
-    Quiet,
-    TaskFields,
-    Token,
-    Url,
-    parse_labels,
-    with_task_options,
-    without_none,
-)
+from accord.cli.options import Quiet, Token, Url
 from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
+from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.batch import default_batch_name
-from accord.cli.user.batch_params import build_template
-from accord.cli.user.download import Force, save_output_files
+from accord.cli.user.batch_params import batch_level_fields, build_template
+from accord.cli.user.download import (
+    Force,
+    OutputDirectory,
+    check_download_options,
+    save_output_files,
+)
 from accord.cli.user.run import describe_outcome
 from accord.client import AccordClientError, Batch, Client, Task, fresh_key
 from accord.client.batch_watcher import BatchWatcher
@@ -69,7 +60,7 @@ _READ_CHUNK_BYTES = 64 * 1024
 _REPLACEMENT_CHARACTER = "\ufffd"
 """Stands for bytes that are not valid UTF-8."""
 _PLACEHOLDER_PATTERN = re.compile(r"\{[.#]?\}")
-_RECURSIVE_GLOB_HINT = "To search in subdirectories too, write: --keep '**/*.png'."
+_RECURSIVE_GLOB_HINT = "To search in subdirectories too, write: --output-files '**/*.png'."
 _MAX_ARGUMENT_CHARS_SHOWN = 60
 
 
@@ -88,7 +79,7 @@ class MapJob(msgspec.Struct, frozen=True, kw_only=True):
     argument: str
 
 
-@with_task_options("environment", "public", *LIMIT_OPTIONS, *QUORUM_OPTIONS)
+@with_task_options()
 def map_(
     command: Annotated[
         str,
@@ -104,6 +95,8 @@ def map_(
             "name local files are uploaded."
         ),
     ] = None,
+    *,
+    options: TaskOptions,
     jobs: Annotated[
         int | None,
         Option(
@@ -116,7 +109,7 @@ def map_(
     keep_order: Annotated[
         bool,
         Option(
-            "--keep-order/--as-it-comes",
+            "--keep-order/--unordered",
             "-k",
             help="Print the outputs in the order of the arguments, or as the jobs end.",
         ),
@@ -128,23 +121,16 @@ def map_(
         HaltPolicy | None,
         Option(help="At the first failure: now kills all jobs, soon starts no new ones."),
     ] = None,
-    files: Files = None,
-    keep: OutputPatterns = None,
-    into: Annotated[Path, Option("-o", help="Where to save output files.")] = Path(),
+    output_dir: OutputDirectory = None,
     force: Force = False,
-    language: Language = None,
-    name: Name = None,
-    label: Labels = None,
-    *,
-    asked: TaskFields,
     quiet: Quiet = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Run a command, or a source file, once for each argument.
 
-    If an argument names a local file, the job gets that file. With --keep, files that the jobs
-    write are downloaded.
+    If an argument names a local file, the job gets that file. Files that match --output-files are
+    downloaded.
 
     The output of the jobs is printed job by job. The exit code is the number of failed jobs, 101 if
     more than 100 jobs failed, and 255 for any other error. Ctrl-C cancels all jobs.
@@ -154,23 +140,43 @@ def map_(
 
       seq 1000 | accord map --jobs 50 'factor {}'
 
-      accord map 'convert {} {.}.png' --keep '*.png' *.jpg
+      accord map 'convert {} {.}.png' --output-files '*.png' *.jpg
 
       accord map main.cpp 10 20 30 --wall 10
     """
     clock = SystemClock()
     with errors_exit_255():
-        task = build_base_task(command, language, asked.get("limits", {}), files)
-        task |= {n: v for n, v in asked.items() if n != "limits"} | without_none(outputs=keep)
-        source = ArgumentReader(_explicit_arguments(arguments or []))
-        batch_fields = {"name": name or default_batch_name(command), "labels": parse_labels(label)}
+        patterns = options.fields.get("outputs")
+        check_download_options(patterns, output_dir, force=force)
+        if options.idempotency_key is not None:
+            raise CliError(
+                "accord map cannot resume a run. To use --idempotency-key, use accord batch submit.",
+                EXIT_USAGE,
+            )
+        explicit_arguments = _explicit_arguments(arguments or [])
+        if explicit_arguments is None and options.stdin == "-":
+            raise CliError(
+                "stdin cannot be both the arguments and the input. Put the input into a file.",
+                EXIT_USAGE,
+            )
+        task = build_base_task(command, options)
+        source = ArgumentReader(explicit_arguments)
     with errors_exit_255(), connect(url, token) as client:
+        batch_fields = resolve_dependency_ids(client, batch_level_fields(options))
+        batch_fields |= {
+            "name": options.name or default_batch_name(command),
+            "labels": options.labels,
+        }
+        if "after" in batch_fields:  # on each task, so that it also holds for those added later
+            task["after"] = batch_fields.pop("after")
         progress = create_progress_display(clock, quiet=quiet)
         in_flight = InFlightJobs(
             client, task_builder(command, client.upload_shared_content(task)), batch_fields
         )
         save_outputs = (
-            partial(save_output_files, client, directory=into, force=force) if keep else None
+            partial(save_output_files, client, directory=output_dir or Path(), force=force)
+            if patterns
+            else None
         )
         writer = JobOutputWriter(client, tag=tag, progress=progress, save_outputs=save_outputs)
         window = jobs or DEFAULT_MAX_IN_FLIGHT
@@ -211,17 +217,12 @@ def _explicit_arguments(arguments: list[str]) -> list[str] | None:
 # -- what a job runs -------------------------------------------------------------------------
 
 
-def build_base_task(
-    command: str,
-    language: str | None = None,
-    limits: Mapping[str, float] | None = None,
-    files: Sequence[Path] | None = None,
-) -> dict[str, Any]:
+def build_base_task(command: str, options: TaskOptions) -> dict[str, Any]:
     """Return the fields shared by all jobs. Raises CliError if the command is empty or invalid."""
     if not command.strip():
         raise CliError("The command is empty. Write a command.")
-    task = build_template(command, language, (), None, limits, files)
-    if "source" not in task and task.get("execute") != {"command": command}:
+    task = build_template(command, options)
+    if "source" not in task and task.get("execute", {}).get("command") != command:
         raise CliError(
             "The command is missing. Write a command, or name a source file.", EXIT_USAGE
         )
@@ -230,9 +231,17 @@ def build_base_task(
 
 def task_builder(command: str, task: Mapping[str, Any]) -> Callable[[MapJob], dict[str, Any]]:
     """Return a function that builds a job's task, by filling in the command or passing the argument."""
-    if task.get("execute") == {"command": command}:
-        return lambda job: {**task, "execute": {"command": expand_placeholders(command, job)}}
-    return lambda job: {**task, "execute": {"args": [argument_in_sandbox(job.argument)]}}
+    step = task.get("execute", {})
+    if step.get("command") == command:
+        return lambda job: {
+            **task,
+            "execute": {**step, "command": expand_placeholders(command, job)},
+        }
+    args = step.get("args", ())
+    return lambda job: {
+        **task,
+        "execute": {**step, "args": [*args, argument_in_sandbox(job.argument)]},
+    }
 
 
 def expand_placeholders(command: str, job: MapJob) -> str:
@@ -450,7 +459,7 @@ class JobOutputWriter:
     ) -> None:
         self._client = client
         self._save_outputs = save_outputs
-        """Downloads a task's output files. None without ``--keep``."""
+        """Downloads a task's output files. None without ``--output-files``."""
         self._tag = tag
         self._progress = progress
         self._warned_no_files = False
@@ -484,7 +493,7 @@ class JobOutputWriter:
             self._warned_no_files = True
             with self._progress.suspended():
                 print_error(
-                    f"job {job_number} wrote no file that matches --keep. {_RECURSIVE_GLOB_HINT}"
+                    f"job {job_number} wrote no file that matches --output-files. {_RECURSIVE_GLOB_HINT}"
                 )
 
     def _write_bytes(self, data: bytes, destination: BinaryIO) -> None:

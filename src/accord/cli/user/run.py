@@ -16,21 +16,15 @@ from typing import Annotated, Any
 
 from typer import Argument, Exit
 
-from accord.cli.connection import connect, is_reachable
+from accord.cli.connection import connect, is_reachable, resolve_dependency_ids
 from accord.cli.errors import EXIT_INTERRUPTED, CliError, print_error
-from accord.cli.options import (
-    EXECUTION_OPTIONS,
-    LIMIT_OPTIONS,
-    QUORUM_OPTIONS,
-    TEST_CASE_OPTIONS,
-    Args,
-    Files,
-    Language,
-    Stdin,
-    TaskFields,
-    Token,
-    Url,
-    with_task_options,
+from accord.cli.options import Token, Url
+from accord.cli.task_options import TaskOptions, with_task_options
+from accord.cli.user.download import (
+    Force,
+    OutputDirectory,
+    check_download_options,
+    save_output_files,
 )
 from accord.client import DEFAULT_URL, AccordClientError, Client, Conflict, Event, Task
 from accord.core.lifecycle.admission import normalize_path
@@ -53,24 +47,21 @@ _LIMIT_EXIT_CODES: Mapping[str, int] = {
     "time_limit": EXIT_TIME_LIMIT,
     "memory_limit": EXIT_MEMORY_LIMIT,
 }
+_CHECKING_FIELDS = frozenset({"expected", "check", "cases", "interactor"})
+"""Output that is checked is not streamed."""
+
+ProgramFile = Annotated[
+    str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")
+]
 
 
-@with_task_options(
-    "environment",
-    "secret_env",
-    *LIMIT_OPTIONS,
-    *EXECUTION_OPTIONS,
-    *QUORUM_OPTIONS,
-    *TEST_CASE_OPTIONS,
-)
+@with_task_options()
 def run(
-    file: Annotated[str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")],
-    language: Language = None,
-    stdin: Stdin = None,
-    arg: Args = None,
-    files: Files = None,
+    file: ProgramFile,
     *,
-    asked: TaskFields,
+    options: TaskOptions,
+    output_dir: OutputDirectory = None,
+    force: Force = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -81,6 +72,8 @@ def run(
 
     With --expected, --check or --cases, the exit code is 1 if the output is wrong. With --quorum,
     the output is printed when the results agree. If they do not agree, the exit code is 1.
+
+    Files that match --output-files are downloaded when the program ends.
 
     If no server is running on this machine, a temporary one is started for the run. Ctrl-C
     cancels the program.
@@ -96,16 +89,35 @@ def run(
 
       accord run project/ -l java
 
-      accord run plot.py --file data.csv --file fonts/
+      accord run plot.py --file data.csv --file fonts/ --output-files '*.png'
 
       accord run main.cpp --quorum 2 --comparator lines --distinct none
     """
-    piped = stdin is None and file != "-" and _has_piped_stdin()
-    fields = with_files(program_fields(file, language, "-" if piped else stdin, arg), files)
-    fields["live"] = not asked.keys() & set(TEST_CASE_OPTIONS)  # checked output is not streamed
+    patterns = options.fields.get("outputs")
+    check_download_options(patterns, output_dir, force=force)
+    piped = options.stdin is None and file != "-" and _has_piped_stdin()
+    fields = submission_fields(file, options, "-" if piped else options.stdin)
+    fields["live"] = not fields.keys() & _CHECKING_FIELDS
     with _connect_or_start(url, token) as client:
-        task = client.submit(**fields, **asked)
-        raise Exit(follow_task(client, task.id))
+        task = client.submit(**resolve_dependency_ids(client, fields))
+        exit_code = follow_task(client, task.id)
+        if patterns and exit_code != EXIT_INTERRUPTED:
+            task = client.get(task.id)
+            if not save_output_files(client, task, output_dir or Path(), force=force) and task.ok:
+                print_error("the program wrote no file that matches --output-files")
+    raise Exit(exit_code)
+
+
+def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dict[str, Any]:
+    """Return the arguments of ``Client.submit`` for a program. Raises like ``program_fields``."""
+    program = program_fields(file, options.language, stdin, options.args, options.commands)
+    return {
+        **with_files(program, options.files),
+        **options.fields,
+        "name": options.name or program["name"],
+        "labels": options.labels,
+        "key": options.idempotency_key,
+    }
 
 
 def _has_piped_stdin() -> bool:
@@ -249,31 +261,6 @@ def language_fields(language: str) -> dict[str, Any]:
     name, _, version = language.partition("@")
     requirement = {"requires": {"language_version": version}} if version else {}
     return {"language": name, **requirement}
-
-
-def retry_overrides(
-    source: str | None,
-    stdin: str | None,
-    args: list[str] | None,
-    asked: TaskFields,
-    files: Sequence[Path] | None = None,
-) -> dict[str, Any]:
-    """Return the fields to override when a task is retried. Raises CliError for conflicting options."""
-    if files and (source is not None or any(path.is_dir() for path in files)):
-        raise CliError(
-            "--file replaces files by name. It cannot be used with directories or --source."
-        )
-    replacements = with_files({}, files)
-    return {
-        "source": {"files": replacements["source"]}
-        if replacements
-        else None
-        if source is None
-        else read_file_or_stdin(source),
-        "stdin": None if stdin is None else read_file_or_stdin(stdin),
-        "args": args or None,
-        **asked,
-    }
 
 
 def read_file_or_stdin(file: str) -> bytes:

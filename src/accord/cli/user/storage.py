@@ -7,11 +7,11 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from accord.cli.connection import connect
+from accord.cli.connection import connect, find_task_or_batch
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_duration
 from accord.cli.output import escape_unprintable, print_json, print_table
-from accord.client import Client
+from accord.client import Batch, Client
 from accord.clock import SystemClock
 from accord.core.lifecycle.status import Status
 from accord.core.model.units import format_size
@@ -44,9 +44,9 @@ def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
 
 
 def purge(
-    ids: Annotated[list[str] | None, Argument(help="The ids of done tasks.")] = None,
+    ids: Annotated[list[str] | None, Argument(help="The ids of done tasks or batches.")] = None,
     done: Annotated[bool, Option("--done", help="All your done tasks and batches.")] = False,
-    older: Annotated[
+    older_than: Annotated[
         float | None,
         Option(
             parser=parse_duration, metavar="TIME", help="With --done: only those older than this."
@@ -55,17 +55,25 @@ def purge(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Delete done tasks with their results and files. They cannot be restored.
+    """Delete done tasks or batches, with their results and files. They cannot be restored.
 
-    Example: accord purge --done --older 7d
+    Example: accord purge --done --older-than 7d
     """
     if bool(ids) == done:
-        raise CliError("Name the tasks, or delete all that are done with --done.", EXIT_USAGE)
+        raise CliError(
+            "Name tasks or batches, or delete all that are done with --done.", EXIT_USAGE
+        )
+    if ids and older_than is not None:
+        raise CliError("--older-than works only with --done, not with ids.", EXIT_USAGE)
     with connect(url, token) as client:
-        for task_id in ids or ():
-            client.purge(task_id)
+        for reference in ids or ():
+            target = find_task_or_batch(client, reference)
+            if isinstance(target, Batch):
+                client.purge_batch(target.id)
+            else:
+                client.purge(target.id)
         if done:
-            tasks, batches = _purge_done(client, older or 0.0)
+            tasks, batches = _purge_done(client, older_than or 0.0)
             print(f"{tasks} tasks and {batches} batches deleted")
 
 

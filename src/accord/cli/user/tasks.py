@@ -1,45 +1,25 @@
-"""Task commands: submit, list, show, logs, cancel, retry, and the dead letter commands."""
+"""Task commands: submit, list, show, logs and dead-letters."""
 
 from __future__ import annotations
 
 from typing import Annotated
 
-from typer import Argument, Exit, Option, Typer
+from typer import Exit, Option
 
 from accord.cli.connection import connect, resolve_dependency_ids
 from accord.cli.errors import print_error
 from accord.cli.options import (
-    BASIC_LIMIT_OPTIONS,
-    EXECUTION_OPTIONS,
-    EXPECTED_OUTPUT_OPTIONS,
-    LIMIT_OPTIONS,
-    QUORUM_OPTIONS,
-    TEST_CASE_OPTIONS,
-    Args,
-    Files,
-    IdempotencyKey,
     Json,
     Labels,
-    Language,
     Limit,
-    Name,
-    OutputPatterns,
-    ReplacementFiles,
     SearchText,
     Since,
-    Source,
-    Stdin,
-    TaskFields,
     TaskId,
     Token,
     Until,
     Url,
     UserFilter,
     Wait,
-    WaitStopped,
-    parse_labels,
-    with_task_options,
-    without_none,
 )
 from accord.cli.output import (
     escape_unprintable,
@@ -47,23 +27,18 @@ from accord.cli.output import (
     print_json,
     print_json_lines,
     print_json_or_table,
-    print_status,
     print_table,
 )
+from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.run import (
     OutputStreamer,
+    ProgramFile,
     exit_code_of,
     format_score,
-    program_fields,
-    retry_overrides,
-    with_files,
+    submission_fields,
 )
 from accord.client import Case, Client, Replica, Task
 from accord.core.model.units import format_seconds, format_size
-
-dead_letters_app = Typer(
-    help="List permanently failed tasks by cause, and replay them.", no_args_is_help=True
-)
 
 _DIGEST_PREFIX_CHARS = 12
 _VALIDITY_LABELS = {
@@ -76,42 +51,11 @@ _VALIDITY_LABELS = {
 }
 
 
-@with_task_options(
-    "after",
-    "on_finish",
-    "environment",
-    "secret_env",
-    *LIMIT_OPTIONS,
-    *EXECUTION_OPTIONS,
-    *QUORUM_OPTIONS,
-    *TEST_CASE_OPTIONS,
-)
+@with_task_options()
 def submit(
-    file: Annotated[str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")],
-    language: Language = None,
-    stdin: Stdin = None,
-    arg: Args = None,
-    files: Files = None,
-    compile_: Annotated[
-        str | None, Option("--compile", help="The command that compiles the program.")
-    ] = None,
-    execute: Annotated[
-        str | None, Option(help="The command that runs the program. Default: from the language.")
-    ] = None,
-    name: Name = None,
-    label: Labels = None,
-    priority: Annotated[
-        int,
-        Option(
-            min=-100,
-            max=100,
-            help="Higher priorities run first. Above 0: only for administrators.",
-        ),
-    ] = 0,
-    keep: OutputPatterns = None,
-    key: IdempotencyKey = None,
+    file: ProgramFile,
     *,
-    asked: TaskFields,
+    options: TaskOptions,
     wait: Wait = False,
     json: Json = False,
     url: Url = None,
@@ -126,16 +70,13 @@ def submit(
 
       accord submit main.py --cases tests/ --wait
 
-      accord submit report.py --after last --keep '*.png'
+      accord submit report.py --after last --output-files '*.png'
 
-      accord submit project.zip --compile 'make' --execute './main' --keep 'out/*'
+      accord submit project.zip --compile 'make' --execute './main' --output-files 'out/*'
     """
-    commands = without_none(compile=compile_, execute=execute)
-    fields = with_files(program_fields(file, language, stdin, arg, commands), files)
-    fields["name"] = name or fields["name"]
+    fields = submission_fields(file, options, options.stdin)
     with connect(url, token) as client:
-        fields |= {"labels": parse_labels(label), "priority": priority, "outputs": keep or ()}
-        task = client.submit(key=key, **fields, **resolve_dependency_ids(client, asked))
+        task = client.submit(**resolve_dependency_ids(client, fields))
         if wait:
             task = wait_for_task(client, task.id)
     if json:
@@ -170,7 +111,11 @@ def list_tasks(
     text: SearchText = None,
     dead: Annotated[
         str | None,
-        Option(help="Only this group of dead letters. accord dead list shows the groups."),
+        Option(
+            "--dead-letter-group",
+            metavar="GROUP",
+            help="Only this group, as shown by accord dead-letters.",
+        ),
     ] = None,
     limit: Limit = 20,
     oldest: Annotated[bool, Option("--oldest", help="Oldest first.")] = False,
@@ -263,7 +208,7 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("user", task.user),
         ("language", task.language),
         ("status", task.status),
-        ("why", explanation),
+        ("explanation", explanation),
         ("verdict", task.verdict),
         ("score", format_score(task)),
         ("exit code", task.exit_code),
@@ -276,10 +221,10 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("written", format_size(task.bytes_written)),
         ("added", task.add_time),
         ("done", task.done_time),
-        ("runs", len(task.replicas)),
+        ("replicas", len(task.replicas)),
         ("agreement", format_agreement(task)),
-        ("kept", ", ".join(str(f.get("name", "")) for f in task.outputs)),
-        ("not kept", ", ".join(task.outputs_dropped)),
+        ("output files", ", ".join(str(f.get("name", "")) for f in task.outputs)),
+        ("dropped files", ", ".join(task.outputs_dropped)),
     ]
 
 
@@ -306,56 +251,10 @@ def logs(
             streamer.copy_available()
 
 
-def cancel(
-    task_ids: Annotated[list[str], Argument(help="The ids of the tasks.")],
-    wait: WaitStopped = False,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Cancel tasks. Their running programs are killed."""
-    with connect(url, token) as client:
-        for task_id in task_ids:
-            task = client.cancel(task_id)
-            print_status(client.wait(task_id) if wait else task, json=json)
-
-
-@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *TEST_CASE_OPTIONS)
-def retry(
-    task_id: TaskId,
-    source: Source = None,
-    files: ReplacementFiles = None,
-    stdin: Stdin = None,
-    arg: Args = None,
-    *,
-    asked: TaskFields,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Run a done task again as a new task, and print the new id.
-
-    Options override the original task's settings.
-
-    Example: accord retry 01JGZ4T3V5 --source fixed.py --memory 1G
-    """
-    overrides = retry_overrides(source, stdin, arg, asked, files)
-    with connect(url, token) as client:
-        task = client.retry(task_id, **overrides)
-    if json:
-        print_json(task.raw)
-    else:
-        print(task.id)
-
-
-# -- dead letters ---------------------------------------------------------------------------
-
-
-@dead_letters_app.command(name="list")
 def list_dead_letters(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the groups of dead letters, the largest group first.
+    """List permanently failed tasks, grouped by cause, the largest group first.
 
-    Example: accord dead list
+    To submit the tasks of a group again, use: accord retry GROUP
     """
     with connect(url, token) as client:
         groups = client.dead_letters()
@@ -363,38 +262,7 @@ def list_dead_letters(json: Json = False, url: Url = None, token: Token = None) 
         (group["name"], group["count"], group["latest"]["id"], group["failure_message"])
         for group in groups
     ]
-    print_json_or_table(groups, ("group", "tasks", "latest", "why"), rows, json=json)
-
-
-@dead_letters_app.command()
-@with_task_options(*BASIC_LIMIT_OPTIONS, *EXECUTION_OPTIONS, *EXPECTED_OUTPUT_OPTIONS)
-def replay(
-    group: Annotated[str, Argument(help="The group's name, from the list.")],
-    source: Source = None,
-    stdin: Stdin = None,
-    arg: Args = None,
-    *,
-    asked: TaskFields,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Submit all tasks of a group again, and print the new ids.
-
-    Options override the original tasks' settings.
-
-    Examples:
-      accord dead replay memory_limit:memory_limit:1f2e3d4c --memory 2G
-
-      accord dead replay runtime_error:exception:1f2e3d4c --source fixed.py
-    """
-    overrides = retry_overrides(source, stdin, arg, asked)
-    with connect(url, token) as client:
-        ids = client.replay(group, **overrides)
-    if json:
-        print_json(ids)
-    else:
-        print(*ids, sep="\n")
+    print_json_or_table(groups, ("group", "tasks", "latest", "cause"), rows, json=json)
 
 
 # -- how tasks are shown ---------------------------------------------------------------------

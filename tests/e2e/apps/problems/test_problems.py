@@ -74,7 +74,7 @@ def test_version_with_failing_accepted_submission_is_rejected_unless_forced(serv
     assert "accepted/sum.py got an unexpected verdict" in result.stderr
     assert "There is no problem broken" in run_problem_command(server, "show", "broken").stderr
     assert (
-        run_problem_command(server, "push", str(folder), "--name", "broken", "--anyway").returncode
+        run_problem_command(server, "push", str(folder), "--name", "broken", "--force").returncode
         == 0
     )
     assert run_problem_command(server, "delete", "broken").returncode == 0
@@ -173,7 +173,7 @@ def test_corrected_version_is_rejudged_and_can_be_rolled_back(server, folder, tm
     assert run_problem_command(server, "rejudge", "again", "--wait").returncode == 0
     (row,) = json.loads(run_problem_command(server, "scores", "again", "--json").stdout)
     assert (row["score"], row["versions"]) == (2, {"1": 1, "2": 2})
-    assert run_problem_command(server, "use", "again", "1").returncode == 0
+    assert run_problem_command(server, "activate", "again", "1").returncode == 0
     (row,) = json.loads(run_problem_command(server, "scores", "again", "--json").stdout)
     assert row["score"] == 1
 

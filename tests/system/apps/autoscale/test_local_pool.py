@@ -72,7 +72,7 @@ def test_pool_scales_up_survives_judicator_restart_and_scales_down(own):
 
 
 def test_pool_is_removed_when_server_stops_or_is_killed(own):
-    assert accord(own, "scaling", "fix", "lab", "2").returncode == 0
+    assert accord(own, "scaling", "pin", "lab", "2").returncode == 0
     poll_until(lambda: len(executor_pids(own)) == 2, description="two are started")
     processes = [psutil.Process(pid) for pid in executor_pids(own).values()]
     own.kill("boot")
