@@ -12,7 +12,7 @@ from accord.config import Settings
 from accord.core.model.errors import SandboxError, Unavailable
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
-from accord.metrics import readable
+from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, judicator_source
 
 _HEARTBEAT_INTERVAL_SECONDS = 5.0
@@ -53,8 +53,8 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
     try:
         executor.start()
         _start_watchdog(executor, stop, heartbeat)
-        with readable(
-            executor.samples,
+        with serve_metrics(
+            [executor.metrics_registry],
             executor_settings.metrics_host,
             executor_settings.metrics_port,
             pushes.authenticate,

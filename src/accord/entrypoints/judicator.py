@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from prometheus_client import CollectorRegistry
+
 from accord import logs
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.problems import judicator_extension as problems
@@ -24,9 +26,8 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.cluster import PeerCaller
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
-from accord.metrics import readable
-from accord.metrics.catalog import Sample
-from accord.metrics.counters import Timing
+from accord.metrics.counters import TimedChannel, time_store_calls
+from accord.metrics.endpoint import serve_metrics
 from accord.ports.blobs import BlobStore
 from accord.ports.judicator import Judicator, ServerStatus
 from accord.ports.nodes import NodeCalls
@@ -97,9 +98,10 @@ def run(settings: Settings, stop: threading.Event) -> None:
     clock, judicator_settings, tls = SystemClock(), settings.judicator, backends.tls
     signer = StoreSigner(backends.store)
     webhook = WebhookAssimilator(signer, clock, judicator_settings.webhooks)
-    timing = Timing(clock) if judicator_settings.metrics_port else None  # only if exported
+    call_metrics = CollectorRegistry()
+    is_timed = bool(judicator_settings.metrics_port)  # timing has a cost, so only if it is exported
     judicator = JudicatorService(
-        store=timing.store(backends.store) if timing else backends.store,
+        store=time_store_calls(backends.store, call_metrics, clock) if is_timed else backends.store,
         blobs=backends.blobs,
         registry=backends.registry,
         clock=clock,
@@ -119,8 +121,8 @@ def run(settings: Settings, stop: threading.Event) -> None:
         apps=[partial(extend, settings) for extend in APPS],
     )
     served = judicator.served
-    if timing:
-        served = served._replace(channel=timing.channel(served.channel))
+    if is_timed:
+        served = served._replace(channel=TimedChannel(served.channel, call_metrics, clock))
     security = None
     if tls is not None:
         permissions = Authorizer(served.channel, backends.store, lambda: tls.revocations.revoked)
@@ -136,9 +138,6 @@ def run(settings: Settings, stop: threading.Event) -> None:
         server = RpcServer(served, listen_address, clock, max_connections, security=security)
         servers.append(server)
 
-    def samples() -> list[Sample]:
-        return judicator.collect_metrics() + (timing.read() if timing else [])
-
     try:
         judicator.start()
         for server in servers:
@@ -149,8 +148,8 @@ def run(settings: Settings, stop: threading.Event) -> None:
             name="restore-watcher",
             daemon=True,
         ).start()
-        with readable(
-            samples,
+        with serve_metrics(
+            [judicator.metrics_registry, call_metrics],
             judicator_settings.metrics_host,
             judicator_settings.metrics_port,
             judicator.authenticate,

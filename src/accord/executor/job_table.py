@@ -12,6 +12,8 @@ import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 
+from prometheus_client import CollectorRegistry
+
 from accord.core.grading.case_pack import PackReader
 from accord.core.model.ids import RegistrationId, TaskId
 from accord.core.model.replica import Phase
@@ -176,7 +178,8 @@ class JobTable:
         """Test cases on otherwise idle slots. These slots count as free: a queued task preempts them."""
         self._prefetch = PrefetchController()
         self._last_finished_at = -math.inf
-        self._run_metrics = SlotMetrics()
+        self.metrics_registry = CollectorRegistry()
+        self._run_metrics = SlotMetrics(self.metrics_registry)
         self._jobs: dict[ReplicaKey, Job] = {}
         self._queue: deque[Job] = deque()
         self._settled: OrderedDict[tuple[TaskId, int, RegistrationId], None] = OrderedDict()
@@ -503,7 +506,7 @@ class JobTable:
                 self._in_use.minus(job.resources),
             )
             now = self._last_finished_at = self._clock.monotonic()
-            self._run_metrics.add(finished.end, now - job.since)
+            self._run_metrics.observe_run(finished.end, now - job.since)
             if isinstance(finished.end, Result):
                 self._prefetch.record_run(now - job.since)
             if self._queue:  # more results will follow: batch them into one push
@@ -524,7 +527,7 @@ class JobTable:
         return self._slots
 
     def samples(self) -> list[Sample]:
-        """Return the Prometheus samples for jobs and runs."""
+        """Return the Prometheus samples for slots and jobs."""
         with self.changed:
             pending, running = len(self._queue), len(self._running)
             undelivered = sum(job.finished is not None for job in self._jobs.values())
@@ -535,7 +538,6 @@ class JobTable:
                 Sample(catalog.EXECUTOR_REPLICAS, count, (state,))
                 for state, count in states.items()
             ),
-            *self._run_metrics.read(),
         ]
 
     # -- delivery ------------------------------------------------------------------------

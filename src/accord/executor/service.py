@@ -43,6 +43,7 @@ from accord.executor.spool import Spool, SpoolEntry, read_file_chunks
 from accord.executor.toolchains import Toolchains, merge_presets
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
+from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls, FinishedReplica
 from accord.ports.sandbox import SandboxProvider
@@ -257,6 +258,8 @@ class ExecutorService:
         self._spool = Spool(data / "spool")
         resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
         self._jobs = JobTable(clock, self._slots, lambda: self._spool.is_full, resources)
+        self.metrics_registry = self._jobs.metrics_registry
+        self.metrics_registry.register(SampleCollector(self._read_samples))
         self._directory_lock = host_info.DirectoryLock(data)
         self._lifecycle_lock = threading.Lock()
         self._threads: list[threading.Thread] = []
@@ -309,7 +312,7 @@ class ExecutorService:
                 self._clock.wait(self._jobs.changed, 1.0)
         return not self._terminated.is_set()
 
-    def samples(self) -> list[Sample]:
+    def _read_samples(self) -> list[Sample]:
         registered = self._state is not None and self._state.is_registered
         size, _, free = shutil.disk_usage(self._data)
         return [

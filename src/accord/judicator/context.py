@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from prometheus_client import CollectorRegistry
+
 from accord.clock import BackgroundLoop
 from accord.config import JudicatorSettings
 from accord.core.model.policy import Policy
@@ -47,9 +49,10 @@ class JudicatorContext:
         self.executors = ExecutorCache(store)
         self.reputation = ReputationTracker(store, self.executors, trust_policy, request_flush)
         self.recent_runs = RecentRunTracker(self.executors.get, self.reputation.observe_change)
-        self.replica_metrics = ReplicaMetrics(self.recent_runs.observe_change)
+        self.metrics_registry = CollectorRegistry()
+        replica_metrics = ReplicaMetrics(self.metrics_registry, self.recent_runs.observe_change)
         self.task_updater = TaskUpdater(
-            store, blobs, policy, self.replica_metrics.learn, self.executors.benchmarks
+            store, blobs, policy, replica_metrics.observe_change, self.executors.benchmarks
         )
         self.arrival_loop = BackgroundLoop("arrivals", self._flush_arrivals, clock)
         self.sessions = SessionRegistry(

@@ -45,6 +45,7 @@ from accord.judicator.state.long_poll import ChangeFeedListener
 from accord.judicator.state.storage_quota import UploadSpool
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
+from accord.metrics.counters import SampleCollector
 from accord.ports.assimilator import AUDIT_ASSIMILATOR, Assimilator
 from accord.ports.blobs import BlobStore
 from accord.ports.calls import HandlerChannel
@@ -157,6 +158,8 @@ class JudicatorService(JudicatorStub):
         self.context = context = JudicatorContext(
             store, blobs, clock, settings, policy, trust_policy, lambda: self.housekeeping.kick()
         )
+        self.metrics_registry = context.metrics_registry
+        self.metrics_registry.register(SampleCollector(self._read_samples))
         auditor = Auditor(context, ids, audit_policy)
         evaluator = Evaluator(
             store, policy, settings.min_isolation, context.storage.filter_sendable
@@ -290,8 +293,8 @@ class JudicatorService(JudicatorStub):
         self.context.reputation.flush()
         _log.info("The judicator stopped", extra={"action": "stopped"})
 
-    def collect_metrics(self) -> list[Sample]:
-        """Return this judicator's own Prometheus metrics."""
+    def _read_samples(self) -> list[Sample]:
+        """Return the metrics that are computed at scrape time."""
         clock, store = self.context.clock, self.context.store
         loops = (*self.leader.runners, self.housekeeping)
         jobs = [job for runner in loops for job in runner.counters.items()]
@@ -302,5 +305,4 @@ class JudicatorService(JudicatorStub):
                 Sample(catalog.PERIODIC_JOB_FAILURES, counters.failures, (name,))
                 for name, counters in jobs
             ),
-            *self.context.replica_metrics.read(),
         ]

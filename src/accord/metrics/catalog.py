@@ -65,14 +65,11 @@ _gateway_metric, _judicator_metric, _executor_metric = map(_metric_factory, Metr
 
 
 class Sample(NamedTuple):
-    """A value of a metric, for one set of labels."""
+    """A value of a gauge or counter, for one set of labels."""
 
     metric: Metric
     value: float
-    """The sum, if the metric is a histogram."""
     labels: tuple[str, ...] = ()
-    buckets: tuple[int, ...] = ()
-    """The number of observations in each histogram bucket, including the +Inf bucket."""
 
 
 _CALL_BUCKETS_SECONDS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)

@@ -1,281 +1,182 @@
-"""Counters of a process for Prometheus, as cheap as what every task passes must be.
+"""The instrumentation of judicators and executors.
 
-A histogram of prometheus-client takes 1.2 µs for a value, and one of these 0.12 µs; a task adds about ten.
+Each service instance has its own registry, so that several can run in one process.
 """
 
 from __future__ import annotations
 
-import threading
-from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable
+import functools
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar, cast
+
+from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import ErrorClass, Failure, Result, Verdict
 from accord.core.model.task import Task
 from accord.metrics import catalog
-from accord.metrics.catalog import Metric, Sample
+from accord.metrics.catalog import Metric, MetricKind, Sample
 from accord.ports import method_names
 from accord.ports.calls import Channel, RemoteCall
 from accord.ports.clock import Clock
 from accord.ports.reports import ParkablePoll, ReportResponse
 from accord.ports.store import Store
 
-T = TypeVar("T")
+_UNTIMED_STORE_METHODS = frozenset({"now", "feed", "blob_digests", "close"})
+"""They only read a clock, or do their work after they return."""
 
-_TOGETHER = 512
-"""Values that are sorted at once."""
+S = TypeVar("S", bound=Store)
 
-
-class Counts:
-    """A counter, by its labels. Those of ``known`` begin at 0, so that Prometheus sees their first rise."""
-
-    def __init__(self, metric: Metric, known: Iterable[str] = ()) -> None:
-        self._metric = metric
-        self._lock = threading.Lock()
-        self._found: dict[tuple[str, ...], int] = {(label,): 0 for label in known}
-
-    def add(self, *labels: str) -> None:
-        with self._lock:
-            self._found[labels] = self._found.get(labels, 0) + 1
-
-    def read(self) -> list[Sample]:
-        with self._lock:
-            found = dict(self._found)
-        return [Sample(self._metric, number, labels) for labels, number in found.items()]
+# The ``_created`` series would double the number of counter series.
+disable_created_metrics()  # type: ignore[no-untyped-call]  # untyped
 
 
-class Series:
-    """The values of a histogram, sorted into buckets by hundreds, which is quicker than one by one."""
-
-    __slots__ = ("_bounds", "_buckets", "_fresh", "_lock", "_total")
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self._bounds = bounds
-        self._buckets = [0] * (len(bounds) + 1)
-        self._total = 0.0
-        self._fresh: list[float] = []
-        self._lock = threading.Lock()
-
-    def add(self, seconds: float) -> None:
-        self._fresh.append(seconds)  # needs no lock
-        if len(self._fresh) >= _TOGETHER:
-            with self._lock:
-                self._sort()
-
-    def read(self, metric: Metric, labels: tuple[str, ...]) -> Sample:
-        with self._lock:
-            self._sort()
-            return Sample(metric, self._total, labels, tuple(self._buckets))
-
-    def _sort(self) -> None:
-        count = len(self._fresh)
-        values = sorted(self._fresh[:count])
-        del self._fresh[:count]  # others may have added to it meanwhile
-        self._total += sum(values)
-        before = 0
-        for place, bound in enumerate(self._bounds):
-            upto = bisect_right(values, bound)
-            self._buckets[place] += upto - before
-            before = upto
-        self._buckets[-1] += count - before
+def create_counter(
+    metric: Metric, registry: CollectorRegistry, label_values: Iterable[str] = ()
+) -> Counter:
+    """Register a counter. ``label_values`` start at 0, so that ``rate()`` sees their first increase."""
+    counter = Counter(metric.name, metric.help, metric.labels, registry=registry)
+    for value in label_values:
+        counter.labels(value)
+    return counter
 
 
-class Times:
-    """A histogram, by its labels. Without labels it is there from the beginning, at 0."""
-
-    def __init__(self, metric: Metric) -> None:
-        self._metric = metric
-        self._found: dict[tuple[str, ...], Series] = {}
-        if not metric.labels:
-            self.of()
-
-    def of(self, *labels: str) -> Series:
-        """Return the series of these labels. Callers that need it often keep it."""
-        found = self._found.get(labels)
-        # of two threads that are here at once, both get the one that is kept
-        return found or self._found.setdefault(labels, Series(self._metric.bounds))
-
-    def read(self) -> list[Sample]:
-        return [series.read(self._metric, labels) for labels, series in self._found.copy().items()]
+def create_histogram(metric: Metric, registry: CollectorRegistry) -> Histogram:
+    return Histogram(
+        metric.name, metric.help, metric.labels, registry=registry, buckets=metric.bounds
+    )
 
 
-def timed(
-    target: T,
-    times: Times,
-    methods: Collection[str],
-    now: Callable[[], float],
-) -> T:
-    """Return the target with these methods timed: their seconds go into ``times`` by their names. Calls that
-    raise count as well.
+class SampleCollector(Collector):
+    """Exports values that are computed at scrape time, by calling ``read``."""
 
-    ``now`` tells monotonic seconds.
-    """
-    return cast(T, _Timed(target, times, methods, now))
+    def __init__(self, read: Callable[[], Iterable[Sample]]) -> None:
+        self._read = read
 
-
-class _Timed:
-    def __init__(
-        self,
-        target: Any,
-        times: Times,
-        methods: Collection[str],
-        now: Callable[[], float],
-    ) -> None:
-        self._target = target
-        for name in methods:
-            setattr(self, name, _timing(getattr(target, name), name, times, now))
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._target, name)
-        if callable(found):  # a method stays what it is, so the next call finds it here
-            setattr(self, name, found)
-        return found
-
-
-def _timing(
-    call: Callable[..., Any],
-    name: str,
-    times: Times,
-    now: Callable[[], float],
-) -> Callable[..., Any]:
-    series: list[Series] = []  # it is there once there is a value
-
-    def timing(*arguments: Any, **named: Any) -> Any:
-        began = now()
-        try:
-            return call(*arguments, **named)
-        finally:
-            seconds = now() - began
-            if not series:
-                series.append(times.of(name))
-            series[0].add(seconds)
-
-    return timing
-
-
-_UNSENT, _RUNNING = ReplicaState.UNSENT, ReplicaState.IN_PROGRESS
+    def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily]:
+        families: dict[str, CounterMetricFamily | GaugeMetricFamily] = {}
+        for metric, value, labels in self._read():
+            if metric.name not in families:
+                is_counter = metric.kind is MetricKind.COUNTER
+                family = CounterMetricFamily if is_counter else GaugeMetricFamily
+                families[metric.name] = family(metric.name, metric.help, labels=metric.labels)
+            families[metric.name].add_metric(labels, float(value))
+        yield from families.values()
 
 
 class ReplicaMetrics:
-    """Counts outcomes of replicas at a judicator. ``then`` is told of each change too."""
+    """Counts replica state changes at a judicator, and passes each change on to ``next_observer``."""
 
-    def __init__(self, then: Callable[[Task, Task, float], None]) -> None:
-        self._then = then
-        self._waits = Times(catalog.REPLICA_WAIT_SECONDS)
-        self._runs = Times(catalog.REPLICA_RUN_SECONDS)
-        self._waited = self._waits.of().add
-        self._ran = self._runs.of().add
-        self._outcomes = Counts(catalog.REPLICAS, Outcome)
-        self._failures = Counts(catalog.REPLICA_FAILURES, ErrorClass)
+    def __init__(
+        self, registry: CollectorRegistry, next_observer: Callable[[Task, Task, float], None]
+    ) -> None:
+        self._next_observer = next_observer
+        self._claims = create_counter(catalog.CLAIMS, registry)
+        self._wait_seconds = create_histogram(catalog.REPLICA_WAIT_SECONDS, registry)
+        self._run_seconds = create_histogram(catalog.REPLICA_RUN_SECONDS, registry)
+        self._outcomes = create_counter(catalog.REPLICAS, registry, Outcome)
+        self._failures = create_counter(catalog.REPLICA_FAILURES, registry, ErrorClass)
 
-    def learn(self, before: Task, after: Task, now: float) -> None:
+    def observe_change(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
-            # What is made in this very change is not sent yet, so nothing is missed where it is longer.
-            for was, replica in zip(before.replicas, after.replicas, strict=False):
-                if was.state is not replica.state and was.number == replica.number:
-                    self._note(was, replica, now)
-        self._then(before, after, now)
+            # Replicas that this change added are still unsent, so zip may skip them.
+            for old, new in zip(before.replicas, after.replicas, strict=False):
+                if old.state is not new.state and old.number == new.number:
+                    self._observe_replica(old, new, now)
+        self._next_observer(before, after, now)
 
-    def _note(self, was: Replica, replica: Replica, now: float) -> None:
-        if replica.state is _RUNNING:
-            if was.state is _UNSENT:  # else it is looked for once more, to be stopped
-                self._waited(now - was.ready_time)
-        elif replica.outcome is not None:
-            self._outcomes.add(replica.outcome)
-            if replica.result is not None:
-                self._ran(_run_time(replica.result))
-            elif replica.error_class is not None:
-                self._failures.add(replica.error_class)
-
-    def read(self) -> list[Sample]:
-        waits = self._waits.read()
-        claims = Sample(catalog.CLAIMS, sum(waits[0].buckets))
-        return [
-            claims,
-            *waits,
-            *self._runs.read(),
-            *self._outcomes.read(),
-            *self._failures.read(),
-        ]
+    def _observe_replica(self, old: Replica, new: Replica, now: float) -> None:
+        if new.state is ReplicaState.IN_PROGRESS:
+            if old.state is ReplicaState.UNSENT:  # otherwise it was reopened to be cancelled
+                self._claims.inc()
+                self._wait_seconds.observe(now - old.ready_time)
+        elif new.outcome is not None:
+            self._outcomes.labels(new.outcome).inc()
+            if new.result is not None:
+                self._run_seconds.observe(_run_seconds(new.result))
+            elif new.error_class is not None:
+                self._failures.labels(new.error_class).inc()
 
 
-def _run_time(result: Result) -> float:
-    """Return the seconds that its programs ran; a compile step from the cache took none."""
+def _run_seconds(result: Result) -> float:
+    """Return the wall time of compiling and running. A cached build takes no time."""
     compiled, run = result.compile, result.execute
     seconds = run.wall_time if run is not None else 0.0
     return seconds if compiled is None or compiled.cached else seconds + compiled.wall_time
 
 
 class SlotMetrics:
-    """Counts how runs end on the slots of an executor."""
+    """Counts the runs that finish on an executor."""
 
-    def __init__(self) -> None:
-        self._times = Times(catalog.EXECUTOR_RUN_SECONDS)
-        self._busy = self._times.of()
-        self._verdicts = Counts(catalog.EXECUTOR_VERDICTS, Verdict)
-        self._failures = Counts(catalog.EXECUTOR_FAILURES, ErrorClass)
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self._run_seconds = create_histogram(catalog.EXECUTOR_RUN_SECONDS, registry)
+        self._verdicts = create_counter(catalog.EXECUTOR_VERDICTS, registry, Verdict)
+        self._failures = create_counter(catalog.EXECUTOR_FAILURES, registry, ErrorClass)
 
-    def add(self, end: Result | Failure | None, seconds: float) -> None:
-        self._busy.add(seconds)
-        if isinstance(end, Result):
-            self._verdicts.add(end.verdict)
-        elif end is not None:
-            self._failures.add(end.error_class)
-
-    def read(self) -> list[Sample]:
-        return [*self._times.read(), *self._verdicts.read(), *self._failures.read()]
+    def observe_run(self, outcome: Result | Failure | None, seconds: float) -> None:
+        """Count a run that occupied a slot for ``seconds``. ``outcome`` is None if it was cancelled."""
+        self._run_seconds.observe(seconds)
+        if isinstance(outcome, Result):
+            self._verdicts.labels(outcome.verdict).inc()
+        elif outcome is not None:
+            self._failures.labels(outcome.error_class).inc()
 
 
-_UNTIMED = frozenset({"now", "feed", "blob_digests", "close"})
-"""Calls of a store that are not timed: they only look at a clock, or go on after they return."""
+def time_store_calls(store: S, registry: CollectorRegistry, clock: Clock) -> S:
+    """Return a proxy of ``store`` that observes the duration of each call, also of one that raises."""
+    return cast(S, _TimedStore(store, create_histogram(catalog.STORE_SECONDS, registry), clock))
 
-S = TypeVar("S", bound=Store)
 
-
-class Timing:
-    """Hands out a store and a channel whose calls are timed; a few tenths of a microsecond each."""
-
-    def __init__(self, clock: Clock) -> None:
+class _TimedStore:
+    def __init__(self, store: Store, histogram: Histogram, clock: Clock) -> None:
+        self._store = store
+        self._histogram = histogram
         self._clock = clock
-        self._store = Times(catalog.STORE_SECONDS)
-        self._calls = Times(catalog.RPC_SECONDS)
+        self._timed_methods = {
+            name: functools.partial(self._call, name)
+            for name in method_names(Store) - _UNTIMED_STORE_METHODS
+        }
 
-    def store(self, store: S) -> S:
-        return timed(store, self._store, method_names(Store) - _UNTIMED, self._clock.monotonic)
+    def __getattr__(self, name: str) -> Any:
+        return self._timed_methods.get(name) or getattr(self._store, name)
 
-    def channel(self, channel: Channel) -> Channel:
-        return _TimedChannel(channel, self._calls, self._clock.monotonic)
+    def _call(self, name: str, /, *args: Any, **options: Any) -> Any:
+        start = self._clock.monotonic()
+        try:
+            return getattr(self._store, name)(*args, **options)
+        finally:
+            self._histogram.labels(name).observe(self._clock.monotonic() - start)
 
-    def read(self) -> list[Sample]:
-        return [*self._store.read(), *self._calls.read()]
 
+class TimedChannel(Channel):
+    """Observes the duration of each remote call that passes through it."""
 
-class _TimedChannel(Channel):
-    def __init__(self, inner: Channel, times: Times, now: Callable[[], float]) -> None:
+    def __init__(self, inner: Channel, registry: CollectorRegistry, clock: Clock) -> None:
         self._inner = inner
-        self._times = times
-        self._now = now
+        self._histogram = create_histogram(catalog.RPC_SECONDS, registry)
+        self._clock = clock
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
-        began, result = self._now(), None
+        start, result = self._clock.monotonic(), None
         try:
             result = self._inner.send(call, arguments)
             return result
         finally:
-            seconds = _work_seconds(call, arguments, result, self._now() - began)
+            seconds = _work_seconds(call, arguments, result, self._clock.monotonic() - start)
             if seconds is not None:
-                self._times.of(call.name).add(seconds)
+                self._histogram.labels(call.name).observe(seconds)
 
 
 def _work_seconds(
     call: RemoteCall, arguments: tuple[Any, ...], result: Any, seconds: float
 ) -> float | None:
-    """Return the seconds of work in a call; None for a call that may have waited on purpose."""
+    """Return a call's duration without its long-poll wait, or None if that wait is unknown."""
     if isinstance(result, ReportResponse):
         return (
             seconds - result.held_seconds if result.held_seconds <= seconds else seconds
         )  # else it was parked
     if arguments and isinstance(arguments[0], ParkablePoll) and arguments[0].parking.continuation:
-        return None  # it counts when it is answered
+        return None  # it is observed when it gets its response
     return None if call.waits and arguments[-1] else seconds

@@ -1,255 +1,213 @@
-"""The port at which Prometheus reads the metrics of a judicator or an executor: ``GET /metrics``.
-
-One thread answers, and waits for no caller for long. Where the port cannot be had, the service goes on
-without it.
-"""
+"""``GET /metrics`` of a judicator or an executor: prometheus-client's WSGI app behind access checks."""
 
 from __future__ import annotations
 
 import contextlib
 import socket
+import socketserver
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 from urllib.parse import urlsplit
+from wsgiref.simple_server import WSGIRequestHandler
+from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
-from prometheus_client.exposition import choose_encoder
-from prometheus_client.metrics_core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
-from prometheus_client.process_collector import ProcessCollector
+from prometheus_client import CollectorRegistry, ProcessCollector, make_wsgi_app
+from prometheus_client.exposition import ThreadingWSGIServer
 from prometheus_client.registry import Collector
-from prometheus_client.utils import floatToGoString
 
 from accord import logs
+from accord.clock import SystemClock
 from accord.config import is_loopback
 from accord.core.model.errors import AccordError
 from accord.core.model.user import Token, hash_token
-from accord.metrics.catalog import Metric as Described
-from accord.metrics.catalog import MetricKind, Sample
 from accord.ports.clock import Clock
 
+CONNECTION_TIMEOUT_SECONDS = 10.0
+"""For a whole scrape. It is Prometheus's default scrape timeout."""
+MAX_CONNECTIONS = 16
+"""Keeps anonymous clients from using up the service's threads and file descriptors."""
+BIND_RETRY_SECONDS = 10.0
+TOKEN_CACHE_TTL_SECONDS = 30.0
 
-class Samples(Collector):
-    """The samples of ``read``, as Prometheus' library takes them. ``read`` is called at each look."""
-
-    def __init__(self, read: Callable[[], Iterable[Sample]]) -> None:
-        self._read = read
-
-    def collect(self) -> Iterator[Metric]:
-        """Each metric once, with all of its samples."""
-        found: dict[str, list[Sample]] = {}
-        for sample in self._read():
-            found.setdefault(sample.metric.name, []).append(sample)
-        for samples in found.values():
-            yield _family(samples[0].metric, samples)
-
-
-class Together(Collector):
-    """Several as one."""
-
-    def __init__(self, *parts: Collector) -> None:
-        self._parts = parts
-
-    def collect(self) -> Iterator[Metric]:
-        for part in self._parts:
-            yield from part.collect()
-
-
-def page(metrics: Collector, accept: str) -> tuple[bytes, str]:
-    """Return the page, and its content type, in the format that the header ``Accept`` asks for."""
-    encode, kind = choose_encoder(accept)
-    return encode(metrics), kind
-
-
-def _family(metric: Described, samples: Sequence[Sample]) -> Metric:
-    if metric.kind is MetricKind.HISTOGRAM:
-        spread = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
-        names = [*map(floatToGoString, metric.bounds), "+Inf"]
-        for sample in samples:
-            buckets = list(zip(names, map(float, accumulate(sample.buckets)), strict=True))
-            spread.add_metric(sample.labels, buckets, sample.value)
-        return spread
-    made = CounterMetricFamily if metric.kind is MetricKind.COUNTER else GaugeMetricFamily
-    family = made(metric.name, metric.help, labels=metric.labels)
-    for sample in samples:
-        family.add_metric(sample.labels, float(sample.value))
-    return family
-
-
-PATIENCE = 5.0
-"""Seconds that a caller may take for its whole request, and again for the answer."""
-AGAIN = 10.0
-"""Seconds before the port is tried again."""
-BELIEVED = 30.0
-"""Seconds for which a token that was found good is not asked about again."""
+FindToken = Callable[[str], Token | None]
+"""Returns the valid token with this SHA-256, or None. May raise AccordError."""
 
 _log = logs.get_logger("metrics")
 
 
-class Guard:
-    """Lets only callers with a valid token read. While no judicator can be asked, earlier ones may go on."""
+@contextlib.contextmanager
+def serve_metrics(
+    collectors: Iterable[Collector], host: str, port: int, find_token: FindToken
+) -> Iterator[None]:
+    """Serve the metrics while the context is open. Port 0 disables the endpoint."""
+    if not port:
+        yield
+        return
+    endpoint = MetricsEndpoint(collectors, host, port, find_token, SystemClock())
+    endpoint.start()
+    try:
+        yield
+    finally:
+        endpoint.stop()
 
-    def __init__(self, ask: Callable[[str], Token | None], clock: Clock) -> None:
-        self._ask = ask
+
+class TokenChecker:
+    """Checks bearer tokens. While no judicator responds, those that were valid before stay valid."""
+
+    def __init__(self, find_token: FindToken, clock: Clock) -> None:
+        self._find_token = find_token
         self._clock = clock
-        self._good: dict[str, float] = {}
+        self._valid_until: dict[str, float] = {}
 
-    def admits(self, secret: str) -> bool:
-        """Return whether whoever knows the secret may read."""
-        hash_, now = hash_token(secret), self._clock.monotonic()
-        if now - self._good.get(hash_, -BELIEVED) < BELIEVED:
+    def is_valid(self, secret: str) -> bool:
+        digest, now = hash_token(secret), self._clock.monotonic()
+        if now < self._valid_until.get(digest, now):
             return True
         try:
-            token = self._ask(hash_)
+            is_valid = self._find_token(digest) is not None
         except AccordError:
-            good = hash_ in self._good
+            is_valid = digest in self._valid_until
+        if is_valid:
+            self._valid_until[digest] = now + TOKEN_CACHE_TTL_SECONDS
         else:
-            good = token is not None
-        if good:
-            self._good[hash_] = now
-        else:
-            self._good.pop(hash_, None)
-        return good
+            self._valid_until.pop(digest, None)
+        return is_valid
 
 
-class Endpoint:
-    """See the module's docstring. ``start`` and ``stop`` may each be called twice.
+class MetricsEndpoint:
+    """Serves ``collectors`` and the process metrics. Unless ``host`` is loopback, it requires a token.
 
-    Args:
-        read: what there is to tell, asked at each call.
-        host: where to listen. Anything but loopback needs tokens.
-        port: TCP port; 0 takes a free one.
-        ask: the live token with that SHA-256, or None. May raise AccordError.
-        clock: for pauses.
+    Port 0 selects a free port. If the port is in use, the service runs without the endpoint until it is
+    free. ``start`` and ``stop`` are idempotent.
     """
 
     def __init__(
         self,
-        read: Callable[[], Iterable[Sample]],
+        collectors: Iterable[Collector],
         host: str,
         port: int,
-        ask: Callable[[str], Token | None],
+        find_token: FindToken,
         clock: Clock,
     ) -> None:
-        self._metrics = Together(Samples(read), ProcessCollector(registry=None))
+        registry = CollectorRegistry()
+        for collector in (*collectors, ProcessCollector(registry=None)):
+            registry.register(collector)
+        self._metrics_app: WSGIApplication = make_wsgi_app(registry)
         self._host = host
-        self._port = port
-        self._guard = None if is_loopback(host) else Guard(ask, clock)
+        self.port = port
+        self._tokens = None if is_loopback(host) else TokenChecker(find_token, clock)
         self._clock = clock
-        self._over = threading.Event()
-        self._listener: socket.socket | None = None
-        self._thread: threading.Thread | None = None
-
-    @property
-    def port(self) -> int:
-        return self._port
+        self._stopped = threading.Event()
+        self._server: _Server | None = None
+        self._thread = threading.Thread(target=self._serve, name="metrics", daemon=True)
 
     def start(self) -> None:
-        """Listen, now or as soon as that is possible."""
-        if self._thread is None and not self._over.is_set():
-            self._listener = self._listen()
-            self._thread = threading.Thread(target=self._serve, name="metrics", daemon=True)
+        if self._thread.ident is None and not self._stopped.is_set():
+            self._server = self._bind()
             self._thread.start()
 
     def stop(self) -> None:
-        """End; the port is free on return."""
-        self._over.set()
-        listener, self._listener = self._listener, None
-        if listener is not None:
-            _hang_up(listener)  # it wakes the thread
-            listener.close()
-        if self._thread is not None:
-            self._thread.join(PATIENCE)
+        """Stop serving and release the port."""
+        self._stopped.set()
+        if self._server is not None:
+            _shut_down(self._server.socket)  # wakes the thread
+        if self._thread.is_alive():
+            self._thread.join(CONNECTION_TIMEOUT_SECONDS)
 
-    def _listen(self) -> socket.socket | None:
-        family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
+    def _bind(self) -> _Server | None:
         try:
-            listener = socket.create_server((self._host.strip("[]"), self._port), family=family)
+            server = _Server(self._host.strip("[]"), self.port)
         except OSError as error:
-            extra = {"action": "not_listening", "host": self._host, "port": self._port}
+            extra = {"action": "not_listening", "host": self._host, "port": self.port}
             _log.error(
-                "Metrics cannot be read here, since the port cannot be had; it is tried again",
-                extra=extra | {"why": error.strerror},
+                "Cannot listen on the metrics port; retrying",
+                extra=extra | {"reason": error.strerror},
             )
             return None
-        self._port = listener.getsockname()[1]
-        return listener
+        server.set_app(self._handle_request)
+        self.port = server.server_port
+        return server
 
     def _serve(self) -> None:
-        while not self._over.is_set():
-            listener = self._listener
-            if listener is None:
-                self._clock.wait_event(self._over, AGAIN)
-                self._listener = None if self._over.is_set() else self._listen()
-                continue
-            try:
-                caller, peer = listener.accept()
-            except OSError:  # it was closed, or there are too many open files
-                self._clock.wait_event(self._over, 1.0)
-                continue
-            with caller, contextlib.suppress(OSError):  # who hangs up or stalls has no answer
-                _Call(caller, peer, self)
+        while self._server is None:
+            self._clock.wait_event(self._stopped, BIND_RETRY_SECONDS)
+            if self._stopped.is_set():
+                return
+            self._server = self._bind()
+        with self._server as server:
+            # Not serve_forever: it polls for a stop, which would delay every shutdown.
+            while not self._stopped.is_set():
+                try:
+                    server.process_request(*server.get_request())
+                except OSError:  # stopped, or out of file descriptors
+                    self._clock.wait_event(self._stopped, 1.0)
 
-    def answer(self, path: str, headers: Callable[[str], str]) -> tuple[HTTPStatus, bytes, str]:
-        """Return the answer to a GET: its status, body and content type."""
-        if urlsplit(path).path != "/metrics":
-            return _refusal(HTTPStatus.NOT_FOUND, "There is only /metrics here.")
-        if self._guard is None:
-            # A web page of others may lead a browser here by a name of its own.
-            if not is_loopback(urlsplit(f"//{headers('Host')}").hostname or ""):
-                return _refusal(HTTPStatus.FORBIDDEN, "Ask for this by localhost or 127.0.0.1.")
+    def _handle_request(
+        self, environ: WSGIEnvironment, start_response: StartResponse
+    ) -> Iterable[bytes]:
+        rejection = self._check_access(environ)
+        if rejection is None:
+            return self._metrics_app(environ, start_response)
+        status, message = rejection
+        start_response(status, [("Content-Type", "text/plain; charset=utf-8")])
+        return [f"{message}\n".encode()]
+
+    def _check_access(self, environ: WSGIEnvironment) -> tuple[str, str] | None:
+        """Return the status and message with which to reject a request, or None."""
+        if environ["PATH_INFO"] != "/metrics":
+            return "404 Not Found", "This port serves only /metrics."
+        if self._tokens is None:
+            # Defends against DNS rebinding by a web page.
+            if is_loopback(urlsplit(f"//{environ.get('HTTP_HOST', '')}").hostname or ""):
+                return None
+            return "403 Forbidden", "Use localhost or 127.0.0.1 as the host."
+        scheme, _, secret = environ.get("HTTP_AUTHORIZATION", "").partition(" ")
+        if scheme.lower() == "bearer" and self._tokens.is_valid(secret.strip()):
+            return None
+        return (
+            "401 Unauthorized",
+            "A bearer token is required. Create one with: accord token create --role reader",
+        )
+
+
+class _Server(ThreadingWSGIServer):
+    """prometheus-client's server, with limits on the number and duration of connections."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self._free_connections = threading.Semaphore(MAX_CONNECTIONS)
+        super().__init__((host, port), _QuietHandler)
+
+    def server_bind(self) -> None:
+        # The base class also does a reverse DNS lookup, which can stall the service's start.
+        socketserver.TCPServer.server_bind(self)
+        self.server_name, self.server_port = self.socket.getsockname()[:2]
+        self.setup_environ()
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        if self._free_connections.acquire(blocking=False):
+            super().process_request(request, client_address)
         else:
-            scheme, _, secret = headers("Authorization").partition(" ")
-            if scheme.lower() != "bearer" or not self._guard.admits(secret.strip()):
-                return _refusal(
-                    HTTPStatus.UNAUTHORIZED,
-                    "This needs a bearer token: accord token create --role reader makes one.",
-                )
-        body, kind = page(self._metrics, headers("Accept"))
-        return HTTPStatus.OK, body, kind
+            self.shutdown_request(request)
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        # A socket timeout would restart with every byte that a slow client sends.
+        deadline = threading.Timer(CONNECTION_TIMEOUT_SECONDS, _shut_down, [request])
+        deadline.start()
+        try:
+            with contextlib.suppress(OSError):  # the client disconnected
+                super().finish_request(request, client_address)
+        finally:
+            deadline.cancel()
+            self._free_connections.release()
 
 
-def _refusal(status: HTTPStatus, why: str) -> tuple[HTTPStatus, bytes, str]:
-    return status, f"{why}\n".encode(), "text/plain; charset=utf-8"
+class _QuietHandler(WSGIRequestHandler):
+    def log_message(self, *_: Any, **__: Any) -> None:
+        """Do not write a line to standard error for each scrape."""
 
 
-def _hang_up(line: socket.socket) -> None:
-    with contextlib.suppress(OSError):  # the other side may have done so
-        line.shutdown(socket.SHUT_RDWR)
-
-
-class _Call(BaseHTTPRequestHandler):
-    """One request."""
-
-    timeout = PATIENCE
-
-    def __init__(self, caller: socket.socket, peer: object, endpoint: Endpoint) -> None:
-        self._endpoint = endpoint
-        # the timeout of a socket begins anew with each byte
-        self._too_late = threading.Timer(PATIENCE, _hang_up, [caller])
-        self._too_late.daemon = True
-        self._too_late.start()
-        super().__init__(caller, peer, None)  # type: ignore[arg-type]  # it makes no use of a server
-
-    def finish(self) -> None:
-        """End, whatever came of it."""
-        self._too_late.cancel()
-        super().finish()
-
-    def do_GET(self) -> None:  # the base class' name
-        self._too_late.cancel()
-        status, body, kind = self._endpoint.answer(self.path, lambda n: self.headers.get(n, ""))
-        self.send_response(status)
-        self.send_header("Content-Type", kind)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002  # the base class' name
-        """Write nothing: it would go to standard error, a line for each scrape."""
+def _shut_down(sock: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # it is closed already
+        sock.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""Where Prometheus reads judicators and executors."""
+"""The metrics endpoint of judicators and executors."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 import pytest
+from prometheus_client import CollectorRegistry
 
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
@@ -16,7 +17,8 @@ from accord.core.model.ids import TokenId, UserName
 from accord.core.model.user import Role, Token, hash_token
 from accord.metrics import endpoint as endpoint_module
 from accord.metrics.catalog import CLAIMS, REPLICA_RUN_SECONDS, Sample
-from accord.metrics.endpoint import BELIEVED, Endpoint, Guard
+from accord.metrics.counters import SampleCollector, create_histogram
+from accord.metrics.endpoint import TOKEN_CACHE_TTL_SECONDS, MetricsEndpoint, TokenChecker
 from tests.support.clock import FakeClock
 
 TOKEN = Token(
@@ -24,17 +26,18 @@ TOKEN = Token(
 )
 
 
-def ask(hash_: str) -> Token | None:
-    """As a judicator does."""
+def find_token(hash_: str) -> Token | None:
     return TOKEN if hash_ == TOKEN.hash else None
 
 
 @contextmanager
-def serving(host: str = "127.0.0.1", port: int = 0, clock: Any = None) -> Iterator[Endpoint]:
-    spread = Sample(REPLICA_RUN_SECONDS, 2.5, (), (1, 0, 2, 0, 0, 0, 0, 1))
-    endpoint = Endpoint(
-        lambda: [Sample(CLAIMS, 3), spread], host, port, ask, clock or SystemClock()
-    )
+def serving(host: str = "127.0.0.1", port: int = 0, clock: Any = None) -> Iterator[MetricsEndpoint]:
+    registry = CollectorRegistry()
+    histogram = create_histogram(REPLICA_RUN_SECONDS, registry)
+    for seconds in (0.0, 0.5, 1.0, 4000.0):
+        histogram.observe(seconds)
+    collectors = [registry, SampleCollector(lambda: [Sample(CLAIMS, 3)])]
+    endpoint = MetricsEndpoint(collectors, host, port, find_token, clock or SystemClock())
     endpoint.start()
     try:
         yield endpoint
@@ -42,7 +45,7 @@ def serving(host: str = "127.0.0.1", port: int = 0, clock: Any = None) -> Iterat
         endpoint.stop()
 
 
-def get(endpoint: Endpoint, path: str = "/metrics", **headers: str) -> httpx.Response:
+def get(endpoint: MetricsEndpoint, path: str = "/metrics", **headers: str) -> httpx.Response:
     url = f"http://127.0.0.1:{endpoint.port}{path}"
     return httpx.get(url, headers=headers, timeout=30.0, trust_env=False)
 
@@ -58,63 +61,74 @@ def test_prometheus_reads_the_samples_and_the_process() -> None:
     assert 'accord_replica_run_seconds_bucket{le="1.0"} 3.0' in lines
     assert 'accord_replica_run_seconds_bucket{le="+Inf"} 4.0' in lines
     assert "accord_replica_run_seconds_count 4.0" in lines
-    assert "accord_replica_run_seconds_sum 2.5" in lines
+    assert "accord_replica_run_seconds_sum 4001.5" in lines
+    assert "_created" not in response.text
     assert any(line.startswith("process_cpu_seconds_total ") for line in lines)
 
 
-def test_on_loopback_no_page_of_another_site_gets_there() -> None:
+def test_loopback_endpoint_rejects_dns_rebinding() -> None:
     with serving() as endpoint:
         assert get(endpoint, Host="evil.example:80").status_code == 403
         assert get(endpoint, Host="localhost:1").status_code == 200
 
 
-def test_elsewhere_it_needs_a_token() -> None:
-    with serving("0.0.0.0") as endpoint:  # noqa: S104  # what is not loopback
-        answers = [get(endpoint, **h).status_code for h in ({}, {"Authorization": "Bearer bad"})]
-        assert answers == [401, 401]
+def test_public_endpoint_requires_a_token() -> None:
+    with serving("0.0.0.0") as endpoint:  # noqa: S104  # not loopback
+        responses = [get(endpoint, **h).status_code for h in ({}, {"Authorization": "Bearer bad"})]
+        assert responses == [401, 401]
         assert get(endpoint, Authorization="Bearer good", Host="node7").status_code == 200
 
 
-def test_who_was_let_in_is_let_in_while_no_judicator_answers() -> None:
+def test_known_token_stays_valid_while_no_judicator_responds() -> None:
     clock = FakeClock()
-    answers: list[Token | Unavailable | None] = [TOKEN, Unavailable(), Unavailable(), None]
+    responses: list[Token | Unavailable | None] = [TOKEN, Unavailable(), Unavailable(), None]
 
-    def asked(_: str) -> Token | None:
-        answer = answers.pop(0)
-        if isinstance(answer, Unavailable):
-            raise answer
-        return answer
+    def find_next(_: str) -> Token | None:
+        response = responses.pop(0)
+        if isinstance(response, Unavailable):
+            raise response
+        return response
 
-    guard = Guard(asked, clock)
-    assert guard.admits("good")
-    assert guard.admits("good")  # nobody is asked so soon again
-    clock.advance(BELIEVED)
-    assert guard.admits("good")
-    assert not guard.admits("other")
-    clock.advance(BELIEVED)
-    assert not guard.admits("good")  # it was revoked
+    checker = TokenChecker(find_next, clock)
+    assert checker.is_valid("good")
+    assert checker.is_valid("good")  # cached
+    clock.advance(TOKEN_CACHE_TTL_SECONDS)
+    assert checker.is_valid("good")
+    assert not checker.is_valid("other")
+    clock.advance(TOKEN_CACHE_TTL_SECONDS)
+    assert not checker.is_valid("good")  # it was revoked
 
 
-def test_who_says_little_by_little_what_it_wants_does_not_keep_others_away_for_long(
+def test_slow_client_blocks_nobody_and_is_disconnected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(endpoint_module, "PATIENCE", 1.0)
-    monkeypatch.setattr(endpoint_module._Call, "timeout", 60.0)  # as if each byte came in time
+    monkeypatch.setattr(endpoint_module, "CONNECTION_TIMEOUT_SECONDS", 1.0)
+    with (
+        serving() as endpoint,
+        closing(socket.create_connection(("127.0.0.1", endpoint.port), 30)) as slow,
+    ):
+        assert get(endpoint).status_code == 200
+        assert slow.recv(1) == b""
+
+
+def test_connections_beyond_the_limit_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(endpoint_module, "MAX_CONNECTIONS", 1)
     with (
         serving() as endpoint,
         closing(socket.create_connection(("127.0.0.1", endpoint.port))),
+        pytest.raises(httpx.TransportError),
     ):
-        assert get(endpoint).status_code == 200
+        get(endpoint)
 
 
-def test_where_the_port_is_taken_the_service_goes_on_and_it_is_tried_again(
+def test_binding_is_retried_while_the_port_is_in_use(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     clock = FakeClock()
     with closing(socket.create_server(("127.0.0.1", 0))) as other:
         port = other.getsockname()[1]
         with serving(port=port, clock=clock) as endpoint:
-            assert "port cannot be had" in caplog.text
+            assert "Cannot listen on the metrics port" in caplog.text
             clock.wait_for_waiters(1)
             other.close()
             clock.advance(10)

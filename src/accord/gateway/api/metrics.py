@@ -9,6 +9,8 @@ from collections import Counter as Multiset
 from collections.abc import Sequence
 
 from flask import Blueprint, Response, request
+from prometheus_client import CollectorRegistry
+from prometheus_client.exposition import choose_encoder
 
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import AccordError
@@ -19,7 +21,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.middleware import request_metrics
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
-from accord.metrics.endpoint import Samples, Together, page
+from accord.metrics.counters import SampleCollector
 from accord.ports.judicator import ClusterStats, Judicator, JudicatorStatus, ServerStatus
 
 blueprint = Blueprint("metrics", __name__)
@@ -30,9 +32,11 @@ def show() -> Response:
     """Serve the metrics to Prometheus."""
     current_caller().require_machine_access()
     judicator = current_services().judicator
-    collector = Together(Samples(lambda: cluster_samples(judicator)), request_metrics().collector)
-    body, content_type = page(collector, request.headers.get("Accept", ""))
-    return Response(body, content_type=content_type)
+    registry = CollectorRegistry()
+    registry.register(SampleCollector(lambda: cluster_samples(judicator)))
+    registry.register(request_metrics().collector)
+    encode, content_type = choose_encoder(request.headers.get("Accept", ""))
+    return Response(encode(registry), content_type=content_type)
 
 
 def cluster_samples(judicator: Judicator) -> list[Sample]:

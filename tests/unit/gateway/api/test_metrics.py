@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from prometheus_client import values
+from prometheus_client import generate_latest, values
 from prometheus_client.parser import text_string_to_metric_families
 
 from accord.apps.autoscale.planner import PoolRecord, Pools
@@ -17,7 +17,6 @@ from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
 from accord.gateway.http.middleware import METRICS_DIR_VARIABLE, request_metrics
 from accord.metrics.catalog import METRICS, MetricKind, MetricSource
-from accord.metrics.endpoint import page
 from accord.ports.calls import Channel, RemoteCall
 from accord.ports.judicator import ClusterStats, JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
@@ -167,6 +166,6 @@ def test_any_worker_process_reports_the_totals_of_all(
         counters = request_metrics.__wrapped__()
         counters.requests.labels("GET", "200").inc()
         counters.seconds.labels("/").observe(0.01)
-    samples = parse_metrics(page(counters.collector, "")[0].decode())
+    samples = parse_metrics(generate_latest(counters.collector).decode())
     assert samples["accord_http_requests_total", "GET", "200"] == 2
     assert samples["accord_http_request_duration_seconds_count", "/"] == 2
