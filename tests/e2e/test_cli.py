@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import shlex
@@ -343,10 +344,10 @@ def test_attestation_is_verified_offline(server, tmp_path):
     )
     task_id = submitted.stdout.split()[0].decode()
     attestation, key = tmp_path / "sum.json", tmp_path / "cluster.pem"
-    result = accord(server, "certificate", task_id, "-o", str(attestation))
+    result = accord(server, "attestation", task_id, "-o", str(attestation))
     assert (result.returncode, result.stdout) == (0, b""), result.stderr
-    printed = json.loads(accord(server, "certificate", task_id).stdout)
-    assert printed["key"] == json.loads(attestation.read_bytes())["key"]
+    printed = json.loads(accord(server, "attestation", task_id).stdout)
+    assert printed["payloadType"] == json.loads(attestation.read_bytes())["payloadType"]
     key.write_bytes(accord(server, "key").stdout)
     (tmp_path / "out").write_bytes(b"42\n")
     argv = ("verify", str(attestation), "--output", str(tmp_path / "out"))
@@ -354,9 +355,10 @@ def test_attestation_is_verified_offline(server, tmp_path):
     assert checked.returncode == 0, checked.stderr
     assert b"sum" in checked.stdout
     assert b"no other result confirms it" in checked.stdout
-    attestation.write_bytes(attestation.read_bytes().replace(b'"sum"', b'"sun"'))
+    forged = base64.b64decode(printed["payload"]).replace(b'"sum"', b'"sun"')
+    attestation.write_text(json.dumps({**printed, "payload": base64.b64encode(forged).decode()}))
     assert accord(None, *argv, "--key", str(key)).returncode == 1
-    refused = accord(server, "certificate", "01ARZ3NDEKTSV4RRFFQ69G5FAV")
+    refused = accord(server, "attestation", "01ARZ3NDEKTSV4RRFFQ69G5FAV")
     assert (refused.returncode, refused.stdout) == (1, b"")
 
 

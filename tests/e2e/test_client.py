@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import subprocess
 import sys
 
@@ -129,7 +131,7 @@ def test_importing_it_loads_neither_http_nor_the_rest_of_accord():
 
 def test_result_has_an_attestation_and_cluster_a_public_key(client):
     task = client.run("print(6 * 7)", language="python")
-    assert task.id.encode() in client.attestation(task.id)
+    assert task.id.encode() in base64.b64decode(json.loads(client.attestation(task.id))["payload"])
     assert client.cluster_key().startswith("-----BEGIN PUBLIC KEY-----")
     assert client.cluster_key() == client.cluster_key()
     endless = client.submit("while True: pass", language="python")

@@ -218,11 +218,11 @@ class Client(CourseMethods):
         )
 
     def attestation(self, task_id: str) -> bytes:
-        """Return a newly signed attestation of the task's result. Store the bytes unchanged.
+        """Return a newly signed attestation of the task's result: a DSSE envelope in JSON.
 
         Raises Conflict if the task is not done, or ended without an agreed result.
         """
-        return self._http.request("GET", _task_path(task_id) + "/certificate", repeat=True).content
+        return self._http.request("GET", _task_path(task_id) + "/attestation", repeat=True).content
 
     def cases(self, task_id: str, *, failed: bool = False) -> Iterator[Case]:
         """Yield the results of all test cases, or only the failed ones. ``Task.cases`` holds at most 100."""

@@ -64,9 +64,9 @@ KERNEL_COMMANDS = (
     Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
     Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
     Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
-    Command(_ATTESTATIONS, "certificate", "accord.cli.user.certificates:certificate"),
-    Command(_ATTESTATIONS, "key", "accord.cli.user.certificates:key"),
-    Command(_ATTESTATIONS, "verify", "accord.cli.user.certificates:verify"),
+    Command(_ATTESTATIONS, "attestation", "accord.cli.user.attestations:attestation"),
+    Command(_ATTESTATIONS, "key", "accord.cli.user.attestations:key"),
+    Command(_ATTESTATIONS, "verify", "accord.cli.user.attestations:verify"),
 )
 APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),

@@ -22,10 +22,10 @@ from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError
 from accord.gateway import web
 from accord.gateway.api import (
+    attestations,
     batches,
     blobs,
     cases,
-    certificates,
     cluster,
     dead_letters,
     environments,
@@ -163,7 +163,7 @@ def make_api(
         files,
         blobs,
         cases,
-        certificates,
+        attestations,
         events,
         batches,
         execute,

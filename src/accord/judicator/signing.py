@@ -1,11 +1,12 @@
-"""Ed25519 signing with the cluster's key (the ``Signer`` port), and verification."""
+"""Ed25519 signing with the cluster's key (the ``Signer`` port), verification, and PEM encoding."""
 
 from __future__ import annotations
 
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 
-from accord.core.model.errors import Corrupt
+from accord.core.model.errors import Corrupt, Invalid
 from accord.ports.store import KeyValueStore
 
 SEED_STORE_KEY = "cluster-key"
@@ -40,11 +41,26 @@ def _key_from_seed(seed: bytes) -> Ed25519PrivateKey:
 
 
 def verify(key: bytes, signature: bytes, data: bytes) -> bool:
-    """Return whether ``signature`` is valid for ``data`` under a raw public key. False for a malformed
-    key.
-    """
+    """Return whether the signature of ``data`` is valid for a raw public key. Never raises."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
     except (InvalidSignature, ValueError):
         return False
     return True
+
+
+def public_key_to_pem(key: bytes) -> bytes:
+    """Encode a raw Ed25519 public key as a PEM SubjectPublicKeyInfo."""
+    public_key = Ed25519PublicKey.from_public_bytes(key)
+    return public_key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+
+
+def public_key_from_pem(pem: bytes) -> bytes:
+    """Return the raw key. Raises Invalid unless ``pem`` contains an Ed25519 public key."""
+    try:
+        public_key = load_pem_public_key(pem)
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise Invalid("This is not a public key in PEM format.") from error
+    if not isinstance(public_key, Ed25519PublicKey):
+        raise Invalid("This is not an Ed25519 public key.")
+    return public_key.public_bytes_raw()

@@ -219,15 +219,15 @@ class TaskReadCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def certificate(self, task_id: TaskId) -> bytes:
-        """Issue an attestation of the task's result, and return it as a file.
+    def attestation(self, task_id: TaskId) -> bytes:
+        """Issue an attestation of the task's result, and return it as a DSSE envelope in JSON.
 
         Raises NotFound, NotDone, NoResult if the task has no canonical result, or TooLarge above 1 MiB.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def public_key(self) -> bytes:
-        """Return the raw Ed25519 public key (32 bytes) that verifies attestations."""
+        """Return the PEM-encoded Ed25519 public key that verifies attestations."""
 
 
 @remote(KERNEL_SERVICE)

@@ -88,8 +88,8 @@ class JudicatorStub(Judicator):
     def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
         return self._channel.call(TaskReadCalls.follow, task_id, cursor, wait)
 
-    def certificate(self, task_id: TaskId) -> bytes:
-        return self._channel.call(TaskReadCalls.certificate, task_id)
+    def attestation(self, task_id: TaskId) -> bytes:
+        return self._channel.call(TaskReadCalls.attestation, task_id)
 
     def public_key(self) -> bytes:
         return self._channel.call(TaskReadCalls.public_key)

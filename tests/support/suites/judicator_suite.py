@@ -25,7 +25,7 @@ from accord.apps.problems.model import (
     RejudgeProgress,
     apply_problem,
 )
-from accord.core.lifecycle.certificate import CertifiedPart, check, statement_of
+from accord.core.lifecycle.attestation import AttestedFile, build_statement, verify_attestation
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (
     AlreadyDone,
@@ -86,7 +86,7 @@ from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token, User, hash_token
 from accord.core.scheduling.activity import RunOutcome
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Credit, ExecutorState, Isolation
-from accord.judicator.signing import verify
+from accord.judicator.signing import public_key_from_pem, verify
 from accord.ports.judicator import ClusterStats, Judicator
 from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, LiveInput, ReportResponse
 from accord.ports.store import Chunk, ScoresQuery
@@ -1648,37 +1648,38 @@ class _Attestations:
     ) -> None:
         task_id = self._run_task(judicator, a_result(b"42\n"))
         clock.advance(5)
-        key = judicator.public_key()
-        statement = check(judicator.certificate(task_id), key, verify)
+        key = public_key_from_pem(judicator.public_key())
+        statement = verify_attestation(judicator.attestation(task_id), key, verify)
         task = judicator.get(task_id).task
-        assert statement == statement_of(task, key, clock.now())
-        assert (statement.task, statement.name, statement.agreed) == (task_id, "sum", 1)
-        assert [(run.executor, run.owner) for run in statement.runs] == [("e1", "lab")]
-        assert statement.stdout == CertifiedPart(digest=inline_content(b"42\n").digest, size=3)
+        assert statement == build_statement(task, key, clock.now())
+        assert (statement.task_id, statement.name, statement.agreeing_count) == (task_id, "sum", 1)
+        assert [(run.executor, run.owner) for run in statement.replicas] == [("e1", "lab")]
+        assert statement.stdout == AttestedFile(digest=inline_content(b"42\n").digest, size=3)
 
     def test_the_key_stays_the_same(self, judicator: Judicator) -> None:
-        assert len(judicator.public_key()) == 32
+        assert len(public_key_from_pem(judicator.public_key())) == 32
         assert judicator.public_key() == judicator.public_key()
 
     def test_failed_program_has_an_attestation(self, judicator: Judicator) -> None:
         end = a_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3))
-        data = judicator.certificate(self._run_task(judicator, end))
-        assert check(data, judicator.public_key(), verify).verdict is Verdict.RUNTIME_ERROR
+        data = judicator.attestation(self._run_task(judicator, end))
+        key = public_key_from_pem(judicator.public_key())
+        assert verify_attestation(data, key, verify).verdict is Verdict.RUNTIME_ERROR
 
     def test_task_without_a_result_has_no_attestation(self, judicator: Judicator) -> None:
         with pytest.raises(NotFound):
-            judicator.certificate(UNKNOWN_TASK_ID)
+            judicator.attestation(UNKNOWN_TASK_ID)
         with pytest.raises(NotFound):
-            judicator.certificate(TaskId("../etc/passwd"))
+            judicator.attestation(TaskId("../etc/passwd"))
         (task,) = judicator.add([a_task_request()])
         with pytest.raises(NotDone, match="pending"):
-            judicator.certificate(task.id)
+            judicator.attestation(task.id)
         judicator.cancel(task.id)
         with pytest.raises(NoResult, match="cancelled"):
-            judicator.certificate(task.id)
+            judicator.attestation(task.id)
         bad = Failure(error_class=ErrorClass.BAD_INPUT, message="no zip")
         with pytest.raises(NoResult, match="failed"):
-            judicator.certificate(self._run_task(judicator, bad))
+            judicator.attestation(self._run_task(judicator, bad))
 
 
 def _assert_next_task_skips(

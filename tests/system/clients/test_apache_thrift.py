@@ -4,8 +4,10 @@ IDL are compatible in both directions.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import itertools
+import json
 import math
 import typing
 from collections.abc import Callable, Iterator
@@ -376,12 +378,13 @@ class Examples:
         assert view.status == self.types.Status.SUCCESS
         assert msgpack.decode(view.task)["spec"]["execute"]["command"] == ["/bin/echo", "hello"]
 
-    def certificate(self) -> None:
+    def attestation(self) -> None:
         id_ = self.a_done_task()
-        assert id_.encode() in self.client.certificate(id_)
+        envelope = json.loads(self.client.attestation(id_))
+        assert id_.encode() in base64.b64decode(envelope["payload"])
 
     def public_key(self) -> None:
-        assert len(self.client.public_key()) == 32
+        assert self.client.public_key().startswith(b"-----BEGIN PUBLIC KEY-----")
 
     def explain(self) -> None:
         assert self.client.explain(self.a_task()).endswith(".")

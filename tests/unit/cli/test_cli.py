@@ -44,7 +44,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
 COMMANDS = [
     "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead-letters",
-    "certificate", "key", "verify", "executors", "judicators", "maintain", "doctor", "version", "token",
+    "attestation", "key", "verify", "executors", "judicators", "maintain", "doctor", "version", "token",
     "node", "cluster", "leave",
 ]  # fmt: skip
 

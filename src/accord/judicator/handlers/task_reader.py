@@ -8,7 +8,7 @@ import binascii
 import msgspec
 
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
-from accord.core.lifecycle.certificate import MOST, canonical, statement_of, written
+from accord.core.lifecycle.attestation import MAX_ATTESTATION_BYTES, build_statement, sign_statement
 from accord.core.lifecycle.status import displayed_replica, status_of
 from accord.core.model.errors import Invalid, NotFound, TooLarge
 from accord.core.model.ids import TaskId
@@ -17,6 +17,7 @@ from accord.core.model.result import Content
 from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
 from accord.judicator.context import JudicatorContext
+from accord.judicator.signing import public_key_to_pem
 from accord.judicator.state.task_updater import output_streams
 from accord.ports.judicator import TaskReadCalls, TaskUpdates, TaskView
 from accord.ports.nodes import Signer
@@ -203,18 +204,17 @@ class TaskReader(TaskReadCalls):
             return b""
 
     def public_key(self) -> bytes:
-        return self._signer.public_key
+        return public_key_to_pem(self._signer.public_key)
 
-    def certificate(self, task_id: TaskId) -> bytes:
-        """Return the task's signed attestation as a file. Raises NotFound, NotDone, NoResult or TooLarge."""
+    def attestation(self, task_id: TaskId) -> bytes:
+        """Return the task's attestation. Raises NotFound, NotDone, NoResult or TooLarge."""
         task = self.load_task(task_id)
-        key = self._signer.public_key
-        statement = statement_of(task, key, self._store.now())
-        data = written(statement, key, self._signer.sign(canonical(statement)))
-        if len(data) > MOST:
+        statement = build_statement(task, self._signer.public_key, self._store.now())
+        data = sign_statement(statement, self._signer.sign)
+        if len(data) > MAX_ATTESTATION_BYTES:
             raise TooLarge(
-                f"The attestation of the task would have {len(data)} bytes; at most {MOST} are "
-                "allowed. Compare or keep fewer files.",
-                limit=MOST,
+                f"The attestation would be {len(data)} bytes, over the limit of "
+                f"{MAX_ATTESTATION_BYTES}. Use fewer output files.",
+                limit=MAX_ATTESTATION_BYTES,
             )
         return data

@@ -17,7 +17,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.replica import Stage
 from accord.core.model.spec import Assimilation
 from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR, WebhookAssimilator
-from accord.judicator.signing import StoreSigner, verify
+from accord.judicator.signing import StoreSigner, public_key_from_pem, verify
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.suites.batch_suite import a_sweep
 
@@ -86,7 +86,7 @@ def test_task_completion_is_delivered_once_and_signed(
     )
     signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
     signature = base64.b64decode(headers["webhook-signature"].removeprefix("v1a,"))
-    assert verify(world.judicator.public_key(), signature, signed)
+    assert verify(public_key_from_pem(world.judicator.public_key()), signature, signed)
 
 
 @pytest.mark.parametrize("answer", [500, 404, 302])

@@ -176,7 +176,7 @@ def _read(asked: LeakScenario, path: str) -> str:
 
 def test_no_route_leaks_hidden_cases_to_a_submitter(asked: LeakScenario) -> None:
     paths = _paths(asked)
-    assert f"/api/v1/tasks/{asked.ids['task_id'][0]}/certificate" in paths
+    assert f"/api/v1/tasks/{asked.ids['task_id'][0]}/attestation" in paths
     assert len(paths) > 50
     for path in paths:
         body = _read(asked, path)

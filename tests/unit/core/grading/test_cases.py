@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from accord.core.grading.cases import combine_case_results, points_per_case, score_of
-from accord.core.lifecycle.certificate import result_digest
+from accord.core.lifecycle.attestation import result_digest
 from accord.core.lifecycle.transitioner import delay_bound
 from accord.core.lifecycle.validator import replicas_agree
 from accord.core.model.limits import Limits

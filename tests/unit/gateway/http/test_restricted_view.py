@@ -25,7 +25,7 @@ def test_the_calls_about_machines_are_hidden():
         *(
             "activity",
             "backlog",
-            "certificate",
+            "attestation",
             "credit",
             "cluster_stats",
             "judicators",

@@ -11,7 +11,7 @@ import msgspec
 from markupsafe import Markup
 
 from accord.core.grading.checks import Check
-from accord.core.lifecycle import certificate
+from accord.core.lifecycle.attestation import agreeing_replicas
 from accord.core.lifecycle.status import (
     Reason,
     displayed_replica,
@@ -280,7 +280,7 @@ class AttestationSummary(msgspec.Struct, frozen=True):
 
 def _attestation_summary(task: Task) -> AttestationSummary | None:
     """Return None if the task has no result to attest."""
-    agreeing = certificate.agreed_by(task)
+    agreeing = agreeing_replicas(task)
     if not agreeing:
         return None
     return AttestationSummary(
@@ -289,5 +289,5 @@ def _attestation_summary(task: Task) -> AttestationSummary | None:
         majority=quorum_of(task) // 2 + 1,
         executors=tuple(dict.fromkeys(r.executor for r in agreeing if r.executor)),
         compared_on=task.compared_by,
-        href=f"{API_PREFIX}/tasks/{task.id}/certificate",
+        href=f"{API_PREFIX}/tasks/{task.id}/attestation",
     )
