@@ -353,7 +353,7 @@ class Client(CourseMethods):
         return Executor.from_json(self._http.json("POST", path))
 
     def pools(self) -> Sequence[Mapping[str, Any]]:
-        """Return the executor pools, each with its desired size (``wanted``) and latest ``decisions``."""
+        """Return the executor pools, each with its ``desired_size`` and latest ``decisions``."""
         pools: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/pools", repeat=True)[
             "items"
         ]
