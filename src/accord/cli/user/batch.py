@@ -143,7 +143,7 @@ def submit(
     batch_fields = without_none(
         name=options.name or None,
         labels=options.labels or None,
-        finish=reduce_task and batch_params.with_output_patterns(reduce_task, reduce_output_files),
+        reduce=reduce_task and batch_params.with_output_patterns(reduce_task, reduce_output_files),
         open=open_ or None,
         key=options.idempotency_key or fresh_key(),
     )

@@ -79,6 +79,22 @@ class MapJob(msgspec.Struct, frozen=True, kw_only=True):
     argument: str
 
 
+@contextmanager
+def errors_exit_255() -> Iterator[None]:
+    """Re-raise errors as CliError with exit code 255, so that they are not read as a count of failed jobs.
+
+    Usage errors keep their exit code.
+    """
+    try:
+        yield
+    except CliError as error:
+        code = EXIT_USAGE if error.exit_code == EXIT_USAGE else EXIT_OTHER_ERROR
+        raise CliError(str(error), code) from error
+    except (FileNotFoundError, IsADirectoryError, PermissionError) as error:
+        raise CliError(f"{error.filename}: {error.strerror}", EXIT_OTHER_ERROR) from error
+
+
+@errors_exit_255()
 @with_task_options()
 def map_(
     command: Annotated[
@@ -145,23 +161,22 @@ def map_(
       accord map main.cpp 10 20 30 --wall 10
     """
     clock = SystemClock()
-    with errors_exit_255():
-        patterns = options.fields.get("outputs")
-        check_download_options(patterns, output_dir, force=force)
-        if options.idempotency_key is not None:
-            raise CliError(
-                "accord map cannot resume a run. To use --idempotency-key, use accord batch submit.",
-                EXIT_USAGE,
-            )
-        explicit_arguments = _explicit_arguments(arguments or [])
-        if explicit_arguments is None and options.stdin == "-":
-            raise CliError(
-                "stdin cannot be both the arguments and the input. Put the input into a file.",
-                EXIT_USAGE,
-            )
-        task = build_base_task(command, options)
-        source = ArgumentReader(explicit_arguments)
-    with errors_exit_255(), connect(url, token) as client:
+    patterns = options.fields.get("outputs")
+    check_download_options(patterns, output_dir, force=force)
+    if options.idempotency_key is not None:
+        raise CliError(
+            "accord map cannot resume a run. To use --idempotency-key, use accord batch submit.",
+            EXIT_USAGE,
+        )
+    explicit_arguments = _explicit_arguments(arguments or [])
+    if explicit_arguments is None and options.stdin == "-":
+        raise CliError(
+            "stdin cannot be both the arguments and the input. Put the input into a file.",
+            EXIT_USAGE,
+        )
+    task = build_base_task(command, options)
+    source = ArgumentReader(explicit_arguments)
+    with connect(url, token) as client:
         batch_fields = resolve_dependency_ids(client, batch_level_fields(options))
         batch_fields |= {
             "name": options.name or default_batch_name(command),
@@ -182,21 +197,6 @@ def map_(
         window = jobs or DEFAULT_MAX_IN_FLIGHT
         run = MapRunner(in_flight, writer, clock, window=window, keep_order=keep_order, halt=halt)
         raise Exit(run_or_cancel(run, in_flight, source, progress))
-
-
-@contextmanager
-def errors_exit_255() -> Iterator[None]:
-    """Re-raise errors as CliError with exit code 255, so that they are not read as a count of failed jobs.
-
-    Usage errors keep their exit code.
-    """
-    try:
-        yield
-    except CliError as error:
-        code = EXIT_USAGE if error.exit_code == EXIT_USAGE else EXIT_OTHER_ERROR
-        raise CliError(str(error), code) from error
-    except (FileNotFoundError, IsADirectoryError, PermissionError) as error:
-        raise CliError(f"{error.filename}: {error.strerror}", EXIT_OTHER_ERROR) from error
 
 
 def _explicit_arguments(arguments: list[str]) -> list[str] | None:
