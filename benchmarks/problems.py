@@ -119,7 +119,9 @@ def main(problem_count: int) -> None:
         with start_server(data=data) as (url, _), Client(url, timeout=120) as client:
 
             def get_page(path: str) -> Callable[[], object]:
-                return lambda: client._http.request("GET", path, repeat=True).content  # any path
+                return lambda: (
+                    client._http.request("GET", path, idempotent=True).content
+                )  # any path
 
             api = "/api/v1/problems"
             print_latency("the first 50", get_page(api))

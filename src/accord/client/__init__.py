@@ -41,7 +41,7 @@ from accord.client.model import (
 )
 from accord.client.problems.kattis import read_package
 from accord.client.specs import spec
-from accord.client.transport import fresh_key
+from accord.client.transport import new_idempotency_key
 
 if TYPE_CHECKING:
     from accord.client.async_client import AsyncClient
@@ -73,8 +73,8 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Unreachable",
-    "fresh_key",
     "load_cases",
+    "new_idempotency_key",
     "read_package",
     "spec",
 ]

@@ -18,7 +18,7 @@ from accord.client.specs import EnvValue, Source, UploadRef, spec
 from accord.client.transport import (
     LONG_POLL_SECONDS,
     Transport,
-    fresh_key,
+    new_idempotency_key,
     paginate,
     wait_until_done,
 )
@@ -121,14 +121,14 @@ class Client(CourseMethods):
             redundancy=redundancy,
             **extra_fields,
         )
-        headers = {"Idempotency-Key": key or fresh_key()}
+        headers = {"Idempotency-Key": key or new_idempotency_key()}
         options = {
             "headers": headers,
             "json": self._http.shrink_to_fit(document),
             "extra_time": wait,
         }
         path = "/api/v1/tasks" + (f"?wait={wait:g}" if wait > 0 else "")
-        return Task.from_json(self._http.json("POST", path, repeat=True, **options))
+        return Task.from_json(self._http.json("POST", path, idempotent=True, **options))
 
     def upload_if_large(self, value: str | bytes | UploadRef) -> bytes | UploadRef:
         """Return a value for a task's content field, uploading it first if it exceeds 1 MiB."""
@@ -175,7 +175,7 @@ class Client(CourseMethods):
     def get(self, task_id: str, wait: float = 0.0) -> Task:
         """Return a task. With ``wait``, block until it is done, for at most that many seconds."""
         path = _task_path(task_id) + (f"?wait={wait:g}" if wait > 0 else "")
-        return Task.from_json(self._http.json("GET", path, repeat=True, extra_time=wait))
+        return Task.from_json(self._http.json("GET", path, idempotent=True, extra_time=wait))
 
     def wait(self, task_id: str, timeout: float | None = None) -> Task:
         """Wait until a task is done and return it. Raises TimeoutError after ``timeout`` seconds."""
@@ -183,7 +183,7 @@ class Client(CourseMethods):
 
     def cancel(self, task_id: str) -> Task:
         """Cancel a task and return it, ``cancelling`` or ``cancelled``. Raises Conflict if it is done."""
-        return Task.from_json(self._http.json("DELETE", _task_path(task_id), repeat=True))
+        return Task.from_json(self._http.json("DELETE", _task_path(task_id), idempotent=True))
 
     def retry(self, task_id: str, **changes: Any) -> Task:
         """Submit a copy of a task and return the new task.
@@ -197,7 +197,7 @@ class Client(CourseMethods):
     def dead_letters(self) -> Sequence[Mapping[str, Any]]:
         """Return the groups of dead letters: ``name``, ``count``, ``failure_message`` and ``latest``."""
         groups: Sequence[Mapping[str, Any]] = self._http.json(
-            "GET", "/api/v1/dead-letters", repeat=True
+            "GET", "/api/v1/dead-letters", idempotent=True
         )["items"]
         return groups
 
@@ -209,12 +209,12 @@ class Client(CourseMethods):
 
     def purge(self, task_id: str) -> None:
         """Permanently delete a task that is done."""
-        self._http.request("POST", _task_path(task_id) + "/purge", repeat=False)
+        self._http.request("POST", _task_path(task_id) + "/purge", idempotent=False)
 
     def explain(self, task_id: str) -> str:
         """Return an explanation of the task's status and of what happens next."""
         return str(
-            self._http.json("GET", _task_path(task_id) + "/explain", repeat=True)["explanation"]
+            self._http.json("GET", _task_path(task_id) + "/explain", idempotent=True)["explanation"]
         )
 
     def attestation(self, task_id: str) -> bytes:
@@ -222,14 +222,18 @@ class Client(CourseMethods):
 
         Raises Conflict if the task is not done, or ended without an agreed result.
         """
-        return self._http.request("GET", _task_path(task_id) + "/attestation", repeat=True).content
+        return self._http.request(
+            "GET", _task_path(task_id) + "/attestation", idempotent=True
+        ).content
 
     def cases(self, task_id: str, *, failed: bool = False) -> Iterator[Case]:
         """Yield the results of all test cases, or only the failed ones. ``Task.cases`` holds at most 100."""
         after: int | None = 0
         while after is not None:
             query = {"after": after, "failed": failed}
-            page = self._http.json("GET", f"{_task_path(task_id)}/cases", repeat=True, params=query)
+            page = self._http.json(
+                "GET", f"{_task_path(task_id)}/cases", idempotent=True, params=query
+            )
             yield from map(Case.from_json, page["items"])
             after = page["next"]
 
@@ -243,7 +247,7 @@ class Client(CourseMethods):
         query = "" if replica is None else f"?replica={replica}"
         path = f"{_task_path(task_id)}/files/{quote(name)}{query}"
         try:
-            return self._http.request("GET", path, repeat=True, headers=headers).content
+            return self._http.request("GET", path, idempotent=True, headers=headers).content
         except AccordClientError as error:
             if start and error.status == 416:  # the offset is at or past the end of the file
                 return b""
@@ -283,13 +287,13 @@ class Client(CourseMethods):
     def count(self, **filters: Any) -> int:
         """Count the tasks that match the filters of ``list``. From 10,000 on, this is a lower bound."""
         query = {**filters, "limit": 1}
-        return int(self._http.json("GET", "/api/v1/tasks", repeat=True, params=query)["total"])
+        return int(self._http.json("GET", "/api/v1/tasks", idempotent=True, params=query)["total"])
 
     # -- environments ----------------------------------------------------------------------
 
     def environments(self) -> Sequence[Mapping[str, Any]]:
         """Return your environments, each with ``name``, ``python``, ``size`` and ``sha256``."""
-        page = self._http.json("GET", _ENVIRONMENTS_PATH, repeat=True)
+        page = self._http.json("GET", _ENVIRONMENTS_PATH, idempotent=True)
         environments: Sequence[Mapping[str, Any]] = page["items"]
         return environments
 
@@ -309,42 +313,44 @@ class Client(CourseMethods):
         """
         document = {**self.upload(archive), "python": python, "interpreter": interpreter}
         path = f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}"
-        self._http.json("PUT", path, repeat=True, json=document)
+        self._http.json("PUT", path, idempotent=True, json=document)
 
     def delete_environment(self, name: str) -> None:
         """Delete an environment. Existing tasks that use it are not affected."""
-        self._http.request("DELETE", f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}", repeat=False)
+        self._http.request(
+            "DELETE", f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}", idempotent=False
+        )
 
     # -- the cluster -----------------------------------------------------------------------
 
     def executors(self) -> Sequence[Executor]:
         """Return all known executors."""
-        page = self._http.json("GET", "/api/v1/executors", repeat=True)
+        page = self._http.json("GET", "/api/v1/executors", idempotent=True)
         return [Executor.from_json(item) for item in page["items"]]
 
     def languages(self) -> Sequence[str]:
         """Return the languages that at least one executor can run now."""
-        languages = self._http.json("GET", "/api/v1/languages", repeat=True)["items"]
+        languages = self._http.json("GET", "/api/v1/languages", idempotent=True)["items"]
         return [language["name"] for language in languages if language["executors"]]
 
     def credit(self) -> Mapping[str, Mapping[str, float]]:
         """Return the credit of ``users`` and of the ``owners`` of executors. Only administrators see all."""
-        response = self._http.json("GET", "/api/v1/credit", repeat=True)
+        response = self._http.json("GET", "/api/v1/credit", idempotent=True)
         return response if isinstance(response, Mapping) else {}
 
     def storage(self) -> Mapping[str, Any]:
         """Return your storage usage and quota in bytes. Administrators see all users in ``items``."""
-        usage: Mapping[str, Any] = self._http.json("GET", "/api/v1/storage", repeat=True)
+        usage: Mapping[str, Any] = self._http.json("GET", "/api/v1/storage", idempotent=True)
         return usage
 
     def judicators(self) -> Sequence[Judicator]:
         """Return all judicators."""
-        page = self._http.json("GET", "/api/v1/judicators", repeat=True)
+        page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [Judicator.from_json(item) for item in page["items"]]
 
     def servers(self) -> Sequence[Server]:
         """Return the cluster's etcd and MongoDB members. A single-machine server has none."""
-        page = self._http.json("GET", "/api/v1/judicators", repeat=True)
+        page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [Server.from_json(item) for item in page["servers"]]
 
     def control_executor(self, executor: str, action: str) -> Executor:
@@ -354,35 +360,35 @@ class Client(CourseMethods):
 
     def pools(self) -> Sequence[Mapping[str, Any]]:
         """Return the executor pools, each with its ``desired_size`` and latest ``decisions``."""
-        pools: Sequence[Mapping[str, Any]] = self._http.json("GET", "/api/v1/pools", repeat=True)[
-            "items"
-        ]
+        pools: Sequence[Mapping[str, Any]] = self._http.json(
+            "GET", "/api/v1/pools", idempotent=True
+        )["items"]
         return pools
 
     def pool(self, name: str) -> Mapping[str, Any]:
         """Return an executor pool by name."""
         path = f"/api/v1/pools/{quote(name, safe='')}"
-        pool: Mapping[str, Any] = self._http.json("GET", path, repeat=True)
+        pool: Mapping[str, Any] = self._http.json("GET", path, idempotent=True)
         return pool
 
     def pin_pool_size(self, name: str, size: int | None) -> Mapping[str, Any]:
         """Pin a pool to a number of executors. None resumes autoscaling."""
         path = f"/api/v1/pools/{quote(name, safe='')}/pinned-size"
         method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
-        pool: Mapping[str, Any] = self._http.json(method, path, repeat=True)
+        pool: Mapping[str, Any] = self._http.json(method, path, idempotent=True)
         return pool
 
     def cluster_key(self) -> str:
         """Return the PEM public key that verifies attestations. It never changes."""
-        return self._http.request("GET", "/api/v1/key", repeat=True).text
+        return self._http.request("GET", "/api/v1/key", idempotent=True).text
 
     def mcp(self, message: str) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification."""
         body: dict[str, Any] = {
             "content": message.encode(),
-            "headers": {"Idempotency-Key": fresh_key()},
+            "headers": {"Idempotency-Key": new_idempotency_key()},
         }
-        return self._http.request("POST", "/mcp", repeat=True, extra_time=60.0, **body).text
+        return self._http.request("POST", "/mcp", idempotent=True, extra_time=60.0, **body).text
 
     def health(self) -> Mapping[str, Any]:
         """Return the health of the gateway and its judicator. The request is not retried."""

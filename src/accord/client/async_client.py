@@ -105,10 +105,10 @@ class _LoopSocket(socket.socket):
             _await_from_greenlet(_with_timeout(self._timeout_seconds, ready))
 
 
-class _LoopTlsSocket(_LoopSocket, ssl.SSLSocket):  # type: ignore[misc]  # wider signatures
+class _LoopTlsSocket(_LoopSocket, ssl.SSLSocket):
     """A TLS socket that waits on the event loop."""
 
-    def do_handshake(self, *_: Any) -> None:  # type: ignore[override]  # it never blocks
+    def do_handshake(self, *_: Any) -> None:
         try:
             self._call_when_ready(super().do_handshake)
         except asyncio.CancelledError:

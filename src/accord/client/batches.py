@@ -14,7 +14,7 @@ from accord.client.specs import to_json_value
 from accord.client.transport import (
     MAX_REQUEST_BYTES,
     Transport,
-    fresh_key,
+    new_idempotency_key,
     paginate,
     wait_until_done,
 )
@@ -78,7 +78,10 @@ class BatchMethods:
         if tasks and len(json.dumps(body)) > MAX_REQUEST_BYTES:
             return self.stream_batch(key=key, **body)
         return self._request_batch(
-            "POST", _BATCHES_PATH, headers={"Idempotency-Key": key or fresh_key()}, json=body
+            "POST",
+            _BATCHES_PATH,
+            headers={"Idempotency-Key": key or new_idempotency_key()},
+            json=body,
         )
 
     def stream_batch(
@@ -97,7 +100,7 @@ class BatchMethods:
         If the connection breaks, a re-iterable ``tasks`` such as a list is sent again. A one-shot iterator
         raises Unreachable: call again with the same ``key`` and tasks, and no task runs twice.
         """
-        key = key or fresh_key()
+        key = key or new_idempotency_key()
         query = _stream_query(name=name, labels=labels, reduce=reduce, open=open, **extra_fields)
         if len(quote(query.get("reduce", ""))) > _MAX_REDUCE_TASK_QUERY_BYTES:
             batch = self.create_batch(
@@ -143,7 +146,7 @@ class BatchMethods:
         batch = self._request_batch(
             "POST",
             path,
-            repeat=is_reiterable,
+            idempotent=is_reiterable,
             params=query,
             headers={"Content-Type": _NDJSON_CONTENT_TYPE, **headers},
             content=body,
@@ -198,7 +201,7 @@ class BatchMethods:
 
     def purge_batch(self, batch_id: str) -> None:
         """Permanently delete a batch that is done, with its tasks."""
-        self._http.request("POST", _batch_path(batch_id) + "/purge", repeat=False)
+        self._http.request("POST", _batch_path(batch_id) + "/purge", idempotent=False)
 
     def batch_results(self, batch_id: str, after: str = "") -> Iterator[dict[str, Any]]:
         """Yield one result per task in index order, including unfinished tasks.
@@ -247,9 +250,9 @@ class BatchMethods:
         yield from self._http.resume_stream(resume, lambda batch: batch.done)
 
     def _request_batch(
-        self, method: str, path: str, *, repeat: bool = True, **options: Any
+        self, method: str, path: str, *, idempotent: bool = True, **options: Any
     ) -> Batch:
-        return Batch.from_json(self._http.json(method, path, repeat=repeat, **options))
+        return Batch.from_json(self._http.json(method, path, idempotent=idempotent, **options))
 
 
 def _check_all_arrived(batch: Batch, expected_total: int) -> None:

@@ -93,17 +93,17 @@ class Transport:
         method: str,
         path: str,
         *,
-        repeat: bool,
+        idempotent: bool,
         extra_time: float = 0.0,
         expected: int = 200,
         **options: Any,
     ) -> Response:
-        """Send a request. ``repeat`` says that it is idempotent and may be retried.
+        """Send a request. An ``idempotent`` one is retried.
 
         ``extra_time`` is added to the timeout, in seconds. Raises an AccordClientError unless the status
         is 2xx or ``expected``.
         """
-        for delay in RETRY_DELAYS_SECONDS if repeat else ():
+        for delay in RETRY_DELAYS_SECONDS if idempotent else ():
             try:
                 return self._request_once(method, path, extra_time, expected, options)
             except (Unreachable, Unavailable):
@@ -198,7 +198,7 @@ class Transport:
 
     def _upload_offset(self, path: str) -> int | None:
         """Return the number of bytes of a blob that the gateway has, or None if it is complete."""
-        response = self.request("HEAD", path, repeat=True, expected=404)
+        response = self.request("HEAD", path, idempotent=True, expected=404)
         return None if response.status != 404 else int(response.headers.get("Upload-Offset", 0))
 
     def _upload_from(self, path: str, content: IO[bytes], start: int, size: int) -> None:
@@ -208,14 +208,14 @@ class Transport:
         self.request(
             "PUT",
             path,
-            repeat=False,
+            idempotent=False,
             extra_time=size / _MIN_STORE_BYTES_PER_SECOND,
             headers=headers,
             content=iter(lambda: content.read(_CHUNK_BYTES), b""),
         )
 
-    def json(self, method: str, path: str, *, repeat: bool = False, **options: Any) -> Any:
-        response = self.request(method, path, repeat=repeat, **options)
+    def json(self, method: str, path: str, *, idempotent: bool = False, **options: Any) -> Any:
+        response = self.request(method, path, idempotent=idempotent, **options)
         try:
             return json.loads(response.content)
         except ValueError as error:
@@ -272,7 +272,7 @@ def wait_until_done(
             raise TimeoutError(f"{type(current).__name__} {resource_id} is still {current.status}.")
 
 
-def fresh_key() -> str:
+def new_idempotency_key() -> str:
     """Return a random idempotency key."""
     return base64.b32encode(os.urandom(20)).decode()
 
@@ -285,7 +285,7 @@ def paginate(
     remaining = limit
     while remaining is None or remaining > 0:
         size = 100 if remaining is None else min(100, remaining)
-        page = http.json("GET", path, repeat=True, params={**query, "limit": size})
+        page = http.json("GET", path, idempotent=True, params={**query, "limit": size})
         yield from page["items"]
         remaining = None if remaining is None else remaining - len(page["items"])
         if not page.get("next"):

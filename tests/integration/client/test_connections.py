@@ -194,7 +194,7 @@ def proxy(server, monkeypatch) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def certificate(server, tmp_path) -> Path:
+def certificate(server: Server, tmp_path: Path) -> Path:
     """Make the server use TLS as gateway.invalid, and return its self-signed certificate."""
     key, path = ec.generate_private_key(ec.SECP256R1()), tmp_path / "gateway.pem"
     name = x509.Name.from_rfc4514_string("CN=gateway.invalid")

@@ -35,7 +35,7 @@ from accord.cli.output import print_fields, print_json, print_json_lines, print_
 from accord.cli.progress import batch_progress, create_progress_display, format_rate
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user import batch_params
-from accord.client import AccordClientError, Batch, Client, Unreachable, fresh_key
+from accord.client import AccordClientError, Batch, Client, Unreachable, new_idempotency_key
 from accord.client.batches import flatten_result
 from accord.clock import SystemClock
 from accord.core.model.units import format_duration
@@ -145,7 +145,7 @@ def submit(
         labels=options.labels or None,
         reduce=reduce_task and batch_params.with_output_patterns(reduce_task, reduce_output_files),
         open=open_ or None,
-        key=options.idempotency_key or fresh_key(),
+        key=options.idempotency_key or new_idempotency_key(),
     )
     parameters = batch_params.parse_parameters(param or ()) or None
     sweep = without_none(parameters=parameters, csv=_read_utf8(csv), cushion=cushion)

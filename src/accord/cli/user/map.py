@@ -36,7 +36,7 @@ from accord.cli.user.download import (
     save_output_files,
 )
 from accord.cli.user.run import describe_outcome
-from accord.client import AccordClientError, Batch, Client, Task, fresh_key
+from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.model import UNFINISHED_STATUSES
 from accord.client.specs import to_json_value
@@ -382,7 +382,7 @@ class InFlightJobs:
         self._build_task = build_task
         self._create_request: dict[str, Any] = {
             "open": True,
-            "key": fresh_key(),
+            "key": new_idempotency_key(),
             **(batch_fields or {}),
         }
         self._batch: Batch | None = None

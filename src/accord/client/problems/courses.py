@@ -16,9 +16,9 @@ class CourseMethods(ProblemMethods):
 
     def courses(self) -> Sequence[Mapping[str, Any]]:
         """Return the courses that you are in or teach."""
-        courses: Sequence[Mapping[str, Any]] = self._http.json("GET", _COURSES_PATH, repeat=True)[
-            "items"
-        ]
+        courses: Sequence[Mapping[str, Any]] = self._http.json(
+            "GET", _COURSES_PATH, idempotent=True
+        )["items"]
         return courses
 
     def update_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
@@ -28,13 +28,13 @@ class CourseMethods(ProblemMethods):
         Omitted fields are unchanged.
         """
         course: Mapping[str, Any] = self._http.json(
-            "PUT", _course_path(name), repeat=True, json=fields
+            "PUT", _course_path(name), idempotent=True, json=fields
         )
         return course
 
     def delete_course(self, name: str) -> None:
         """Delete a course. Its members' submissions are kept."""
-        self._http.request("DELETE", _course_path(name), repeat=False)
+        self._http.request("DELETE", _course_path(name), idempotent=False)
 
     def add_people(
         self, course: str, people: Sequence[str], *, reissue_tokens: bool = False
@@ -54,14 +54,14 @@ class CourseMethods(ProblemMethods):
     def course_scores(self, course: str, problem: str = "") -> Mapping[str, Any]:
         """Return a course's scoreboard: users by problem, or by test case if ``problem`` is given."""
         path, query = f"{_course_path(course)}/scores", {"problem": problem}
-        scores: Mapping[str, Any] = self._http.json("GET", path, repeat=True, params=query)
+        scores: Mapping[str, Any] = self._http.json("GET", path, idempotent=True, params=query)
         return scores
 
     def course_scores_csv(self, course: str, problem: str = "") -> str:
         """Return the scoreboard of ``course_scores`` as CSV."""
         query = {"problem": problem, "format": "csv"}
         path = f"{_course_path(course)}/scores"
-        return self._http.request("GET", path, repeat=True, params=query).text
+        return self._http.request("GET", path, idempotent=True, params=query).text
 
 
 def _course_path(name: str) -> str:

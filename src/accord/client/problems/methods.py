@@ -9,7 +9,7 @@ from urllib.parse import quote
 from accord.client.batches import STORE_TIMEOUT_SECONDS, BatchMethods, TaskLine
 from accord.client.model import Batch, Problem, Score, Task
 from accord.client.specs import Source, UploadRef, spec
-from accord.client.transport import fresh_key, paginate
+from accord.client.transport import new_idempotency_key, paginate
 
 _PROBLEMS_PATH = "/api/v1/problems"
 
@@ -44,7 +44,7 @@ class ProblemMethods(BatchMethods):
 
     def delete_problem(self, name: str) -> None:
         """Delete a problem. Its submissions are kept."""
-        self._http.request("DELETE", _problem_path(name), repeat=False)
+        self._http.request("DELETE", _problem_path(name), idempotent=False)
 
     def submit_to(
         self,
@@ -62,9 +62,9 @@ class ProblemMethods(BatchMethods):
         The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict.
         """
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
-        options = {"headers": {"Idempotency-Key": key or fresh_key()}, "json": document}
+        options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}
         path = f"{_problem_path(problem)}/submissions"
-        return Task.from_json(self._http.json("POST", path, repeat=True, **options))
+        return Task.from_json(self._http.json("POST", path, idempotent=True, **options))
 
     def submit_all_to(
         self, problem: str, programs: Iterable[TaskLine], *, key: str | None = None
@@ -72,7 +72,7 @@ class ProblemMethods(BatchMethods):
         """Submit any number of programs as a batch: each as ``{"language": …, "source": …}``. Broken
         connections are treated as by ``stream_batch``.
         """
-        headers = {"Idempotency-Key": key or fresh_key()}
+        headers = {"Idempotency-Key": key or new_idempotency_key()}
         return self._post_task_stream(
             f"{_problem_path(problem)}/submissions", programs, {}, headers
         )
@@ -88,7 +88,7 @@ class ProblemMethods(BatchMethods):
 
     def scores(self, problem: str) -> Sequence[Score]:
         """Return each user's score on a problem."""
-        page = self._http.json("GET", f"{_problem_path(problem)}/scores", repeat=True)
+        page = self._http.json("GET", f"{_problem_path(problem)}/scores", idempotent=True)
         return [Score.from_json(item) for item in page["items"]]
 
     def rejudge(self, problem: str, user: str | None = None) -> Batch:
@@ -99,7 +99,7 @@ class ProblemMethods(BatchMethods):
         return self._request_batch("POST", f"{_problem_path(problem)}/rejudge", json={"user": user})
 
     def _request_problem(self, method: str, path: str, **options: Any) -> Problem:
-        return Problem.from_json(self._http.json(method, path, repeat=True, **options))
+        return Problem.from_json(self._http.json(method, path, idempotent=True, **options))
 
 
 def _problem_path(name: str) -> str:
