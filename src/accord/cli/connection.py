@@ -68,7 +68,7 @@ def find_task_or_batch(client: Client, reference: str) -> Task | Batch:
         case [_, _] if reference != "last":
             raise CliError(f"{reference} matches a task and a batch. Give more of the id.")
         case [Task() as task, Batch() as batch] if (
-            task.batch == batch.id or task.id == batch.finish_task
+            task.batch == batch.id or task.id == batch.reduce_task
         ):
             return batch
     # Ids sort by creation time, so this picks the newer one.
