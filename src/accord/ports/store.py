@@ -75,7 +75,7 @@ class RecordKind(StrEnum):
     CREDIT = "credit"
     USER = "user"
     TOKEN = "token"  # a record kind, not a secret
-    KEPT = "kept"
+    KEY_VALUE = "key_value"
 
 
 class KeyValue(msgspec.Struct, frozen=True, kw_only=True):

@@ -333,5 +333,5 @@ _RESTORERS: Mapping[RecordKind, Callable[[Store, bytes], object]] = {
     RecordKind.CREDIT: lambda store, document: store.add_credit(_read_credit(document)),
     RecordKind.USER: lambda store, document: store.put_user(_read_user(document)),
     RecordKind.TOKEN: _put_token,
-    RecordKind.KEPT: _put_key_value,
+    RecordKind.KEY_VALUE: _put_key_value,
 }

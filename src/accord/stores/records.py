@@ -55,11 +55,11 @@ class Table(NamedTuple):
 
 
 EXECUTORS = Table("executors", ("name",), ("last_report", "document"))
-RELIABILITY = Table("reliability", ("executor", "class"), ("document",))
+RELIABILITY = Table("reliability", ("executor", "task_class"), ("document",))
 CREDIT = Table("credit", ("kind", "name"), ("amount",))
 USERS = Table("users", ("name",), ("document",))
 TOKENS = Table("tokens", ("id",), ("hash", "created", "document"), order=("created",))
-KEY_VALUES = Table("kept", ("name",), ("value",))
+KEY_VALUES = Table("key_values", ("name",), ("value",))
 
 
 class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
@@ -238,7 +238,7 @@ def dump_records(scan: Callable[[Table], Iterable[Row]]) -> Iterator[Record]:
     yield from (Record(RecordKind.USER, row[-1]) for row in scan(USERS))
     yield from (Record(RecordKind.TOKEN, row[-1]) for row in scan(TOKENS))
     for name, value in scan(KEY_VALUES):
-        yield Record(RecordKind.KEPT, encode(KeyValue(name=name, value=value)))
+        yield Record(RecordKind.KEY_VALUE, encode(KeyValue(name=name, value=value)))
 
 
 def credit_rows(credit: Credit) -> list[Row]:

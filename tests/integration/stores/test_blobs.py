@@ -174,7 +174,7 @@ class TestGridBlobs(BlobsSuite):
         cls.replica_set = replica_set
 
     def setup_method(self):
-        for name in ("files", "chunks", "begun"):
+        for name in ("files", "chunks", "uploads"):
             self.collection(name).delete_many({})
         super().setup_method()
 
@@ -185,13 +185,13 @@ class TestGridBlobs(BlobsSuite):
         return GridFsBlobStore(self.replica_set.client, clock, "store", server_time=clock.now)
 
     def documents(self):
-        return {n: self.collection(n).count_documents({}) for n in ("files", "chunks", "begun")}
+        return {n: self.collection(n).count_documents({}) for n in ("files", "chunks", "uploads")}
 
     def test_a_blob_is_stored_once(self):
         for _ in range(2):
             self.put(b"x" * (2 * MIB + 1))
             self.put(b"small")
-        assert self.documents() == {"files": 2, "chunks": 6, "begun": 0}
+        assert self.documents() == {"files": 2, "chunks": 6, "uploads": 0}
 
     def test_no_document_is_over_a_mebibyte(self):
         self.put(b"x" * (2 * MIB + 1))
@@ -212,11 +212,11 @@ class TestGridBlobs(BlobsSuite):
             CrashingBlobs(
                 self.replica_set.client, self.clock, "store", server_time=self.clock.now
             ).put([data])
-        assert self.documents() == {"files": 0, "chunks": 6, "begun": 1}
+        assert self.documents() == {"files": 0, "chunks": 6, "uploads": 1}
         self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
         assert self.documents()["chunks"] == 6
         self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
-        assert self.documents() == {"files": 0, "chunks": 0, "begun": 0}
+        assert self.documents() == {"files": 0, "chunks": 0, "uploads": 0}
 
     def test_put_resumes_from_a_crashed_put(self):
         data = b"x" * (3 * MIB)
@@ -225,7 +225,7 @@ class TestGridBlobs(BlobsSuite):
                 self.replica_set.client, self.clock, "store", server_time=self.clock.now
             ).put([data])
         assert b"".join(self.blobs.read(self.put(data))) == data
-        assert self.documents() == {"files": 1, "chunks": 6, "begun": 0}
+        assert self.documents() == {"files": 1, "chunks": 6, "uploads": 0}
 
     def test_chunks_that_a_sweep_removed_before_the_end_are_sent_again(self):
         data = b"x" * (3 * MIB)

@@ -127,7 +127,8 @@ def test_only_one_concurrent_recount_corrects(stores, replica_set):
     stores[0].add([task(n, batch=BATCH_ID) for n in range(5)])
     shares = replica_set.client[NAME]["counters"]
     shares.update_one(
-        {"of": f"batch {BATCH_ID}", "counts": {"$exists": True}}, {"$inc": {"counts.pending": 3}}
+        {"counter": f"batch {BATCH_ID}", "counts": {"$exists": True}},
+        {"$inc": {"counts.pending": 3}},
     )
     assert sum(run_concurrently([partial(store.recount, BATCH_ID) for store in stores])) == 1
     assert stores[0].batches([BATCH_ID])[BATCH_ID][1].counts == {Status.PENDING: 5}
@@ -160,7 +161,7 @@ def test_scan_returns_a_task_once_despite_concurrent_updates(stores, replica_set
     held = stores[0].add(
         [task(n, replicas=(running("e1"),)) for n in range(tasks.MIN_TASKS_FOR_REINSERT)]
     )
-    cursor = Database(replica_set.client, NAME)["tasks"].find({"held": "e1"}, batch_size=2)
+    cursor = Database(replica_set.client, NAME)["tasks"].find({"held_by": "e1"}, batch_size=2)
     first = next(cursor)
     assert all(stores[1].apply(held))
     assert sorted(d["_id"] for d in (first, *cursor)) == [held_task.id for held_task in held]
@@ -341,7 +342,7 @@ def test_unknown_fields_of_a_task_survive_what_an_older_judicator_writes(stores,
     newer["spec"]["colour"] = "blue"
     newer["replicas"][0]["weight"] = [1, 2]
     newer["replicas"][1]["weight"] = 3
-    write_as_other_version(replica_set, "tasks", task_id(1), newer, extra_fields=7)
+    write_as_other_version(replica_set, "tasks", task_id(1), newer, beside=7)
     current = store.get([task_id(1)])[task_id(1)]
     for _ in range(2):
         claimed = (current.replicas[0], running("e2", 1), Replica(number=2))

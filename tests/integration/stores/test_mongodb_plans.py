@@ -96,7 +96,7 @@ class PopulatedStore:
 
     def _copy(self, document: dict[str, Any], number: int) -> dict[str, Any]:
         id_ = batch_task_id(BATCH_ID, number) if "batch" in document else task_id(number)
-        held = {"held": [f"e{number // 100}"]} if "held" in document else {}
+        held = {"held_by": [f"e{number // 100}"]} if "held_by" in document else {}
         key = {"key": f"bob {number}"} if "key" in document else {}
         return document | {"_id": id_} | held | key
 

@@ -111,8 +111,10 @@ def assert_consistent(store, path):
     assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
     counted = dict(db.execute("SELECT status, count(*) FROM tasks GROUP BY status"))
     assert counted == {status.value: n for status, n in store.counts().items()}
-    held = db.execute("SELECT task FROM holds ORDER BY task").fetchall()
-    assert held == db.execute("SELECT id FROM tasks WHERE held IS NOT NULL ORDER BY id").fetchall()
+    held = db.execute("SELECT task FROM assignments ORDER BY task").fetchall()
+    assert (
+        held == db.execute("SELECT id FROM tasks WHERE held_by IS NOT NULL ORDER BY id").fetchall()
+    )
     labelled = db.execute("SELECT task FROM labels ORDER BY task").fetchall()
     assert labelled == db.execute("SELECT id FROM tasks ORDER BY id").fetchall()
     db.close()
@@ -566,7 +568,7 @@ def test_empty_queues_are_pruned(path):
 
     def queue_keys():
         with store._readers.snapshot() as db:
-            return dict(db.execute("SELECT id, key FROM classes").fetchall())
+            return dict(db.execute("SELECT id, key FROM queues").fetchall())
 
     def add_pending(number, user):
         store.add([task(number, user=user)])
@@ -616,7 +618,7 @@ def test_stored_secret_never_appears_in_logs_or_errors(store, caplog):
     secret = b"the seed of the cluster's key..."
     caplog.set_level("DEBUG")
     assert store.put_if_absent("key", secret) == secret
-    store._writer.execute(lambda db: db.execute("DROP TABLE kept").rowcount)
+    store._writer.execute(lambda db: db.execute("DROP TABLE key_values").rowcount)
     with pytest.raises(Unavailable) as caught:
         store.put_if_absent("key", secret)
     logged = caplog.text + caught.value.message + str(caught.value.fields)

@@ -63,7 +63,7 @@ def assert_indexed(db, query, values, *, may_sort=False):
         assert (
             not scan
             or "INDEX" in step
-            or table in {"wanted", "json_each", "waiting", "new"}
+            or table in {"wanted", "json_each", "heads", "new"}
             or (re.match(r"SCAN (\d+|new|CONSTANT|\(subquery)", step))
         ), steps
         assert may_sort or "TEMP B-TREE" not in step, steps
@@ -266,7 +266,7 @@ def test_scores_are_read_from_their_index_alone(db, whose):
     assert any("COVERING INDEX tasks_problem" in step for step in plan(db, query, values))
 
 
-@pytest.mark.parametrize("table", ["running", "output"])
+@pytest.mark.parametrize("table", ["progress", "output"])
 @pytest.mark.parametrize("condition", [output.TASKS_CONDITION, output.REPLICAS_CONDITION])
 def test_output_is_dropped_by_an_index(db, table, condition):
     steps = plan(db, f"DELETE FROM {table} WHERE {condition}", ["[]"])
@@ -276,15 +276,13 @@ def test_output_is_dropped_by_an_index(db, table, condition):
 def test_output_is_appended_by_an_index(db):
     values = {"task": "t", "number": 0, "stream": "stdout", "offset": 0, "data": b"x"}
     steps = plan(db, output.APPEND_OUTPUT_SQL, values)
-    assert any("SEARCH output USING" in step and "output_place" in step for step in steps), steps
+    assert any("SEARCH output USING" in step and "output_range" in step for step in steps), steps
     assert not any("TEMP B-TREE" in step for step in steps), steps
 
 
 def test_a_list_reads_no_page_of_a_document(db):
     names = [row[1] for row in db.execute("PRAGMA table_info(tasks)")]
-    assert names[-6:-4] == ["summary", "document"]
-    scores = {row[2] for row in db.execute("PRAGMA index_info(tasks_problem)")}
-    assert {*names[-4:]} <= scores  # they are read from there alone
+    assert names[-2:] == ["summary", "document"]
 
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])

@@ -41,7 +41,7 @@ class TestSqliteStore(DurableStoreSuite):
     def miscount(self, target_id, counters):
         db = connect(self.folder / "accord.db", writable=True)
         db.execute(
-            "UPDATE counters SET open = ?, waiting = ?, document = ? WHERE batch = ?",
+            "UPDATE counters SET open = ?, pending = ?, document = ? WHERE batch = ?",
             (counters.open, counters.pending, encode(counters), target_id),
         )
         db.close()
@@ -67,7 +67,7 @@ class TestMongoStore(DurableStoreSuite):
 
     def miscount(self, target_id, counters):
         shares = self.replica_set.client["store"]["counters"]
-        of = {"of": BATCH_COUNTER_PREFIX + target_id}
+        of = {"counter": BATCH_COUNTER_PREFIX + target_id}
         shares.delete_many({**of, "counts": {"$exists": True}})
         counts = {status.value: number for status, number in counters.counts.items()}
         ended = {f"{bucket:012d}": number for bucket, number in counters.ended.items()}

@@ -469,7 +469,10 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 (RecordKind.CREDIT, [self._credit]),
                 (RecordKind.USER, list(self._users.values())),
                 (RecordKind.TOKEN, list(self._tokens.values())),
-                (RecordKind.KEPT, [KeyValue(name=n, value=v) for n, v in self._values.items()]),
+                (
+                    RecordKind.KEY_VALUE,
+                    [KeyValue(name=n, value=v) for n, v in self._values.items()],
+                ),
             ]
         return (Record(kind, encode(value)) for kind, values in tables for value in values)
 

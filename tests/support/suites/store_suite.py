@@ -1184,7 +1184,7 @@ class StoreSuite(BatchStoreSuite):
             Record(RecordKind.CREDIT, encode(self.store.credit())),
             Record(RecordKind.USER, encode(User(name=UserName("alice"), weight=2.0))),
             Record(RecordKind.TOKEN, encode(_token("t1"))),
-            Record(RecordKind.KEPT, encode(KeyValue(name="seed", value=b"\x00\xff"))),
+            Record(RecordKind.KEY_VALUE, encode(KeyValue(name="seed", value=b"\x00\xff"))),
         ]
 
     def test_dump_is_a_snapshot_as_of_its_first_record(self) -> None:

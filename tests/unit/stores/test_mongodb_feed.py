@@ -22,7 +22,7 @@ def test_unreadable_notice_triggers_a_full_rescan():
     remote_feed = ChangeStreamRelay(database, feeds, ObjectId())
     valid = (ChangeNotice(task=task_id(1)),)
     for payload in (encode(valid), encode([{"task": 7}]), b"", encode(valid)):
-        change = {"fullDocument": {"told": payload}}
+        change = {"fullDocument": {"notices": payload}}
         stream: Any = SimpleNamespace(try_next=lambda c=change: c, resume_token=1, alive=True)
         assert remote_feed._relay_next(stream)
     assert list(feed.next(0)) == [*valid, ChangeNotice(), ChangeNotice(), *valid]

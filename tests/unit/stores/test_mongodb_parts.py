@@ -10,7 +10,7 @@ import pytest
 
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import TaskId
-from accord.stores.mongodb.database import Contended, GroupCommit
+from accord.stores.mongodb.database import GroupCommit, WriteConflict
 from accord.stores.mongodb.queues import (
     CLAIM_OFFSET_CHOICES,
     CLAIM_OFFSET_STEP,
@@ -41,7 +41,7 @@ class GatedCommits:
         if -2 in numbers:
             raise Unavailable("there is no primary")
         if -3 in numbers and not alone:
-            raise Contended
+            raise WriteConflict
         return [10 * n for n in numbers]
 
     def begin(self, *numbers: int):

@@ -90,7 +90,7 @@ class RestoreMarker:
     def __init__(self, client: Client, database: str = DATABASE_NAME) -> None:
         self._database = Database(client, database)
         self._schema = self._database[SCHEMA]
-        self._own_marker = {"_id": RESTORE_MARKER_ID, "by": SystemIds().random_string()}
+        self._own_marker = {"_id": RESTORE_MARKER_ID, "owner": SystemIds().random_string()}
 
     def is_in_progress(self) -> bool:
         return is_restore_in_progress(self._database)

@@ -197,7 +197,7 @@ class MongoBatchStore(BatchStore):
     ) -> dict[Status, int]:
         groups = self._database["tasks"].aggregate(
             [
-                {"$match": {"is_counted": True, "batch": batch_id}},
+                {"$match": {"in_batch": True, "batch": batch_id}},
                 {"$group": {"_id": "$status", "number": {"$sum": 1}}},
             ],
             hint="batch_status",
@@ -207,7 +207,7 @@ class MongoBatchStore(BatchStore):
 
     def purge_batch(self, batch_id: BatchId) -> bool:
         def work(effects: CommitEffects, session: ClientSession) -> bool:
-            in_batch = {"is_counted": True, "batch": batch_id}
+            in_batch = {"in_batch": True, "batch": batch_id}
             if self._database["tasks"].find_one(in_batch, {"_id": 1}, session=session):
                 return False
             projection = {"user": 1, "size": 1}
@@ -217,7 +217,7 @@ class MongoBatchStore(BatchStore):
             if deleted:
                 effects.stored_bytes[deleted["user"]] = -deleted.get("size", 0)
                 self._database["counters"].delete_many(
-                    {"of": BATCH_COUNTER_PREFIX + batch_id}, session=session
+                    {"counter": BATCH_COUNTER_PREFIX + batch_id}, session=session
                 )
                 effects.notices.append(ChangeNotice(batch=batch_id))
             return deleted is not None
@@ -264,7 +264,9 @@ class MongoBatchStore(BatchStore):
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
         batches = self._database["batches"]
         documents = self._database.read(
-            lambda: list(batches.find({"silent": {"$lt": before}}).sort("silent").limit(limit))
+            lambda: list(
+                batches.find({"idle_since": {"$lt": before}}).sort("idle_since").limit(limit)
+            )
         )
         return [_decode_batch(document) for document in documents]
 
@@ -292,7 +294,7 @@ class MongoBatchStore(BatchStore):
         """Flag due batches whose writer died between its commit and its due check."""
         after: BatchId | None = None
         while True:
-            counter_states = self._read_flagged("is_marked", after, PAGE_SIZE)
+            counter_states = self._read_flagged("has_thresholds", after, PAGE_SIZE)
             unflagged = {
                 i: state for i, state in counter_states.items() if not state[1].get("is_due")
             }
@@ -317,8 +319,8 @@ class MongoBatchStore(BatchStore):
 
     def _clear_due_flag(self, thresholds: Document) -> None:
         """Clear the due flag, unless it was set again since it was read."""
-        unchanged = {"_id": thresholds.get("_id"), "seen": thresholds.get("seen")}
-        change = {"$unset": {"is_due": "", "seen": ""}}
+        unchanged = {"_id": thresholds.get("_id"), "due_token": thresholds.get("due_token")}
+        change = {"$unset": {"is_due": "", "due_token": ""}}
         self._database.write(lambda: self._database["counters"].update_one(unchanged, change))
 
 
@@ -353,7 +355,7 @@ def _mutable_fields(batch: Batch, document: bytes, shape: str = BATCH_SHAPE) -> 
         "version": batch.version,
         "shape": shape,
         "live": batch.done is None,
-        "silent": idle_since(batch),
+        "idle_since": idle_since(batch),
         "blobs": sorted(batch_blobs(batch)) or None,
         "size": len(document),
         "document": document,
@@ -377,13 +379,13 @@ def _thresholds_update(batch: Batch) -> WriteOperation:
     thresholds = due_thresholds(batch)
     name = BATCH_COUNTER_PREFIX + batch.id
     fields: Document = {
-        "of": name,
-        "open_mark": thresholds.open,
-        "waiting_mark": thresholds.pending,
+        "counter": name,
+        "open_threshold": thresholds.open,
+        "pending_threshold": thresholds.pending,
     }
-    change = {"$set": fields | {"is_marked": True}}
+    change = {"$set": fields | {"has_thresholds": True}}
     if max(thresholds.open, thresholds.pending) < 0:  # it can never be due, so clear its flags now
-        change = {"$set": fields, "$unset": {"is_marked": "", "is_due": "", "seen": ""}}
+        change = {"$set": fields, "$unset": {"has_thresholds": "", "is_due": "", "due_token": ""}}
     return UpdateOne({"_id": name}, change, upsert=True)
 
 

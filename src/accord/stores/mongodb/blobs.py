@@ -1,7 +1,7 @@
 """A content-addressed blob store in GridFS.
 
 A put spools its data to local disk first. The file document is inserted last, in a transaction. A
-multi-chunk upload first registers in ``blobs.begun``. The registration is removed by that transaction, or
+multi-chunk upload first registers in ``blobs.uploads``. The registration is removed by that transaction, or
 by a sweep once it is old, so a sweep never deletes the chunks of an upload that then succeeds.
 """
 
@@ -55,7 +55,7 @@ class GridFsBlobStore(BlobStore):
         self._database = Database(client, database)
         self._files = self._database["blobs.files"]
         self._chunks = self._database["blobs.chunks"]
-        self._uploads = self._database["blobs.begun"]
+        self._uploads = self._database["blobs.uploads"]
         self._create_indexes()
         self._time = create_cluster_clock(self._database, clock, server_time)
 
@@ -76,7 +76,7 @@ class GridFsBlobStore(BlobStore):
 
     def _try_renew(self, digest: Digest, user: UserName | None) -> bool:
         """If the blob exists, reset its age, grant the user access and return True."""
-        change: Document = {"$max": {"put": self._time.now()}}
+        change: Document = {"$max": {"touched_at": self._time.now()}}
         if user:
             change["$addToSet"] = {"users": user}
         result = self._database.write(lambda: self._files.update_one({"_id": digest}, change))
@@ -88,10 +88,12 @@ class GridFsBlobStore(BlobStore):
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         query = {"_id": ids.parse_digest(digest), "users": user}
-        file = self._database.read(lambda: self._files.find_one(query, {"length": 1, "put": 1}))
+        file = self._database.read(
+            lambda: self._files.find_one(query, {"length": 1, "touched_at": 1})
+        )
         if file is None:
             return None
-        if file["put"] < self._time.now() - RENEW_INTERVAL_SECONDS:
+        if file["touched_at"] < self._time.now() - RENEW_INTERVAL_SECONDS:
             return self.allow(digest, user)
         return int(file["length"])
 
@@ -115,7 +117,8 @@ class GridFsBlobStore(BlobStore):
     def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
         changes = [
             UpdateOne(
-                {"_id": d, "users": [user], "put": {"$lte": since}}, {"$set": {"put": written_at}}
+                {"_id": d, "users": [user], "touched_at": {"$lte": since}},
+                {"$set": {"touched_at": written_at}},
             )
             for d, since in digests.items()
         ]
@@ -132,12 +135,12 @@ class GridFsBlobStore(BlobStore):
             "length": size,
             "chunkSize": CHUNK_BYTES,
             "uploadDate": datetime.fromtimestamp(now, UTC),
-            "put": now,
+            "touched_at": now,
             "users": [user] if user else [],
         }
         if size <= CHUNK_BYTES:
             return self._try_publish(file, list(_chunk_documents(digest, spool)))
-        registration = {"$max": {"put": now}}
+        registration = {"$max": {"touched_at": now}}
         self._database.write(
             lambda: self._uploads.update_one({"_id": digest}, registration, upsert=True)
         )
@@ -197,7 +200,7 @@ class GridFsBlobStore(BlobStore):
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
         """Delete unmarked blobs and abandoned uploads older than ``grace`` seconds."""
         referenced = frozenset(marked)
-        expired = {"put": {"$lt": now - grace}}
+        expired = {"touched_at": {"$lt": now - grace}}
         for upload in self._scan(self._uploads, expired):
             self._remove_abandoned_upload({"_id": upload["_id"], **expired})
         unmarked = (

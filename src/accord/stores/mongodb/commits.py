@@ -34,9 +34,9 @@ from accord.ports.store import ChangeNotice
 from accord.stores.common import CounterDeltas, FeedPublisher
 from accord.stores.mongodb.database import (
     UNLIMITED_BATCH_SIZE,
-    Contended,
     Database,
     Document,
+    WriteConflict,
     WriteOperation,
     bulk_write,
 )
@@ -125,7 +125,7 @@ class TransactionRunner:
             result, effects = self._database.transact(work_with_effects, fail_fast=fail_fast)
             self._publish(effects, shard)
         except Unavailable as error:
-            if not isinstance(error, Contended):
+            if not isinstance(error, WriteConflict):
                 self._feeds.publish([ChangeNotice()])
             raise
         finally:
@@ -140,7 +140,7 @@ class TransactionRunner:
         except AccordError as error:
             _log.warning(
                 "Could not check for due batches; the leader will scan them all",
-                extra={"action": "look_failed", "error": error.message},
+                extra={"action": "due_check_failed", "error": error.message},
             )
             notices = [*notices, ChangeNotice()]
         self._feeds.publish(notices)
@@ -164,7 +164,9 @@ class TransactionRunner:
         encoded = encode(notices)
         if len(encoded) > MAX_NOTICES_BYTES:
             encoded = encode([ChangeNotice()])
-        return ReplaceOne({"_id": shard}, {"by": self._store_id, "told": encoded}, upsert=True)
+        return ReplaceOne(
+            {"_id": shard}, {"store_id": self._store_id, "notices": encoded}, upsert=True
+        )
 
 
 # -- counters --------------------------------------------------------------------------------
@@ -201,8 +203,8 @@ def _counter_updates(effects: CommitEffects, shard: int) -> Iterator[WriteOperat
 def _increment_update(name: str, deltas: dict[str, int], size: int) -> Document:
     increments = {f"counts.{status}": delta for status, delta in deltas.items()}
     if size:
-        increments["stored"] = size
-    return {"$inc": increments, "$setOnInsert": {"of": name}}
+        increments["stored_bytes"] = size
+    return {"$inc": increments, "$setOnInsert": {"counter": name}}
 
 
 def _completion_update(name: str, deltas: dict[str, int], ended: int, now: float) -> list[Document]:
@@ -224,7 +226,7 @@ def _completion_update(name: str, deltas: dict[str, int], ended: int, now: float
     return [
         {
             "$set": {
-                "of": {"$literal": name},
+                "counter": {"$literal": name},
                 "counts": {"$mergeObjects": ["$counts", new_counts]},
                 "ended": {"$mergeObjects": [{"$arrayToObject": recent_buckets}, current_bucket]},
             }
@@ -246,16 +248,16 @@ def read_batch_counters(
 ) -> dict[BatchId, CounterState]:
     """Return each batch's counters, summed over the shards, and its thresholds document."""
     states: dict[BatchId, CounterState] = {batch_id: (BatchCounters(), {}) for batch_id in batches}
-    query = {"of": {"$in": [BATCH_COUNTER_PREFIX + batch_id for batch_id in batches]}}
+    query = {"counter": {"$in": [BATCH_COUNTER_PREFIX + batch_id for batch_id in batches]}}
     shards = (
         database["counters"].find(query, session=session, batch_size=UNLIMITED_BATCH_SIZE)
         if batches
         else ()
     )
     for document in shards:
-        batch_id = BatchId(document["of"].removeprefix(BATCH_COUNTER_PREFIX))
+        batch_id = BatchId(document["counter"].removeprefix(BATCH_COUNTER_PREFIX))
         counters, thresholds = states[batch_id]
-        if document["_id"] == document["of"]:
+        if document["_id"] == document["counter"]:
             states[batch_id] = (counters, document)
         else:
             states[batch_id] = (_add_shard(counters, document), thresholds)
@@ -277,7 +279,8 @@ def _add_shard(counters: BatchCounters, shard: Document) -> BatchCounters:
 
 def is_due(counters: BatchCounters, thresholds: Document) -> bool:
     return bool(thresholds) and (
-        counters.open <= thresholds["open_mark"] or counters.pending <= thresholds["waiting_mark"]
+        counters.open <= thresholds["open_threshold"]
+        or counters.pending <= thresholds["pending_threshold"]
     )
 
 
@@ -290,7 +293,7 @@ def flag_due(database: Database, counter_states: Mapping[BatchId, CounterState])
     ]
     if due:
         query = {"_id": {"$in": [BATCH_COUNTER_PREFIX + batch_id for batch_id in due]}}
-        change = {"$set": {"is_due": True, "seen": ObjectId()}}
+        change = {"$set": {"is_due": True, "due_token": ObjectId()}}
         database.write(lambda: database["counters"].update_many(query, change))
     return due
 
@@ -305,7 +308,7 @@ def read_status_counts(
             f"{USER_COUNTER_PREFIX}{user}" if batch is None else BATCH_COUNTER_PREFIX + batch
         )
     total: dict[Status, int] = {}
-    for shard in database["counters"].find({"of": counter_filter}):
+    for shard in database["counters"].find({"counter": counter_filter}):
         for status, number in shard.get("counts", {}).items():
             total[Status(status)] = total.get(Status(status), 0) + number
     return {status: number for status, number in total.items() if number}
@@ -313,13 +316,15 @@ def read_status_counts(
 
 def read_stored_bytes(database: Database) -> dict[UserName, int]:
     """Return the total document size of each user."""
-    match = {"$match": {"of": {"$gte": USER_COUNTER_PREFIX, "$lt": USER_COUNTER_PREFIX + "\x7f"}}}
-    group = {"$group": {"_id": "$of", "stored": {"$sum": "$stored"}}}
+    match = {
+        "$match": {"counter": {"$gte": USER_COUNTER_PREFIX, "$lt": USER_COUNTER_PREFIX + "\x7f"}}
+    }
+    group = {"$group": {"_id": "$counter", "stored_bytes": {"$sum": "$stored_bytes"}}}
     totals = database["counters"].aggregate([match, group])
     return {
-        UserName(d["_id"].removeprefix(USER_COUNTER_PREFIX)): d["stored"]
+        UserName(d["_id"].removeprefix(USER_COUNTER_PREFIX)): d["stored_bytes"]
         for d in totals
-        if d["stored"]
+        if d["stored_bytes"]
     }
 
 
@@ -344,7 +349,7 @@ class ChangeStreamRelay:
     def __init__(self, database: Database, feeds: FeedPublisher, store_id: ObjectId) -> None:
         self._notices = database["notices"]
         self._feeds = feeds
-        self._pipeline = [{"$match": {"fullDocument.by": {"$exists": True, "$ne": store_id}}}]
+        self._pipeline = [{"$match": {"fullDocument.store_id": {"$exists": True, "$ne": store_id}}}]
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._started = False
@@ -423,11 +428,11 @@ class ChangeStreamRelay:
 def _decode_notices(document: Document) -> Sequence[ChangeNotice]:
     """Return a document's notices, or a rescan notice if they cannot be decoded."""
     try:
-        return _read_notices(document["told"])
+        return _read_notices(document["notices"])
     except Corrupt as error:
         _log.warning(
             "Cannot decode another judicator's notices; rescanning",
-            extra={"action": "notice_unread", "error": error.message},
+            extra={"action": "notice_unreadable", "error": error.message},
         )
         return (ChangeNotice(),)
 

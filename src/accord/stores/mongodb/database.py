@@ -116,7 +116,7 @@ class Database:
     """Same as ``read``. Only for single, idempotent writes."""
 
     def transact(self, work: Callable[[ClientSession], T], *, fail_fast: bool = False) -> T:
-        """Run ``work`` in a transaction that commits at most once. Raises Contended if conflicts persist."""
+        """Run ``work`` in a transaction that commits at most once. Raises WriteConflict after retries."""
 
         def attempt() -> T:
             session = self._client.start_session(causal_consistency=False)
@@ -231,7 +231,7 @@ def _is_commit_unknown(error: PyMongoError) -> bool:
 def _translate_error(error: PyMongoError) -> AccordError:
     """Return the AccordError that callers see for a PyMongo error."""
     if _is_conflict(error):
-        return Contended()
+        return WriteConflict()
     if isinstance(error, ExecutionTimeout):
         return Unavailable("The search took too long. Filter by user, batch or status.")
     if isinstance(error, OperationFailure) and not _is_transient(error):
@@ -245,7 +245,7 @@ A_contra = TypeVar("A_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 
-class Contended(Unavailable):
+class WriteConflict(Unavailable):
     """Concurrent updates keep conflicting with this one. Try again shortly."""
 
 
@@ -253,7 +253,7 @@ class CommitFunction(Protocol[A_contra, R_co]):
     """Commits several calls in one transaction."""
 
     def __call__(self, calls: Sequence[A_contra], /, *, alone: bool) -> Sequence[R_co]:
-        """Return each call's result. Unless ``alone``, raise Contended instead of waiting out conflicts."""
+        """Return each call's result. Unless ``alone``, raise WriteConflict instead of retrying."""
 
 
 class _PendingCall(Generic[A, R]):
@@ -343,7 +343,7 @@ class GroupCommit(Generic[A, R]):
         except Exception as error:  # noqa: BLE001  # re-raised in the callers' threads
             affects_all = isinstance(error, Unavailable) or len(group) == 1
             for call in group:
-                call.retry_alone = isinstance(error, Contended) or not affects_all
+                call.retry_alone = isinstance(error, WriteConflict) or not affects_all
                 call.error = _copy_error(error)
             return
         for call, result in zip(group, results, strict=True):

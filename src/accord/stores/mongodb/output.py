@@ -158,11 +158,11 @@ class ProgressBuffer:
                 # MongoDB plans a list of prefixes once, but a list of ranges one by one.
                 prefixes = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in group]
                 delete = DeleteMany({"_id": {"$in": [Regex(f"^{re.escape(n)}") for n in prefixes]}})
-                for collection in ("output", "running"):
+                for collection in ("output", "progress"):
                     self._write(collection, [delete])
             if unflushed:
                 self._write(
-                    "running", [_progress_update(progress) for progress in unflushed.values()]
+                    "progress", [_progress_update(progress) for progress in unflushed.values()]
                 )
             with self._lock:
                 for selector in dropped:
@@ -188,7 +188,7 @@ class ProgressBuffer:
 
     def _find(self, condition: Document) -> Iterator[ReplicaProgress]:
         """Yield stored progress that matches ``condition``, plus all unflushed progress."""
-        documents = self._database.read(lambda: list(self._database["running"].find(condition)))
+        documents = self._database.read(lambda: list(self._database["progress"].find(condition)))
         with self._lock:
             stored = [_read_progress(document["document"]) for document in documents]
             stored = [

@@ -115,12 +115,12 @@ def get_tasks(database: Database, ids: Collection[TaskId]) -> list[Task]:
 
 
 def due_query(now: float, limit: int) -> IndexQuery:
-    where = {"is_timed": True, "due": {"$lte": now}}
+    where = {"has_deadline": True, "due": {"$lte": now}}
     return IndexQuery(where=where, index="due", order=(("due", 1), ("_id", 1)), limit=limit)
 
 
 def next_due_query() -> IndexQuery:
-    where = {"is_timed": True}
+    where = {"has_deadline": True}
     return IndexQuery(where=where, index="due", order=(("due", 1),), limit=1, fields=("due",))
 
 
@@ -130,14 +130,14 @@ def to_assimilate_query(after: TaskId | None, limit: int) -> IndexQuery:
 
 
 def held_query(holder: ExecutorName, limit: int = 0) -> IndexQuery:
-    return IndexQuery(where={"held": holder}, index="held", limit=limit)
+    return IndexQuery(where={"held_by": holder}, index="held_by", limit=limit)
 
 
 def batch_tasks_query(
     batch: BatchId, statuses: Sequence[Status], after: TaskId | None, limit: int
 ) -> IndexQuery:
     where = {
-        "is_counted": True,
+        "in_batch": True,
         "batch": batch,
         "status": {"$in": status_values(statuses)},
         "_id": {"$gt": after or ""},

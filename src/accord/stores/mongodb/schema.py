@@ -40,17 +40,17 @@ def _index(name: str, *fields: str, flag: str = "", **options: Any) -> IndexMode
 TASK_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("ready", "ready", "-priority", "_id", flag="is_ready"),
-    _index("due", "due", "_id", flag="is_timed"),
+    _index("due", "due", "_id", flag="has_deadline"),
     _index("assimilate", "_id", flag="assimilate"),
-    _index("held", "held", sparse=True),
+    _index("held_by", "held_by", sparse=True),
     _index("blobs", "blobs", sparse=True),
     # Indexes for task lists. They include the fields that filters test.
     _index("status", "status", "_id", "add_time", "name"),
     _index("user_status", "user", "status", "_id", "add_time", "name"),
     _index("labels", "labels", "_id", "add_time", "name"),
-    _index("batch_status", "batch", "status", "_id", "add_time", "name", flag="is_counted"),
-    _index("slow", "batch", "-wall", "-_id", flag="has_run"),
-    _index("dead", "dead", "_id", "user", flag="is_dead"),
+    _index("batch_status", "batch", "status", "_id", "add_time", "name", flag="in_batch"),
+    _index("slow", "batch", "-wall_time", "-_id", flag="has_run"),
+    _index("dead_letter_group", "dead_letter_group", "_id", "user", flag="is_dead"),
     _index(
         "problem",
         *("problem", "_id", "user", "problem_version", "status", "points", "retry_of"),
@@ -61,13 +61,13 @@ BATCH_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("user", "user", "_id"),
     _index("live", "live", "_id"),
-    _index("silent", "silent", sparse=True),
+    _index("idle_since", "idle_since", sparse=True),
     _index("blobs", "blobs", sparse=True),
 )
 COUNTER_INDEXES = (
-    _index("of", "of"),
+    _index("counter", "counter"),
     _index("due", "_id", flag="is_due"),
-    _index("marked", "_id", flag="is_marked"),
+    _index("has_thresholds", "_id", flag="has_thresholds"),
 )
 PROGRESS_INDEXES = (_index("compiling", "_id", flag="compiling"),)
 TOKEN_INDEXES = (_index("hash", "hash", "created", "_id"), _index("created", "created", "_id"))
@@ -80,11 +80,11 @@ COLLECTIONS: Mapping[str, tuple[IndexModel, ...]] = {
     "executors": (),
     "reliability": (_index("executor", "executor"),),
     "credit": (),
-    "running": PROGRESS_INDEXES,
+    "progress": PROGRESS_INDEXES,
     "output": (),
     "users": (),
     "tokens": TOKEN_INDEXES,
-    "kept": (),
+    "key_values": (),
     "time": (),
 }
 

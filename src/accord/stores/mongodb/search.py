@@ -77,9 +77,15 @@ class MongoSearchStore(SearchStore):
 
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
         groups = self._aggregate(
-            "dead",
+            "dead_letter_group",
             {"$match": {"is_dead": True} | ({} if user is None else {"user": user})},
-            {"$group": {"_id": "$dead", "number": {"$sum": 1}, "latest": {"$max": "$_id"}}},
+            {
+                "$group": {
+                    "_id": "$dead_letter_group",
+                    "number": {"$sum": 1},
+                    "latest": {"$max": "$_id"},
+                }
+            },
             {"$sort": {"number": -1, "_id": 1}},
             {"$limit": limit},
         )
@@ -113,7 +119,7 @@ def read_page(database: Database, query: TaskQuery, overrides: StatusOverrides) 
     return build_page(
         query,
         overrides,
-        ((d.get("wall", 0.0), d["_id"], d["summary"]) for d in documents),
+        ((d.get("wall_time", 0.0), d["_id"], d["summary"]) for d in documents),
         read_counters=lambda: commits.read_status_counts(database, query.user, query.batch),
         count_rows=lambda: sum(count_matches(database, scan) for scan in scans),
     )
@@ -125,8 +131,8 @@ def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
     if query.cursor is not None:
         scan = scan.filter({"_id": {"$gt" if query.oldest_first else "$lt": query.cursor}})
     by_wall = scan.index == "slow"
-    order = (("wall", direction), ("_id", direction)) if by_wall else (("_id", direction),)
-    fields = ("summary", "wall") if by_wall else ("summary",)
+    order = (("wall_time", direction), ("_id", direction)) if by_wall else (("_id", direction),)
+    fields = ("summary", "wall_time") if by_wall else ("summary",)
     return IndexQuery(
         where=_combined_filter(scan),
         index=scan.index,
@@ -154,8 +160,12 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
     """Return scans that together find each matching task exactly once."""
     if query.dead_letter_group is not None:
         scan = IndexScan(
-            index="dead",
-            where=({"is_dead": True}, {"dead": query.dead_letter_group}, *_scope_conditions(query)),
+            index="dead_letter_group",
+            where=(
+                {"is_dead": True},
+                {"dead_letter_group": query.dead_letter_group},
+                *_scope_conditions(query),
+            ),
         )
         status_filter = {"$in": [status.value for status in query.status]}
         scans = [scan.filter({"status": status_filter}) if query.status else scan]
@@ -198,7 +208,7 @@ def _scope_conditions(query: TaskQuery) -> Iterator[Document]:
         yield {"is_submission": True}
         yield {"problem": query.problem}
     if query.batch is not None:
-        yield {"is_counted": True}
+        yield {"in_batch": True}
         yield {"batch": query.batch}
     if query.user is not None:
         yield {"user": query.user}

@@ -37,7 +37,7 @@ class AgreedTime(NamedTuple):
     """The time that the judicators agreed on."""
 
     server: str
-    ahead: float
+    offset: float
     """Seconds by which that server's clock is ahead of cluster time."""
     at: float
     """Cluster time at the last synchronization."""
@@ -66,15 +66,15 @@ def reconcile_time(
 
     >>> last = AgreedTime("a", 0.0, 100.0)
     >>> reconcile_time(last, ClockReading("b", 3705.0), 105.0, reliable=True)
-    AgreedTime(server='b', ahead=3600.0, at=105.0)
+    AgreedTime(server='b', offset=3600.0, at=105.0)
     >>> reconcile_time(last, ClockReading("a", 3705.0), 105.0, reliable=True)
-    AgreedTime(server='a', ahead=0.0, at=3705.0)
+    AgreedTime(server='a', offset=0.0, at=3705.0)
     """
     if last is None:
         return AgreedTime(reading.server, 0.0, reading.at)
     same_server = reading.server == last.server
-    ahead = last.ahead if same_server else 0.0
-    now = reading.at - ahead
+    offset = last.offset if same_server else 0.0
+    now = reading.at - offset
     lower_bound = max(last.at, expected) if reliable else last.at
     if now < lower_bound - MAX_CLOCK_SKEW_SECONDS:
         now = lower_bound
@@ -89,9 +89,9 @@ def reconcile_time(
             if now > likely + (MAX_CLOCK_SKEW_SECONDS if reliable else RECENT_AGREEMENT_SECONDS)
             else now
         )
-    if now != reading.at - ahead:
-        ahead = reading.at - now
-    return AgreedTime(reading.server, ahead, now)
+    if now != reading.at - offset:
+        offset = reading.at - now
+    return AgreedTime(reading.server, offset, now)
 
 
 class ClusterClock:
@@ -178,7 +178,7 @@ class PrimaryTimeSource(TimeSource):
     def load_agreement(self) -> AgreedTime | None:
         document = self._database.read(lambda: self._collection.find_one({"_id": "time"}))
         return (
-            AgreedTime(document["server"], document["ahead"], document["at"]) if document else None
+            AgreedTime(document["server"], document["offset"], document["at"]) if document else None
         )
 
     def read_clock(self) -> ClockReading:

@@ -184,5 +184,5 @@ class _MaintenanceThread:
                 if self._time.sync_if_due():
                     self._database.set_transaction_timeout()
             except AccordError as error:
-                _log.warning(error.message, extra={"action": "upkeep_failed"})
+                _log.warning(error.message, extra={"action": "maintenance_failed"})
                 self._wakeup.set()

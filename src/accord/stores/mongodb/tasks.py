@@ -72,7 +72,7 @@ def prepare_task(task: Task, max_bytes: int = MAX_TASK_BYTES) -> PreparedTask:
             f"The task would take {len(document):,} bytes in the store; the limit is {max_bytes:,}. "
             "Send large content as files."
         )
-    is_timed = index.transition_time < NEVER
+    has_deadline = index.transition_time < NEVER
     has_run = index.batch is not None and index.status.done and index.summary.wall_time is not None
     return PreparedTask(
         task,
@@ -88,18 +88,18 @@ def prepare_task(task: Task, max_bytes: int = MAX_TASK_BYTES) -> PreparedTask:
             "shape": TASK_SHAPE,
             "status": index.status.value,
             "batch": index.batch,
-            "is_counted": index.batch is not None or None,
+            "in_batch": index.batch is not None or None,
             "ready": index.ready,
             "priority": None if index.ready is None else index.priority,
             "is_ready": index.ready is not None or None,
-            "due": index.transition_time if is_timed else None,
-            "is_timed": is_timed or None,
+            "due": index.transition_time if has_deadline else None,
+            "has_deadline": has_deadline or None,
             "assimilate": index.assimilate or None,
-            "wall": index.summary.wall_time if has_run else None,
+            "wall_time": index.summary.wall_time if has_run else None,
             "has_run": has_run or None,
-            "held": list(index.held_by) or None,
+            "held_by": list(index.held_by) or None,
             "blobs": sorted(referenced_blobs(task)) or None,
-            "dead": index.summary.dead_letter_group,
+            "dead_letter_group": index.summary.dead_letter_group,
             "is_dead": index.summary.dead_letter_group is not None or None,
             "problem": index.summary.problem,
             "is_submission": index.summary.problem is not None or None,

@@ -35,12 +35,12 @@ GET_BATCHES_SQL = (
 DUE_BATCHES_SQL = (
     f"{_SELECT_SQL} FROM counters AS c INDEXED BY counters_due "
     "CROSS JOIN batches AS b INDEXED BY batches_id ON b.id = c.batch "
-    "WHERE (c.open <= c.open_mark OR c.waiting <= c.waiting_mark) AND c.batch > ? "
+    "WHERE (c.open <= c.open_threshold OR c.pending <= c.pending_threshold) AND c.batch > ? "
     "ORDER BY c.batch LIMIT ?"
 )
 STALE_BATCHES_SQL = (
-    "SELECT document FROM batches INDEXED BY batches_silent "
-    "WHERE silent_since IS NOT NULL AND silent_since < ? ORDER BY silent_since, id LIMIT ?"
+    "SELECT document FROM batches INDEXED BY batches_idle "
+    "WHERE idle_since IS NOT NULL AND idle_since < ? ORDER BY idle_since, id LIMIT ?"
 )
 BATCH_BY_KEY_SQL = "SELECT document FROM batches WHERE user = ? AND key = ? AND key IS NOT NULL"
 BATCH_BY_ID_SQL = "SELECT document FROM batches WHERE id = ?"
@@ -70,7 +70,7 @@ def write_counters(
     """Apply the accumulated deltas and return the batches that are now due."""
     changed = [(user, status, n) for (user, status), n in counter_deltas.users.items() if n]
     db.executemany(
-        "INSERT INTO counts VALUES (?, ?, ?) "
+        "INSERT INTO user_counts VALUES (?, ?, ?) "
         "ON CONFLICT DO UPDATE SET number = number + excluded.number",
         changed,
     )
@@ -103,8 +103,8 @@ def read_counters(db: sqlite3.Connection, batch: str) -> BatchCounters | None:
 def _store_counters(db: sqlite3.Connection, batch: str, counters: BatchCounters) -> bool:
     """Store the counters and return whether the batch is now due."""
     rows = db.execute(
-        "UPDATE counters SET open = ?, waiting = ?, document = ? WHERE batch = ? "
-        "RETURNING open <= open_mark OR waiting <= waiting_mark",
+        "UPDATE counters SET open = ?, pending = ?, document = ? WHERE batch = ? "
+        "RETURNING open <= open_threshold OR pending <= pending_threshold",
         (counters.open, counters.pending, encode(counters), batch),
     ).fetchall()
     return bool(rows and rows[0][0])
@@ -118,7 +118,7 @@ def insert_batch(db: sqlite3.Connection, batch: Batch) -> Batch:
     """Insert a batch and return it, or return the existing batch with the same ID or idempotency key."""
     cursor = db.execute(
         "INSERT INTO batches (id, user, key, name, labels, created, "
-        "version, live, silent_since, blobs, document) "
+        "version, live, idle_since, blobs, document) "
         "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
         (
             batch.id,
@@ -143,7 +143,7 @@ def _insert_counters(db: sqlite3.Connection, batch: Batch) -> None:
     counters = BatchCounters(counts=_count_tasks_by_status(db, batch.id))
     thresholds = due_thresholds(batch)
     db.execute(
-        "INSERT INTO counters (batch, open, waiting, open_mark, waiting_mark, document) "
+        "INSERT INTO counters (batch, open, pending, open_threshold, pending_threshold, document) "
         "VALUES (?, ?, ?, ?, ?, ?)",
         (
             batch.id,
@@ -170,7 +170,7 @@ def update_batch(db: sqlite3.Connection, batch: Batch) -> bool:
     """Compare-and-swap on the batch's version. Return whether it succeeded."""
     updated = next_version(batch)
     cursor = db.execute(
-        "UPDATE batches SET version = ?, live = ?, silent_since = ?, blobs = ?, document = ? "
+        "UPDATE batches SET version = ?, live = ?, idle_since = ?, blobs = ?, document = ? "
         "WHERE id = ? AND version = ?",
         (*_mutable_columns(updated), batch.id, batch.version),
     )
@@ -178,7 +178,7 @@ def update_batch(db: sqlite3.Connection, batch: Batch) -> bool:
         return False
     thresholds = due_thresholds(updated)
     db.execute(
-        "UPDATE counters SET open_mark = ?, waiting_mark = ? WHERE batch = ?",
+        "UPDATE counters SET open_threshold = ?, pending_threshold = ? WHERE batch = ?",
         (thresholds.open, thresholds.pending, batch.id),
     )
     return True

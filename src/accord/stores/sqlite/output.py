@@ -20,14 +20,14 @@ from accord.stores.sqlite.writer import GroupCommitWriter
 
 _read_progress = Decoder(ReplicaProgress)
 
-_STREAM_CONDITION = "task = ? AND number = ? AND stream = ?"
+_STREAM_CONDITION = "task = ? AND replica = ? AND stream = ?"
 APPEND_OUTPUT_SQL = """
-INSERT INTO output (task, number, stream, start, stop, data)
-SELECT :task, :number, :stream, kept, :offset + length(:data), substr(:data, kept - :offset + 1)
+INSERT INTO output (task, replica, stream, start, stop, data)
+SELECT :task, :number, :stream, stream_end, :offset + length(:data), substr(:data, stream_end - :offset + 1)
 FROM (SELECT coalesce((SELECT stop FROM output
-  WHERE task = :task AND number = :number AND stream = :stream ORDER BY start DESC LIMIT 1), 0)
-  AS kept)
-WHERE :offset <= kept AND kept < :offset + length(:data)
+  WHERE task = :task AND replica = :number AND stream = :stream ORDER BY start DESC LIMIT 1), 0)
+  AS stream_end)
+WHERE :offset <= stream_end AND stream_end < :offset + length(:data)
 """
 """Stores only the part of a chunk beyond the stream's end, and nothing if that would leave a gap."""
 OUTPUT_CHUNKS_SQL = (
@@ -37,12 +37,12 @@ OUTPUT_CHUNKS_SQL = (
 )
 TASKS_CONDITION = "task IN (SELECT value FROM json_each(?))"
 REPLICAS_CONDITION = (
-    "(task, number) IN "
+    "(task, replica) IN "
     "(SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))"
 )
-ALL_PROGRESS_SQL = "SELECT document FROM running"
+ALL_PROGRESS_SQL = "SELECT document FROM progress"
 OUTPUT_SIZES_SQL = (
-    "SELECT stream, max(stop) FROM output INDEXED BY output_place WHERE task = ? AND number = ? "
+    "SELECT stream, max(stop) FROM output INDEXED BY output_range WHERE task = ? AND replica = ? "
     "GROUP BY stream"
 )
 
@@ -60,7 +60,7 @@ class SqliteOutputStore(OutputStore):
         """Record replica progress. It is visible at once and written asynchronously."""
         if progress:
             self._progress.put(progress)
-            sql = "INSERT OR REPLACE INTO running (task, number, document) VALUES (?, ?, ?)"
+            sql = "INSERT OR REPLACE INTO progress (task, replica, document) VALUES (?, ?, ?)"
             values = [(entry.task, entry.number, encode(entry)) for entry in progress]
             self._writer.enqueue(lambda db: db.executemany(sql, values))
 
@@ -104,7 +104,7 @@ def _delete_output(db: sqlite3.Connection, calls: Sequence[ReplicaSelector]) -> 
     replicas = [call for call in calls if call[1] is not None]
     for condition, keys in ((TASKS_CONDITION, tasks), (REPLICAS_CONDITION, replicas)):
         if keys:
-            for table in ("running", "output"):
+            for table in ("progress", "output"):
                 db.execute(f"DELETE FROM {table} WHERE {condition}", (json.dumps(keys),))
     return [None] * len(calls)
 

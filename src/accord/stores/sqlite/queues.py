@@ -30,34 +30,34 @@ GET_TASKS_SQL = (
     "SELECT t.document FROM json_each(?) AS wanted "
     "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value ORDER BY wanted.key"
 )
-QUEUE_ID_SQL = "SELECT id FROM classes WHERE key = ?"
-QUEUE_KEY_SQL = "SELECT key FROM classes WHERE id = ?"
+QUEUE_ID_SQL = "SELECT id FROM queues WHERE key = ?"
+QUEUE_KEY_SQL = "SELECT key FROM queues WHERE id = ?"
 ALL_QUEUE_HEADS_SQL = """
-WITH RECURSIVE waiting (head) AS (
+WITH RECURSIVE heads (head) AS (
   SELECT (
-    SELECT class || ' ' || id FROM tasks INDEXED BY tasks_ready WHERE class IS NOT NULL
-      ORDER BY class, priority DESC, id LIMIT 1
+    SELECT queue || ' ' || id FROM tasks INDEXED BY tasks_ready WHERE queue IS NOT NULL
+      ORDER BY queue, priority DESC, id LIMIT 1
   )
   UNION ALL
   SELECT (
-    SELECT t.class || ' ' || t.id FROM tasks AS t INDEXED BY tasks_ready
-      WHERE t.class > CAST(waiting.head AS INTEGER) ORDER BY t.class, t.priority DESC, t.id LIMIT 1
-  ) FROM waiting WHERE waiting.head IS NOT NULL
+    SELECT t.queue || ' ' || t.id FROM tasks AS t INDEXED BY tasks_ready
+      WHERE t.queue > CAST(heads.head AS INTEGER) ORDER BY t.queue, t.priority DESC, t.id LIMIT 1
+  ) FROM heads WHERE heads.head IS NOT NULL
 )
-SELECT head FROM waiting WHERE head IS NOT NULL
+SELECT head FROM heads WHERE head IS NOT NULL
 """
 """Returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``, with one index seek each."""
 READY_TASKS_SQL = (
     "SELECT -priority, id, document FROM tasks INDEXED BY tasks_ready "
-    f"WHERE class = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
+    f"WHERE queue = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
     "ORDER BY priority DESC, id LIMIT ?"
 )
 QUEUE_HEAD_SQL = (
-    "SELECT id FROM tasks INDEXED BY tasks_ready WHERE class = ? ORDER BY priority DESC, id LIMIT 1"
+    "SELECT id FROM tasks INDEXED BY tasks_ready WHERE queue = ? ORDER BY priority DESC, id LIMIT 1"
 )
 COUNT_QUEUED_SQL = (
     "SELECT count(*) FROM (SELECT 1 FROM tasks INDEXED BY tasks_ready "
-    f"WHERE class = ({QUEUE_ID_SQL}) AND id < ? LIMIT ?)"
+    f"WHERE queue = ({QUEUE_ID_SQL}) AND id < ? LIMIT ?)"
 )
 MAX_TASK_ID = "~"
 """Sorts after every task ID."""
@@ -71,8 +71,8 @@ TO_ASSIMILATE_SQL = (
     "ORDER BY id LIMIT ?"
 )
 HELD_TASKS_SQL = (
-    "SELECT t.document FROM holds CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = holds.task "
-    "WHERE holds.executor = ? ORDER BY holds.task LIMIT ?"
+    "SELECT t.document FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
+    "ON t.id = assignments.task WHERE assignments.executor = ? ORDER BY assignments.task LIMIT ?"
 )
 TASK_BLOBS_SQL = (
     "SELECT seq, blobs FROM tasks INDEXED BY tasks_blobs WHERE blobs IS NOT NULL AND seq > ? "
@@ -195,9 +195,9 @@ QUEUE_ID_TTL_SECONDS = 600.0
 """Minimum lifetime of a queue ID after its last use, since a write that uses it may be in flight."""
 
 PRUNE_QUEUES_SQL = (
-    "DELETE FROM classes WHERE id NOT IN (SELECT value FROM json_each(?)) "
-    "AND id < (SELECT max(id) FROM classes) "  # or SQLite would reuse the highest ID
-    "AND NOT EXISTS (SELECT 1 FROM tasks INDEXED BY tasks_ready WHERE class = classes.id)"
+    "DELETE FROM queues WHERE id NOT IN (SELECT value FROM json_each(?)) "
+    "AND id < (SELECT max(id) FROM queues) "  # or SQLite would reuse the highest ID
+    "AND NOT EXISTS (SELECT 1 FROM tasks INDEXED BY tasks_ready WHERE queue = queues.id)"
 )
 
 
@@ -242,7 +242,7 @@ def get_or_create_queue_id(
     db: sqlite3.Connection, key: str, in_use: Collection[int] | None = None
 ) -> int:
     """Return the queue's ID. If ``in_use`` is given, also prune the empty queues that are not in it."""
-    db.execute("INSERT OR IGNORE INTO classes (key) VALUES (?)", (key,))
+    db.execute("INSERT OR IGNORE INTO queues (key) VALUES (?)", (key,))
     queue_id: int = db.execute(QUEUE_ID_SQL, (key,)).fetchone()[0]
     if in_use is not None:
         db.execute(PRUNE_QUEUES_SQL, (json_array([queue_id, *in_use]),))

@@ -16,7 +16,8 @@ from accord.stores.sqlite.writer import GroupCommitWriter
 T = TypeVar("T")
 
 SCAN_KEY_VALUES_SQL = (
-    "SELECT name, value FROM kept WHERE name >= ? AND name != ? AND name < ? ORDER BY name LIMIT ?"
+    "SELECT name, value FROM key_values "
+    "WHERE name >= ? AND name != ? AND name < ? ORDER BY name LIMIT ?"
 )
 
 

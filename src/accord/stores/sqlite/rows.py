@@ -24,14 +24,14 @@ _COLUMNS = (
     "id",
     "version",
     "status",
-    "class",
+    "queue",
     "priority",
     "transition_time",
     "assimilate",
-    "wall",
-    "held",
+    "wall_time",
+    "held_by",
     "blobs",
-    "dead",
+    "dead_letter_group",
     "points",
     "summary",
     "document",
@@ -48,7 +48,7 @@ _COLUMNS = (
 """In row order. Those from ``user`` on never change, except ``batch``, which a task may leave."""
 _MUTABLE_COLUMNS = _COLUMNS[: _COLUMNS.index("user")]
 _STATUS_COLUMN, _BATCH_COLUMN, _USER_COLUMN, _QUEUE_COLUMN = (
-    _COLUMNS.index(n) for n in ("status", "batch", "user", "class")
+    _COLUMNS.index(n) for n in ("status", "batch", "user", "queue")
 )
 _MAX_ROWS_PER_STATEMENT = 64
 """Statements have 1, 2, 4 … rows, so only a few need to be prepared and cached."""
@@ -184,7 +184,7 @@ def update_tasks(
 def _read_states(db: sqlite3.Connection, ids: Sequence[Any]) -> dict[Any, list[Any]]:
     """Return the stored [version, status, batch, queue] of each task, by ID."""
     query = (
-        "SELECT json_group_object(t.id, json_array(t.version, t.status, t.batch, t.class)) "
+        "SELECT json_group_object(t.id, json_array(t.version, t.status, t.batch, t.queue)) "
         "FROM json_each(?) AS wanted "
         "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value"
     )
@@ -260,10 +260,10 @@ def delete_tasks(db: sqlite3.Connection, ids: Sequence[TaskId], now: float) -> C
 def _delete_task(
     db: sqlite3.Connection, task_id: TaskId, deltas: CounterDeltas, queues: set[int | None]
 ) -> bool:
-    db.execute("DELETE FROM running WHERE task = ?", (task_id,))
+    db.execute("DELETE FROM progress WHERE task = ?", (task_id,))
     db.execute("DELETE FROM output WHERE task = ?", (task_id,))
     deleted = db.execute(
-        "DELETE FROM tasks WHERE id = ? RETURNING user, status, batch, class", (task_id,)
+        "DELETE FROM tasks WHERE id = ? RETURNING user, status, batch, queue", (task_id,)
     ).fetchall()
     for *row, queue in deleted:
         deltas.decrement(*row)

@@ -29,8 +29,8 @@ from accord.stores.sqlite.output import ProgressCache
 from accord.stores.sqlite.queues import GET_TASKS_SQL
 from accord.stores.sqlite.rows import read_tasks
 
-COUNTS_SQL = "SELECT status, sum(number) FROM counts GROUP BY status"
-USER_COUNTS_SQL = "SELECT status, number FROM counts WHERE user = ?"
+COUNTS_SQL = "SELECT status, sum(number) FROM user_counts GROUP BY status"
+USER_COUNTS_SQL = "SELECT status, number FROM user_counts WHERE user = ?"
 
 
 class SqlScan(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,9 +104,9 @@ def page_sql(scan: SqlScan, query: TaskQuery) -> tuple[str, tuple[object, ...]]:
     direction = "ASC" if query.oldest_first else "DESC"
     if query.cursor is not None:
         scan = scan.filter(f"{scan.order} {'>' if query.oldest_first else '<'} ?", query.cursor)
-    by_wall_time = scan.order == "t.wall"
-    sort_columns = "t.wall, t.id" if by_wall_time else "t.id"
-    order_by = f"t.wall {direction}, t.id" if by_wall_time else scan.order
+    by_wall_time = scan.order == "t.wall_time"
+    sort_columns = "t.wall_time, t.id" if by_wall_time else "t.id"
+    order_by = f"t.wall_time {direction}, t.id" if by_wall_time else scan.order
     return (
         f"SELECT {sort_columns}, t.summary FROM {scan.from_clause} WHERE {scan.condition} "
         f"ORDER BY {order_by} {direction} LIMIT ?",
@@ -147,9 +147,9 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[SqlScan]:
 
 def _wall_time_scan(query: TaskQuery) -> SqlScan:
     """Return a scan of a batch's finished tasks, ordered by wall time."""
-    condition = "t.wall IS NOT NULL AND t.batch = ?"
+    condition = "t.wall_time IS NOT NULL AND t.batch = ?"
     scan = msgspec.structs.replace(
-        _index_scan(condition, "tasks_slow", query.batch), order="t.wall"
+        _index_scan(condition, "tasks_slow", query.batch), order="t.wall_time"
     )
     scan = _filter_user(scan, query.user)
     if query.status:
@@ -169,19 +169,21 @@ def _index_scan(condition: str, index: str, *values: object) -> SqlScan:
 
 
 def _dead_letter_scan(group: str) -> SqlScan:
-    return _index_scan("t.dead = ? AND t.dead IS NOT NULL", "tasks_dead", group)
+    return _index_scan(
+        "t.dead_letter_group = ? AND t.dead_letter_group IS NOT NULL", "tasks_dead", group
+    )
 
 
 def dead_letter_groups_sql(user: UserName | None, limit: int) -> tuple[str, tuple[object, ...]]:
     """Return the SQL and parameters for dead-letter groups (index-only) and the latest task of each."""
     user_filter = "" if user is None else "AND user = ? "
     return (
-        "WITH found AS (SELECT dead, count(*) AS number, max(id) AS latest "
-        f"FROM tasks INDEXED BY tasks_dead WHERE dead IS NOT NULL {user_filter}"
-        "GROUP BY dead ORDER BY number DESC, dead LIMIT ?) "
-        "SELECT f.dead, f.number, t.summary FROM found AS f "
+        "WITH found AS (SELECT dead_letter_group, count(*) AS number, max(id) AS latest "
+        f"FROM tasks INDEXED BY tasks_dead WHERE dead_letter_group IS NOT NULL {user_filter}"
+        "GROUP BY dead_letter_group ORDER BY number DESC, dead_letter_group LIMIT ?) "
+        "SELECT f.dead_letter_group, f.number, t.summary FROM found AS f "
         "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = f.latest "
-        "ORDER BY f.number DESC, f.dead",
+        "ORDER BY f.number DESC, f.dead_letter_group",
         (limit,) if user is None else (user, limit),
     )
 

@@ -58,7 +58,7 @@ _FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
 ALL_TASKS_SQL = "SELECT document FROM tasks ORDER BY seq"
 ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
-STORED_BYTES_SQL = "SELECT user, bytes FROM stored WHERE bytes"
+STORED_BYTES_SQL = "SELECT user, bytes FROM stored_bytes WHERE bytes"
 
 
 class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteRecordStore, Store):

@@ -187,7 +187,7 @@ class GroupCommitWriter:
         try:
             job.finish()
         except Exception:  # noqa: BLE001  # already committed, so callers must get their results
-            _log.exception("A post-commit callback failed", extra={"action": "tell_failed"})
+            _log.exception("A post-commit callback failed", extra={"action": "post_commit_failed"})
 
     def _transact_with_disk_full_retry(self, jobs: list[_Job[Any]]) -> None:
         """Run all jobs. If the disk is full, release the ballast and retry the affected jobs once."""
