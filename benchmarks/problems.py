@@ -129,7 +129,7 @@ def main(problem_count: int) -> None:
                 "50 from the middle", get_page(f"{api}?cursor={problem_name(problem_count // 2)}")
             )
             print_latency(
-                "the one with a word", get_page(f"{api}?text=number%20{problem_count - 1}")
+                "the one with a word", get_page(f"{api}?search=number%20{problem_count - 1}")
             )
             print_latency("one problem", get_page(f"{api}/{problem_name(7)}"))
             print_latency(

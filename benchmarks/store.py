@@ -157,8 +157,8 @@ class StoreBenchmark:
             "counts": store.counts,
             "list, newest": lambda: store.search(TaskQuery()),
             "list, by status": lambda: store.search(TaskQuery(status=(Status.PENDING,))),
-            "list, by name": lambda: store.search(TaskQuery(text="task 77")),
-            "list, by an unknown name": lambda: store.search(TaskQuery(text="nowhere")),
+            "list, by name": lambda: store.search(TaskQuery(search="task 77")),
+            "list, by an unknown name": lambda: store.search(TaskQuery(search="nowhere")),
             "get": lambda: store.get([task_id]),
         }
         return {name: self.median_call_ms(call) for name, call in calls.items()}

@@ -429,7 +429,7 @@ def test_map_limits_tasks_in_flight(server, client):
     process = start_accord(server, *argv)
     with process:
         batch = poll_until(
-            lambda: next((b for b in client.batches(text="bounded") if b.total > 2), None)
+            lambda: next((b for b in client.batches(search="bounded") if b.total > 2), None)
         )
         batch = client.batch(batch.id, wait=2)
         assert batch.total == 3

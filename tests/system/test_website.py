@@ -95,7 +95,7 @@ def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_an_image(
     assert isinstance(example, BatchExample)
     with Client(server.url) as client:
         wait = start_example(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
-        (batch,) = client.batches(text="mandelbrot")
+        (batch,) = client.batches(search="mandelbrot")
         page.goto(f"/batches/{batch.id}")
         page.evaluate("window.neverLoadedAnew = true")
         page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(
@@ -180,7 +180,7 @@ def test_task_list_updates_live_and_filters_by_status_and_local_time(
 ) -> None:
     with browser.new_context(base_url=server.url, timezone_id="Asia/Tokyo") as context:
         page = context.new_page()
-        page.goto("/tasks?text=comes+later")
+        page.goto("/tasks?search=comes+later")
         page.get_by_label("Added after").fill("2020-01-01T09:00")
         page.get_by_text("any status").click()
         for status in ("success", "run failed"):

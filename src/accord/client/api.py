@@ -278,7 +278,7 @@ class Client(CourseMethods):
     def list(self, *, limit: int | None = None, **filters: Any) -> Iterator[Task]:
         """Yield tasks, newest first, fetching pages as needed.
 
-        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``text``,
+        Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``search``,
         ``dead_letter_group``, ``order``.
         """
         for item in paginate(self._http, "/api/v1/tasks", limit, filters):

@@ -112,7 +112,7 @@ class BatchMethods:
                 key=key,
                 **extra_fields,
             )
-            return self.extend_batch(batch.id, tasks, at=0, close=not open)
+            return self.extend_batch(batch.id, tasks, index=0, close=not open)
         return self._post_task_stream(_BATCHES_PATH, tasks, query, {"Idempotency-Key": key})
 
     def extend_batch(
@@ -121,17 +121,17 @@ class BatchMethods:
         tasks: Iterable[TaskLine],
         *,
         close: bool = False,
-        at: int | None = None,
+        index: int | None = None,
     ) -> Batch:
         """Add tasks to an open batch, and optionally close it. ``tasks`` is as in ``stream_batch``.
 
-        ``at`` is the index of the first new task, normally the batch's current ``total``. Tasks that
-        already exist are skipped, so the call is idempotent. Without ``at`` the total is fetched first,
+        ``index`` is the index of the first new task, normally the batch's current ``total``. Tasks that
+        already exist are skipped, so the call is idempotent. Without ``index`` the total is fetched first,
         which is safe for only one writer at a time. Raises Conflict if the batch is closed or has a
         different task at that index.
         """
-        first_index = self.batch(batch_id).total if at is None else at
-        query = {"at": str(first_index), **({"close": "true"} if close else {})}
+        first_index = self.batch(batch_id).total if index is None else index
+        query = {"index": str(first_index), **({"close": "true"} if close else {})}
         return self._post_task_stream(_batch_path(batch_id) + "/tasks", tasks, query, {})
 
     def _post_task_stream(
@@ -152,7 +152,7 @@ class BatchMethods:
             content=body,
             extra_time=STORE_TIMEOUT_SECONDS,
         )
-        _check_all_arrived(batch, int(query.get("at", 0)) + body.task_count)
+        _check_all_arrived(batch, int(query.get("index", 0)) + body.task_count)
         return batch
 
     def close_batch(self, batch_id: str) -> Batch:
@@ -171,7 +171,7 @@ class BatchMethods:
     def batches(self, *, limit: int | None = None, **filters: Any) -> Iterator[Batch]:
         """Yield batches, newest first, fetching pages as needed.
 
-        Filters: ``user``, ``label``, ``live`` ("true" or "false"), ``since``, ``until``, ``text``.
+        Filters: ``user``, ``label``, ``live`` ("true" or "false"), ``since``, ``until``, ``search``.
         """
         for item in paginate(self._http, _BATCHES_PATH, limit, filters):
             yield Batch.from_json(item)

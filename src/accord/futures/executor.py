@@ -419,7 +419,7 @@ class Executor(futures.Executor):
     def _add_to_batch(self, tasks: Sequence[Mapping[str, Any]]) -> None:
         if not self._batch_id:
             self._batch_id = self._client.create_batch(tasks=[], open=True, name=self._name).id
-        self._client.extend_batch(self._batch_id, tasks, at=self._next_index)
+        self._client.extend_batch(self._batch_id, tasks, index=self._next_index)
 
     def _receive_loop(self) -> None:
         """Collect results as tasks finish."""

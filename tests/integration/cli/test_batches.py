@@ -219,7 +219,7 @@ def test_large_reduce_task_is_not_sent_in_the_url(gateway):
     create, extend = requests
     assert json.loads(create.body)["open"] is True
     assert len(create.path) < 100
-    assert extend.path == "/api/v1/batches/01B/tasks?at=0&close=true"
+    assert extend.path == "/api/v1/batches/01B/tasks?index=0&close=true"
 
 
 def test_extend_sends_an_offset_so_retries_are_idempotent(gateway):
@@ -228,7 +228,7 @@ def test_extend_sends_an_offset_so_retries_are_idempotent(gateway):
     )
     client.extend_batch("01B", [spec(execute="true")], close=True)
     assert [request.path for request in requests[1:]] == [
-        "/api/v1/batches/01B/tasks?at=3&close=true"
+        "/api/v1/batches/01B/tasks?index=3&close=true"
     ] * 2
 
 

@@ -215,7 +215,7 @@ def test_broken_connections_lose_and_duplicate_nothing(stores, replica_set, comm
 def test_search_timeout_gives_advice(stores, replica_set):
     late = fail_commands(replica_set, 1, failCommands=["find"], errorCode=50)
     with late, pytest.raises(Unavailable, match="Filter by user"):
-        stores[0].search(TaskQuery(text="x"))
+        stores[0].search(TaskQuery(search="x"))
 
 
 def test_blob_digests_are_listed_even_if_they_exceed_one_response(stores, replica_set):

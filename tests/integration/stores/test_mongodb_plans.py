@@ -236,9 +236,9 @@ def test_every_list_walks_an_index_in_its_order(populated):
 @pytest.mark.parametrize(
     "filters",
     [
-        {"text": "nowhere"},
-        {"text": "nowhere", "user": "bob"},
-        {"text": "nowhere", "status": (Status.PENDING,)},
+        {"search": "nowhere"},
+        {"search": "nowhere", "user": "bob"},
+        {"search": "nowhere", "status": (Status.PENDING,)},
         {"labels": {"app": "1"}, "limit": 5},
     ],
     ids=["name", "name and user", "name and status", "label"],

@@ -189,7 +189,7 @@ FILTERS = {
     "labels": {"app": "1", "env": "x"},
     "since": START_TIME,
     "until": START_TIME + 9,
-    "text": "x",
+    "search": "x",
     "cursor": task_id(50),
     "oldest_first": True,
 }
@@ -208,7 +208,7 @@ def test_every_list_walks_an_index_in_its_order(db, compiling):
             assert_indexed(db, *search.count_sql(walk), may_sort=by_ids)
 
 
-@pytest.mark.parametrize("filters", [{}, {"status": (Status.SUCCESS,)}, {"text": "x"}])
+@pytest.mark.parametrize("filters", [{}, {"status": (Status.SUCCESS,)}, {"search": "x"}])
 def test_the_slowest_of_a_batch_come_from_an_index_in_its_order(db, filters):
     query = TaskQuery(batch=BATCH_ID, slowest_first=True, **filters)
     page = search.page_sql(search._wall_time_scan(query), query)
@@ -239,7 +239,7 @@ BATCH_FILTERS = {
     "live": True,
     "since": START_TIME,
     "until": START_TIME + 9,
-    "text": "x",
+    "search": "x",
     "cursor": batch_id(50),
 }
 

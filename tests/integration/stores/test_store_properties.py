@@ -134,7 +134,7 @@ queries = st.builds(
     labels=LABELS,
     since=st.none() | st.integers(0, 13).map(lambda n: START_TIME + n),
     until=st.none() | st.integers(0, 13).map(lambda n: START_TIME + n),
-    text=st.sampled_from(["", "", "B", "%", "_", "SS", task_id(1)[:-1], "01h"]),
+    search=st.sampled_from(["", "", "B", "%", "_", "SS", task_id(1)[:-1], "01h"]),
     limit=st.integers(1, 6),
     cursor=st.none() | IDS,
     oldest_first=st.booleans(),
@@ -151,7 +151,7 @@ batch_queries = st.builds(
     live=st.none() | st.booleans(),
     since=st.none() | st.integers(0, 4).map(lambda n: START_TIME + n),
     until=st.none() | st.integers(0, 4).map(lambda n: START_TIME + n),
-    text=st.sampled_from(["", "", "B", "%", "_", "SS", batch_id(1)[:-8], "01k"]),
+    search=st.sampled_from(["", "", "B", "%", "_", "SS", batch_id(1)[:-8], "01k"]),
     limit=st.integers(1, 3),
     cursor=st.none() | BATCHES.map(batch_id),
 )

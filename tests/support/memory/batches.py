@@ -145,7 +145,7 @@ def _matches(batch: Batch, query: BatchQuery) -> bool:
         and (query.since is None or batch.created >= query.since)
         and (query.until is None or batch.created < query.until)
         and (
-            query.text.casefold() in batch.name.casefold()
-            or batch.id.startswith(query.text.upper())
+            query.search.casefold() in batch.name.casefold()
+            or batch.id.startswith(query.search.upper())
         )
     )

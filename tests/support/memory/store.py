@@ -492,7 +492,7 @@ def _matches(summary: TaskSummary, query: TaskQuery) -> bool:
         and all(summary.labels.get(k) == v for k, v in query.labels.items())
         and (query.since is None or summary.add_time >= query.since)
         and (query.until is None or summary.add_time < query.until)
-        and _matches_text(summary, query.text)
+        and _matches_text(summary, query.search)
     )
 
 

@@ -428,11 +428,11 @@ class BatchStoreSuite:
     def test_search_batches_by_name_substring_or_id_prefix(self) -> None:
         for number, name in enumerate(["Straße 100%", "a_b", "acb"], start=1):
             self.store.put_batch(batch(number, name=name))
-        assert self.search_batch_numbers(text="STRASSE") == [1]
-        assert self.search_batch_numbers(text="a_b") == [2]
-        assert self.search_batch_numbers(text="%") == [1]
-        assert self.search_batch_numbers(text=batch_id(3)[:19].lower()) == [3]
-        assert self.search_batch_numbers(text=batch_id(3)[1:]) == []
+        assert self.search_batch_numbers(search="STRASSE") == [1]
+        assert self.search_batch_numbers(search="a_b") == [2]
+        assert self.search_batch_numbers(search="%") == [1]
+        assert self.search_batch_numbers(search=batch_id(3)[:19].lower()) == [3]
+        assert self.search_batch_numbers(search=batch_id(3)[1:]) == []
 
     def test_batch_filters_are_combined_with_and(self) -> None:
         matching: dict[str, object] = {"user": BOB, "labels": {"a": "b"}, "name": "Some name"}
@@ -442,7 +442,7 @@ class BatchStoreSuite:
         self.store.put_batch(batch(4, **matching | {"name": "Another"}))
         self.store.put_batch(batch(5, **matching, done=START_TIME))
         self.store.put_batch(batch(6, **matching))
-        query = {"user": BOB, "labels": {"a": "b"}, "text": "some", "live": True}
+        query = {"user": BOB, "labels": {"a": "b"}, "search": "some", "live": True}
         assert self.search_batch_numbers(**query) == [6, 1]
         assert self.search_batch_numbers(**query, until=START_TIME + 6) == [1]
         assert self.search_batch_numbers(**query, cursor=batch_id(6)) == [1]
@@ -657,7 +657,7 @@ class BatchStoreSuite:
         assert self.search_indexes(user=BOB) == [2]
         assert self.search_indexes(labels={"a": "b"}) == [1]
         assert self.search_indexes(labels={"a": "b"}, status=(Status.SUCCESS,)) == [1]
-        assert self.search_indexes(text="some") == [0]
+        assert self.search_indexes(search="some") == [0]
         assert self.search_indexes(since=START_TIME + 2) == [3, 2]
         assert self.search_indexes(until=START_TIME + 2, status=(Status.SUCCESS,)) == [1]
         both = TaskQuery(batch=BATCH_ID, status=(Status.SUCCESS, Status.PENDING), limit=1)
@@ -691,7 +691,7 @@ class BatchStoreSuite:
         assert (page.total, page.next) == (4, None)
         assert self.search_indexes(slowest_first=True, status=(Status.FAILED,)) == []
         assert self.search_indexes(slowest_first=True, status=(Status.SUCCESS,)) == [9, 6, 4, 2]
-        assert self.search_indexes(slowest_first=True, text="nothing") == []
+        assert self.search_indexes(slowest_first=True, search="nothing") == []
 
     # -- feed and blobs ------------------------------------------------------------------
 

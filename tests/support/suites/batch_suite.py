@@ -419,7 +419,7 @@ class BatchSuite:
         assert [view.batch.id for view in page.items] == batch_ids[:0:-1]
         rest = judicator.batches(BatchQuery(limit=2, cursor=page.next))
         assert ([view.batch.id for view in rest.items], rest.next) == (batch_ids[:1], None)
-        matches = judicator.batches(BatchQuery(text="B1"))
+        matches = judicator.batches(BatchQuery(search="B1"))
         assert [view.batch.name for view in matches.items] == ["b1"]
         for query in (BatchQuery(limit=0), BatchQuery(cursor="x")):
             with pytest.raises(Invalid):

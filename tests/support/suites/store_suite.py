@@ -553,21 +553,21 @@ class StoreSuite(BatchStoreSuite):
 
     def test_search_by_name_substring_ignores_case(self) -> None:
         self.store.add([task(1, name="Straße 100%"), task(2, name="a_b"), task(3, name="acb")])
-        assert self.search(text="STRASSE") == [1]
-        assert self.search(text="raß") == [1]
+        assert self.search(search="STRASSE") == [1]
+        assert self.search(search="raß") == [1]
 
     def test_search_text_has_no_wildcards(self) -> None:
         names = ["100%", "a_b", "acb", "x\\y", "it's", "100"]
         self.store.add([task(n, name=name) for n, name in enumerate(names, start=1)])
         for n, text in enumerate(["0%", "a_b", "acb", "\\", "'"], start=1):
-            assert self.search(text=text) == [n]
-        assert self.search(text="*") == []
+            assert self.search(search=text) == [n]
+        assert self.search(search="*") == []
 
     def test_search_by_id_prefix_ignores_case(self) -> None:
         self.store.add([task(1), task(23), task(24)])
-        assert self.search(text=task_id(23).lower()) == [23]
-        assert self.search(text=task_id(20)[:-1].lower()) == [24, 23]
-        assert self.search(text=task_id(23)[1:]) == []
+        assert self.search(search=task_id(23).lower()) == [23]
+        assert self.search(search=task_id(20)[:-1].lower()) == [24, 23]
+        assert self.search(search=task_id(23)[1:]) == []
 
     def test_search_filters_are_combined_with_and(self) -> None:
         bob = UserName("bob")
@@ -582,7 +582,7 @@ class StoreSuite(BatchStoreSuite):
                 succeeded(6, **matching),
             ]
         )
-        query = {"user": bob, "labels": {"a": "b"}, "text": "some", "status": (Status.SUCCESS,)}
+        query = {"user": bob, "labels": {"a": "b"}, "search": "some", "status": (Status.SUCCESS,)}
         assert self.search(**query) == [6, 1]
         assert self.search(**query, until=START_TIME + 6) == [1]
 

@@ -233,7 +233,7 @@ class Examples:
 
     def search(self) -> None:
         id_ = self.a_task()
-        page = msgpack.decode(self.client.search(msgpack.encode({"text": id_, "limit": 1})))
+        page = msgpack.decode(self.client.search(msgpack.encode({"search": id_, "limit": 1})))
         assert [item["id"] for item in page["items"]] == [id_]
 
     def dead_letters(self) -> None:
@@ -319,7 +319,7 @@ class Examples:
 
     def list_problems(self) -> None:
         name = self.a_problem()
-        page = msgpack.decode(self.client.list_problems(msgpack.encode({"text": name})))
+        page = msgpack.decode(self.client.list_problems(msgpack.encode({"search": name})))
         assert [item["name"] for item in page["items"]] == [name]
 
     def activate_version(self) -> None:
@@ -676,7 +676,7 @@ DOCUMENTS: list[dict[str, Any]] = [
     {**TASK, "priority": 1, "labels": {"a": "b"}, "key": None},
     {"user": "alice", "source": "template", "template": TASK, "cushion": 5, "stays_open": False,
      "axes": [{"type": "values", "name": "n", "values": [1, 2]}]},
-    {"text": "x", "limit": 5, "status": ["pending"], "cursor": None, "since": 0.0},
+    {"search": "x", "limit": 5, "status": ["pending"], "cursor": None, "since": 0.0},
 ]  # fmt: skip
 
 

@@ -46,7 +46,7 @@ def test_parallel_runs_in_sandboxes_and_keeps_the_order(sci: RunningServer) -> N
     results = joblib.Parallel()(joblib.delayed(detect_sandbox)(n) for n in range(20))
     assert results == [(n, True) for n in range(20)]
     with Client(sci.url) as client:
-        (batch,) = client.batches(text="joblib", limit=1)
+        (batch,) = client.batches(search="joblib", limit=1)
     assert batch.done
 
 
@@ -64,7 +64,7 @@ def test_an_exception_ends_the_others(sci: RunningServer) -> None:
     with pytest.raises(LookupError, match="3 is odd"):
         joblib.Parallel()(joblib.delayed(halve)(n) for n in (2, 3, 4, 6, 8))
     with Client(sci.url) as client:
-        (batch,) = client.batches(text="joblib", limit=1)
+        (batch,) = client.batches(search="joblib", limit=1)
         assert client.wait_batch(batch.id, 60).done
 
 

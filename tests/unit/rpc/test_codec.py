@@ -601,7 +601,7 @@ VALID_MESSAGES = [
         ],
     ),
     METHODS["add"].encode_request(1, [[a_new_task()]]),
-    METHODS["search"].encode_request(1, [TaskQuery(text="a")]),
+    METHODS["search"].encode_request(1, [TaskQuery(search="a")]),
     METHODS["create_batch"].encode_request(1, [a_sweep_of(1, 2)]),
     METHODS["extend_batch"].encode_request(1, [ID, 0, [a_new_task()], True]),
 ]

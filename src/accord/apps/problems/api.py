@@ -160,7 +160,7 @@ class ProblemsOut(BaseModel):
 class ProblemsQuery(QueryModel):
     """The filters of a list of problems."""
 
-    text: str = Field(default="", max_length=200, description="A substring of the name or title.")
+    search: str = Field(default="", max_length=200, description="A substring of the name or title.")
     limit: int = Field(default=50, ge=1, le=1000)
     cursor: str = Field(default="", description="The previous page's 'next' value.")
 

@@ -114,7 +114,7 @@ def list_problems(
 ) -> None:
     """List the problems that you can see."""
     with connect(url, token) as client:
-        problems = list(client.problems(text=text))
+        problems = list(client.problems(search=text))
     rows = [(p.name, p.title, p.version, f"{p.max_score:g}", p.closes) for p in problems]
     columns = ("name", "title", "version", "points", "closes")
     print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")

@@ -152,7 +152,7 @@ class ProblemHandler(ProblemCalls):
         if not 1 <= query.limit <= PAGE_SIZE:
             raise Invalid(f"limit must lie between 1 and {PAGE_SIZE}.", field="limit")
         user, courses = self._viewer(query.user or "")
-        now, text = self._store.now(), query.text.casefold()
+        now, text = self._store.now(), query.search.casefold()
         matching = (
             entry
             for search_text, entry in self._candidates(query)

@@ -195,7 +195,7 @@ class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Only those that this user may see. None: all."""
     names: tuple[ProblemName, ...] = ()
     """Only these, in this order and on one page."""
-    text: str = ""
+    search: str = ""
     """A case-insensitive substring of the name or title."""
     limit: int = 50
     cursor: str = ""

@@ -54,24 +54,26 @@ def index() -> str:
     who = current_caller()
     who.require_role(Role.READER)
     user = None if who.admin else who.user
-    text, cursor = request.args.get("text", "")[:200], request.args.get("cursor", "")
+    search, cursor = request.args.get("search", "")[:200], request.args.get("cursor", "")
     sections = (
-        [] if text or cursor else [_course_section(entry) for entry in course_api.visible_courses()]
+        []
+        if search or cursor
+        else [_course_section(entry) for entry in course_api.visible_courses()]
     )
     listed = {problem.name for section in sections for problem in section.problems}
-    page = problem_client().list_problems(ProblemQuery(user=user, text=text, cursor=cursor))
+    page = problem_client().list_problems(ProblemQuery(user=user, search=search, cursor=cursor))
     others = [problem for problem in page.items if problem.name not in listed]
     if others or not sections:
         title = "Other problems" if sections else ""
         sections.append(Section(title=title, problems=others))
     next_url = None
     if page.next:
-        next_url = f"{url_for('.index')}?{urlencode({'text': text, 'cursor': page.next})}"
+        next_url = f"{url_for('.index')}?{urlencode({'search': search, 'cursor': page.next})}"
     return render_template(
         "problems.html",
         sections=sections,
         scores=_own_scores([entry.name for section in sections for entry in section.problems]),
-        text=text,
+        search=search,
         next=next_url,
         now=current_services().clock.now(),
     )

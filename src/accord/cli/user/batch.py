@@ -344,7 +344,7 @@ def list_batches(
         "user": user,
         "since": since,
         "until": until,
-        "text": text,
+        "search": text,
     }
     with connect(url, token) as client:
         batches = client.batches(limit=limit, **filters)

@@ -406,7 +406,7 @@ class InFlightJobs:
             self._batch = self._client.create_batch(**self._create_request)
             self._watcher = BatchWatcher(self._client, self._batch.id)
         else:
-            self._client.extend_batch(self._batch.id, specs, at=self.submitted)
+            self._client.extend_batch(self._batch.id, specs, index=self.submitted)
         self._jobs.update(enumerate(jobs, self.submitted))
         self.submitted += len(jobs)
 

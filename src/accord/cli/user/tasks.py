@@ -134,7 +134,7 @@ def list_tasks(
         "user": user,
         "since": since,
         "until": until,
-        "text": text,
+        "search": text,
         "dead_letter_group": dead,
         "order": "oldest" if oldest else None,
     }

@@ -30,7 +30,7 @@ class ProblemMethods(BatchMethods):
         )
 
     def problems(self, *, limit: int | None = None, **filters: Any) -> Iterator[Problem]:
-        """Yield the problems visible to you, sorted by name, fetching pages as needed. Filter: ``text``."""
+        """Yield the problems visible to you, sorted by name, fetching pages as needed. Filter: ``search``."""
         for item in paginate(self._http, _PROBLEMS_PATH, limit, filters):
             yield Problem.from_json(item)
 

@@ -193,7 +193,7 @@ class BatchQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Created at or after, seconds since the epoch."""
     until: float | None = None
     """Created before."""
-    text: str = ""
+    search: str = ""
     """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
     cursor: str | None = None

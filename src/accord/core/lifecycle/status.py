@@ -102,7 +102,7 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     """add_time before."""
     dead_letter_group: str | None = None
     """The name of a dead letter group."""
-    text: str = ""
+    search: str = ""
     """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
     cursor: str | None = None

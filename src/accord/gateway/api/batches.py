@@ -139,7 +139,7 @@ class AddQuery(QueryModel):
     """The parameters for adding tasks to a batch."""
 
     close: bool = Field(default=False, description="Close the batch after these tasks.")
-    at: int | None = Field(
+    index: int | None = Field(
         default=None,
         ge=0,
         le=1 << 40,
@@ -294,7 +294,7 @@ def _require_complete(batch: Batch, task_count: int) -> Batch:
             f"The batch {batch.id} with this key was closed or cancelled with {batch.total} of these "
             f"{task_count} tasks. Submit the other tasks with another key.",
             batch=batch.id,
-            generated=batch.total,
+            added=batch.total,
         )
     return batch
 
@@ -377,7 +377,7 @@ def _prepare_add(path: BatchPath, query: AddQuery) -> tuple[BatchParser, BatchWr
     parser = BatchParser(
         services.settings, pending_blobs(batch.user), batch.user, admin=current_caller().admin
     )
-    index = -1 if query.at is None else query.at
+    index = -1 if query.index is None else query.index
     return parser, BatchWriter(services.judicator, parser.blobs, index, lambda: batch)
 
 
@@ -411,7 +411,7 @@ def to_batch_query(query: BatchListQuery, caller: Caller) -> BatchQuery:
         live=query.live,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
-        text=query.text,
+        search=query.search,
         limit=query.limit,
         cursor=query.cursor or None,
     )

@@ -80,7 +80,7 @@ class ListFilters(QueryModel):
         default=None, description="Added at or after: ISO 8601, or epoch seconds."
     )
     until: str | None = Field(default=None, description="Added before.")
-    text: Annotated[str, StringConstraints(max_length=200)] = Field(
+    search: Annotated[str, StringConstraints(max_length=200)] = Field(
         default="", description="A substring of the name, or a prefix of the id."
     )
     limit: int = Field(default=50, ge=1, le=1000)
@@ -290,7 +290,7 @@ def to_task_query_in_batch(
         dead_letter_group=query.dead_letter_group or None,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
-        text=query.text,
+        search=query.search,
         limit=query.limit,
         cursor=query.cursor or None,
         oldest_first=query.order == "oldest",
@@ -349,14 +349,14 @@ def resolve_id(reference: str, search_ids: Callable[[str, int], Iterable[TaskId]
 def search_batch_ids(text: str, limit: int) -> list[TaskId]:
     """Return the ids of the caller's newest batches that match ``text``."""
     page = current_services().judicator.batches(
-        BatchQuery(user=current_caller().user, text=text, limit=limit)
+        BatchQuery(user=current_caller().user, search=text, limit=limit)
     )
     return [TaskId(view.batch.id) for view in page.items]
 
 
 def _search_task_ids(text: str, limit: int) -> list[TaskId]:
     page = current_services().judicator.search(
-        TaskQuery(user=current_caller().user, text=text, limit=limit)
+        TaskQuery(user=current_caller().user, search=text, limit=limit)
     )
     return [summary.id for summary in page.items]
 

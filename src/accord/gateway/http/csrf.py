@@ -73,7 +73,7 @@ def _check_same_origin(request: Request, *headers: str) -> None:
 def _host_of(url: str) -> str:
     """Return the host and port of a URL.
 
-    >>> _host_of("http://lab:7000/tasks?text=a"), _host_of("null")
+    >>> _host_of("http://lab:7000/tasks?search=a"), _host_of("null")
     ('lab:7000', '')
     """
     return re.split("[/?#]", url.partition("://")[2], maxsplit=1)[0]

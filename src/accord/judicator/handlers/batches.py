@@ -169,7 +169,7 @@ class BatchHandler(BatchCalls):
             raise Invalid(
                 f"The batch has {batch.total} tasks, so the next index is {batch.total}, not "
                 f"{first_index}.",
-                field="at",
+                field="index",
             )
         repeated_count = min(len(tasks), batch.total - first_index)
         self._check_repeated_tasks(batch, first_index, tasks[:repeated_count])

@@ -406,7 +406,7 @@ def search_filter(query: BatchQuery) -> tuple[Document, str]:
     if query.until is not None:
         conditions.append({"created": {"$lt": query.until}})
     conditions += [{"labels": encode_label(*item)} for item in query.labels.items()]
-    if query.text:
-        conditions.append({"$or": list(text_conditions(query.text))})
+    if query.search:
+        conditions.append({"$or": list(text_conditions(query.search))})
     index = "user" if query.user is not None else "live" if query.live is not None else "_id_"
     return {"$and": conditions} if conditions else {}, index

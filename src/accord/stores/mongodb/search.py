@@ -232,10 +232,10 @@ def _apply_filters(scan: IndexScan, query: TaskQuery) -> Iterator[IndexScan]:
         scan = scan.filter({"add_time": {"$gte": query.since}})
     if query.until is not None:
         scan = scan.filter({"add_time": {"$lt": query.until}})
-    if not query.text:
+    if not query.search:
         yield scan
         return
-    for condition in text_conditions(query.text):
+    for condition in text_conditions(query.search):
         yield scan.filter(condition)
 
 

@@ -217,11 +217,11 @@ def _filters(query: BatchQuery) -> Iterator[tuple[bool, str, list[object]]]:
     yield query.live is not None, "b.live = ?", [query.live]
     yield query.since is not None, "b.created >= ?", [query.since]
     yield query.until is not None, "b.created < ?", [query.until]
-    text = query.text.upper()
+    text = query.search.upper()
     yield (
         bool(text),
         "(instr(b.name, ?) > 0 OR substr(b.id, 1, length(?)) = ?)",
-        [query.text.casefold(), text, text],
+        [query.search.casefold(), text, text],
     )
     for key, value in query.labels.items():
         yield True, "(SELECT value FROM json_each(b.labels) WHERE key = ?) = ?", [key, value]

@@ -255,7 +255,7 @@ def _apply_filters(scan: SqlScan, query: TaskQuery) -> SqlScan:
         scan = scan.filter("t.add_time >= ?", query.since)
     if query.until is not None:
         scan = scan.filter("t.add_time < ?", query.until)
-    return _filter_text(scan, query.text)
+    return _filter_text(scan, query.search)
 
 
 def _filter_text(scan: SqlScan, text: str) -> SqlScan:

@@ -121,7 +121,7 @@ def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
     assert listed("tina") == listed("root") == ["closed", "later", "mine", "sams"]
     assert listed("sam") == ["closed", "sams"]
     assert listed("tom") == ["closed"]
-    assert listed("tina", "?text=MIN&limit=1") == ["mine"]
+    assert listed("tina", "?search=MIN&limit=1") == ["mine"]
     assert listed("tina", "?cursor=later&limit=1") == ["mine"]
     for name in ("mine", "later", "none"):
         response = guarded.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=people["sam"])

@@ -122,7 +122,11 @@ def test_a_program_that_failed_is_not_checked(bench):
             ErrorClass.BAD_INPUT,
             "does not work: It is none.",
         ),
-        (checker_reply(check=0, unsupported="Python is too old."), ErrorClass.INTERNAL_FAIL, "too old"),
+        (
+            checker_reply(check=0, unsupported="Python is too old."),
+            ErrorClass.INTERNAL_FAIL,
+            "too old",
+        ),
         (ScriptedProgram(stdout=b"?"), ErrorClass.INTERNAL_FAIL, "printed invalid output"),
         (checker_reply(check=7), ErrorClass.INTERNAL_FAIL, "printed invalid output"),
         (

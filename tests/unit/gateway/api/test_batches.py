@@ -380,13 +380,13 @@ def test_bad_line_is_reported_with_the_accepted_count(
     batch = expect_json(site.get(f"{BATCHES}/{error['batch']}"), 200)
     assert (batch["status"], batch["open"], batch["total"]) == ("receiving", True, 2)
     assert "Line 4" in error["detail"]
-    assert f"{BATCHES}/{batch['id']}/tasks?at=2&close=true" in error["detail"]
+    assert f"{BATCHES}/{batch['id']}/tasks?index=2&close=true" in error["detail"]
 
 
 def test_after_a_bad_line_the_rest_can_be_sent(site: Site) -> None:
     error = expect_error(stream(site, [echo(0), echo(1), b"{", echo(3)]))
     path = f"{BATCHES}/{error['batch']}/tasks"
-    batch = expect_json(stream(site, [echo(2), echo(3)], "?at=2&close=true", path=path), 200)
+    batch = expect_json(stream(site, [echo(2), echo(3)], "?index=2&close=true", path=path), 200)
     assert (batch["total"], batch["open"]) == (4, False)
     assert task_names(site, batch) == ["t0", "t1", "t2", "t3"]
 
@@ -473,7 +473,7 @@ def test_closed_batch_error_does_not_suggest_resuming(site: Site) -> None:
     batch = submit(site, tasks=[echo(0)])
     error = expect_error(stream(site, [echo(1)], path=batch["links"]["tasks"]), 409, "already_done")
     assert (error["batch"], error["added"]) == (batch["id"], 0)
-    assert "?at=" not in error["detail"]
+    assert "?index=" not in error["detail"]
     assert "line" not in error
 
 
@@ -489,9 +489,11 @@ def test_adding_at_an_index_is_idempotent(site: Site) -> None:
     batch = submit(site, tasks=[], open=True)
     path = batch["links"]["tasks"]
     for _ in range(2):
-        result = expect_json(site.post(f"{path}?at=0&close=true", json={"tasks": [echo(0)]}), 200)
+        result = expect_json(
+            site.post(f"{path}?index=0&close=true", json={"tasks": [echo(0)]}), 200
+        )
         assert (result["total"], result["open"]) == (1, False)
-    expect_error(site.post(f"{path}?at=0", json={"tasks": [echo(7)]}), 409, "key_reused")
+    expect_error(site.post(f"{path}?index=0", json={"tasks": [echo(7)]}), 409, "key_reused")
 
 
 def test_a_bad_task_that_is_added_is_named(site: Site) -> None:
@@ -732,8 +734,8 @@ def test_batches_are_listed_newest_first_and_filtered(site: Site) -> None:
     assert found("label=n:1") == ["b1"]
     assert found("live=true") == ["b2", "b1"]
     assert found("live=false") == ["b0"]
-    assert found("text=B2") == ["b2"]
-    assert found(f"text={ids[1]}") == ["b1"]
+    assert found("search=B2") == ["b2"]
+    assert found(f"search={ids[1]}") == ["b1"]
     assert found("since=2020-01-01T00:00:00Z") == ["b2", "b1", "b0"]
     assert found("until=2020-01-01T00:00:00Z") == []
     assert found("user=nobody") == []

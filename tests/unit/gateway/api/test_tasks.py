@@ -368,8 +368,8 @@ def test_lists_filter_and_page(site: Site) -> None:
     assert _ids(site, "") == ids[::-1]
     assert _ids(site, "order=oldest") == ids
     assert _ids(site, "label=n:0&label=a:b:c&order=oldest") == ids[::2]
-    assert _ids(site, "text=RUN%203") == [ids[3]]
-    assert _ids(site, f"text={ids[2].lower()}") == [ids[2]]
+    assert _ids(site, "search=RUN%203") == [ids[3]]
+    assert _ids(site, f"search={ids[2].lower()}") == [ids[2]]
     assert _ids(site, "status=success,cancelled&status=failed") == []
     assert _ids(site, "status=pending&user=local&since=2020-01-01T00:00:00+00:00") == ids[::-1]
     assert _ids(site, "until=2020-01-01T00:00:00Z") == []

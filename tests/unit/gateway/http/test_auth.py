@@ -399,8 +399,8 @@ def test_a_browser_signs_in_with_a_cookie_that_scripts_cannot_read(guarded: Site
     secret = guarded.token("alice", Role.SUBMITTER)
     response = guarded.get("/tasks")
     assert (response.status_code, response.headers["Location"]) == (303, "/sign-in?next=/tasks")
-    filtered = guarded.get("/tasks?status=failed&text=a").headers["Location"]
-    assert parse_qs(urlsplit(filtered).query)["next"] == ["/tasks?status=failed&text=a"]
+    filtered = guarded.get("/tasks?status=failed&search=a").headers["Location"]
+    assert parse_qs(urlsplit(filtered).query)["next"] == ["/tasks?status=failed&search=a"]
     response = _sign_in(guarded, secret)
     assert (response.status_code, response.headers["Location"]) == (303, "/tasks")
     cookie = response.headers["Set-Cookie"]

@@ -280,17 +280,17 @@ def test_the_list_of_batches_filters_and_pages(site: Site) -> None:
     batches = [submit_sweep(site, 1, name=f"sweep {n}", labels={"k": f"v{n}"}) for n in range(3)]
     ids = [batch["id"] for batch in batches]
     finish_all(site, batches[0])
-    page = site.get("/batches?limit=2&text=&label=&live=").text
+    page = site.get("/batches?limit=2&search=&label=&live=").text
     assert ids[2] in page
     assert ids[0] not in page
     (next_url,) = re.findall(r'rel="next" href="([^"]+)"', page)
     assert ids[0] in site.get(html.unescape(next_url)).text
     for query, expected in (
-        ("text=SWEEP+1", [1]),
+        ("search=SWEEP+1", [1]),
         ("label=k:v2", [2]),
         ("live=true", [1, 2]),
         ("live=false", [0]),
-        ("text=nothing", []),
+        ("search=nothing", []),
     ):
         page = site.get(f"/batches?{query}").text
         assert [n for n in range(3) if ids[n] in page] == expected, query

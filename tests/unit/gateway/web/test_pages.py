@@ -275,7 +275,7 @@ def test_late_cancel_redirects_to_the_finished_task(site: Site) -> None:
 
 def test_the_list_filters_and_pages(site: Site) -> None:
     ids = [site.submit(execute={"command": "true"}, name=f"run {n}")["id"] for n in range(3)]
-    page = site.get("/tasks?status=pending&text=run&limit=2&label=&since=&order=newest").text
+    page = site.get("/tasks?status=pending&search=run&limit=2&label=&since=&order=newest").text
     assert ids[2] in page
     assert ids[0] not in page.partition("<table")[2]
     (next_url,) = re.findall(r'rel="next" href="([^"]+)"', page)
@@ -288,7 +288,7 @@ def test_the_list_filters_and_pages(site: Site) -> None:
 def test_invalid_filter_is_reported_and_other_filters_are_preserved(
     shared: Site, path: str
 ) -> None:
-    response = shared.get(f"{path}?label=nonsense&label=a:b&text=mine")
+    response = shared.get(f"{path}?label=nonsense&label=a:b&search=mine")
     assert response.status_code == 422
     assert 'role="alert"' in response.text
     assert 'value="mine"' in response.text
@@ -311,7 +311,7 @@ def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
     ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
     for token, name in [*[(ann, "wanted")] * 5, (ann, "other"), (bob, "wanted")]:
         guarded.submit(token, execute={"command": "true"}, name=name)
-    query = "text=wanted&order=oldest&limit=1"
+    query = "search=wanted&order=oldest&limit=1"
     assert "5 tasks cancelled" in apply_bulk_action(guarded, f"/tasks?{query}", "cancel", ann)
     assert "5 tasks retried" in apply_bulk_action(guarded, f"/tasks?{query}", "retry", ann)
     with guarded.get(f"/tasks.jsonl?{query}", token=ann) as download:
@@ -327,8 +327,8 @@ def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
         site.submit(execute={"command": "true"}, name="mine")
         site.executor.finish(site.executor.take(), a_result(verdict=verdict))
     site.submit(execute={"command": "true"}, name="mine")
-    page = site.get("/tasks?limit=5&text=mine").text
-    assert 'text=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
+    page = site.get("/tasks?limit=5&search=mine").text
+    assert 'search=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
 
 
 def test_the_list_has_the_points_of_a_task(site: Site) -> None:

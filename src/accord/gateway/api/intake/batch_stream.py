@@ -145,7 +145,7 @@ def _with_resume_advice(error: AccordError, writer: BatchWriter, key: str | None
         return error  # resending cannot help
     batch_url = f"{API_PREFIX}/batches/{writer.batch.id}"
     resume_query = (
-        f"?at={writer.next_index}&close=true" if writer.next_index >= 0 else "?close=true"
+        f"?index={writer.next_index}&close=true" if writer.next_index >= 0 else "?close=true"
     )
     resend_hint = ", send everything again with the same Idempotency-Key" if key else ""
     error.message += (

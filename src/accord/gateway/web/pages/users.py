@@ -26,20 +26,20 @@ def _require_admin() -> None:
 @blueprint.get("")
 def index(error: str = "") -> str:
     """Show the users who have or had a token, or have stored something."""
-    judicator, text = current_services().judicator, request.args.get("text", "")
-    accounts = judicator.accounts(text, _MAX_USERS_SHOWN)
+    judicator, search = current_services().judicator, request.args.get("search", "")
+    accounts = judicator.accounts(search, _MAX_USERS_SHOWN)
     usage_by_user = {entry.user: entry for entry in judicator.storage("").users}
     users = {entry.name: entry for entry in accounts.users}
     if not accounts.more:
         users = {
-            name: User(name=name) for name in usage_by_user if text.lower() in name.lower()
+            name: User(name=name) for name in usage_by_user if search.lower() in name.lower()
         } | users
     return render_template(
         "users.html",
         users=[users[name] for name in sorted(users) if name != AUDIT_USER],
         accounts=accounts,
         stored=usage_by_user,
-        text=text,
+        search=search,
         error=error,
     )
 
@@ -67,4 +67,4 @@ def revoke(token_id: str) -> Response:
 
 
 def _redirect_to_index(action: str) -> Response:
-    return redirect(url_for(".index", text=request.args.get("text") or None, done=action), 303)
+    return redirect(url_for(".index", search=request.args.get("search") or None, done=action), 303)
