@@ -36,7 +36,7 @@ from accord.client.model import (
     Problem,
     Replica,
     Score,
-    Server,
+    StoreMember,
     Task,
 )
 from accord.client.problems.kattis import read_package
@@ -66,8 +66,8 @@ __all__ = [
     "Problem",
     "Replica",
     "Score",
-    "Server",
     "StorageFull",
+    "StoreMember",
     "Task",
     "TooLarge",
     "Unauthenticated",

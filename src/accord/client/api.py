@@ -12,7 +12,7 @@ from urllib.parse import quote
 from accord.client.batches import encode_changes
 from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
-from accord.client.model import Case, Event, Executor, Judicator, Server, Task
+from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.problems.courses import CourseMethods
 from accord.client.specs import EnvValue, Source, UploadRef, spec
 from accord.client.transport import (
@@ -348,10 +348,10 @@ class Client(CourseMethods):
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [Judicator.from_json(item) for item in page["items"]]
 
-    def servers(self) -> Sequence[Server]:
+    def servers(self) -> Sequence[StoreMember]:
         """Return the cluster's etcd and MongoDB members. A single-machine server has none."""
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
-        return [Server.from_json(item) for item in page["servers"]]
+        return [StoreMember.from_json(item) for item in page["servers"]]
 
     def control_executor(self, executor: str, action: str) -> Executor:
         """Apply an action to an executor: ``drain``, ``quarantine``, ``release`` or ``forget``."""

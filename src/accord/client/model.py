@@ -376,7 +376,7 @@ class Judicator(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Server(_ApiModel):
+class StoreMember(_ApiModel):
     """An etcd or MongoDB member of a cluster."""
 
     kind: str

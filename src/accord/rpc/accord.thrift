@@ -1,34 +1,34 @@
-// The wire between judicators and everybody else: executors, gateways, other judicators.
+// The RPC interface that judicators serve to executors, gateways and other judicators.
 //
-// Protocol: strict binary in a framed transport. A frame has at most 8 MiB; a request at most 65,536
-// elements (fields, list elements, map entries), 64 KiB in one string and 1 MiB in one binary. The
-// sequence number of a message is echoed by its answer, and a client checks it. One connection
-// carries one call at a time; it may be idle for ever once it has carried one.
+// Strict binary protocol over a framed transport. A frame is limited to 8 MiB. A request is limited to
+// 65,536 elements (fields, list elements, map entries), 64 KiB per string and 1 MiB per binary. The
+// response echoes the request's sequence number, which the client checks. A connection carries one call
+// at a time, and after its first call it has no idle timeout.
 //
-// Whatever a foreign client needs for ping, cancel, report, executors, blobs and live output is
-// typed here. A `binary` field named `task`, `query` or `page`, and what the calls of batches take and
-// give as `binary`, holds a whole document, which is a msgpack map by field name: the structs NewTask,
-// Task, TaskQuery, TaskPage, NewBatch, Batch, BatchQuery, BatchPage and BatchView of accord.core. Program
-// output is always `binary`.
+// Everything a third-party client needs for ping, cancel, report, executors, blobs and live output is
+// typed here. A `binary` field named `task`, `query` or `page`, and the `binary` arguments and results of
+// the batch calls, hold a document: a msgpack map keyed by the field names of NewTask, Task, TaskQuery,
+// TaskPage, NewBatch, Batch, BatchQuery, BatchPage or BatchView in accord.core. Program output is always
+// `binary`.
 //
-// What is empty, zero, false or not set may be left out. What is required is marked so: a message
-// without it is answered by a Fault of code "invalid". Times are seconds since the epoch, by the
-// store's clock; durations are seconds; sizes are bytes.
+// Empty, zero, false and unset values may be omitted. A message that lacks a required field gets a Fault
+// with code "invalid". Timestamps are seconds since the epoch by the store's clock, durations are
+// seconds, and sizes are bytes.
 //
-// Each app may add a service in a file of its own. All are served on one port, without multiplexing.
+// Each app may add a service in its own file. All services share one port, without multiplexing.
 
 namespace * accord
 
-/** What a replica in progress is at. */
+/** The phase of a replica in progress. */
 enum Phase { FETCHING = 1, COMPILING = 2, RUNNING = 3, CHECKING = 4 }
 
-/** What a program did. */
+/** How a program's run was judged. */
 enum Verdict {
   OK = 1, COMPILE_ERROR = 2, RUNTIME_ERROR = 3, WRONG_ANSWER = 4, FORMAT_ERROR = 5,
   TIME_LIMIT = 6, MEMORY_LIMIT = 7, OUTPUT_LIMIT = 8, DISK_LIMIT = 9
 }
 
-/** What became of a replica as a run; stands in task documents, by its name in lower case. */
+/** A replica's outcome. Task documents store its name in lower case. */
 enum Outcome {
   SUCCESS = 1, CLIENT_ERROR = 2, NO_REPLY = 3, COULDNT_SEND = 4, DIDNT_NEED = 5,
   VALIDATE_ERROR = 6, ABORTED = 7, DETACHED = 8, RETRIED = 9
@@ -39,20 +39,20 @@ enum ErrorClass {
   NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, CHECKER_FAIL = 6
 }
 
-/** What a user sees of a task. */
+/** A task's status as users see it. */
 enum Status {
   PENDING = 1, COMPILING = 2, RUNNING = 3, VALIDATING = 4, RETRYING = 5, CANCELLING = 6,
   SUCCESS = 7, COMPILE_FAILED = 8, RUN_FAILED = 9, WRONG_ANSWER = 10, FORMAT_ERROR = 11,
   FAILED = 12, CANCELLED = 13
 }
 
-/** Whether work is sent to an executor. */
+/** Only online executors receive work. */
 enum ExecutorState { ONLINE = 1, DRAINING = 2, QUARANTINED = 3, LOST = 4 }
 
-/** What a token may do; each includes the ones after it. */
+/** What a token is authorized to do. */
 enum Role { ADMIN = 1, SUBMITTER = 2, READER = 3, TEACHER = 4 }
 
-/** A fact of a fault: at most one of these is set. */
+/** The value of one error field. At most one member is set. */
 struct Fact {
   1: optional string text
   2: optional i64 whole
@@ -63,43 +63,43 @@ struct Fact {
 exception Fault {
   /** Stable; docs/reference/errors.md lists them all. */
   1: required string code
-  /** For a person: what is the case, and what to do next. */
+  /** A human-readable message: what went wrong and what to do next. */
   2: required string message
   3: optional map<string, Fact> fields
 }
 
-/** A judicator's sign of life. */
+/** A judicator's health and identity. */
 struct JudicatorStatus {
   1: required string name
   2: required string version
   3: required double now
   4: required bool leader
   5: optional string address
-  /** Of the leader: the number of its term. */
+  /** The term number, if it is the leader. */
   6: optional i64 term
-  /** Seconds by which the clock of its machine is ahead of the store's time. */
+  /** Seconds by which its clock is ahead of the store's. */
   7: optional double clock_offset
-  /** Why it could not be asked; the rest is then what others know of it. */
+  /** Why it is unreachable. The other fields then come from the registry. */
   8: optional string error
-  /** Bytes that are free on the disk that holds its data, */
+  /** Free bytes on its data disk. */
   10: optional i64 disk_free
-  /** and all of it. */
+  /** Total bytes on its data disk. */
   11: optional i64 disk_size
 }
 
-/** The whole in numbers. */
+/** Cluster-wide counts. */
 struct ClusterStats {
   /** By status. */
   1: optional map<string, i64> tasks
-  /** Tasks that can be sent, by what they need. */
+  /** Dispatchable tasks, by requirements. */
   2: optional map<string, i64> pending
   /** By state. */
   3: optional map<string, i64> executors
-  /** Of the executors that are online. */
+  /** Total slots of the online executors. */
   4: optional i64 slots
 }
 
-/** A server below the judicators. */
+/** A member of etcd or MongoDB. */
 struct ServerStatus {
   /** etcd or mongodb. */
   1: required string kind
@@ -112,31 +112,31 @@ struct ServerStatus {
   6: required bool voting
   7: required bool leader
   8: optional string version
-  /** Behind the one that leads: of MongoDB in seconds, of etcd in entries of its log. */
+  /** Replication lag: seconds for MongoDB, log entries for etcd. */
   9: optional double lag
 }
 
-/** A judicator that is registered. */
+/** A registered judicator. */
 struct RegisteredJudicator {
   1: required string name
   /** host:port of its Thrift service. */
   2: required string address
 }
 
-/** A node asks for a certificate. */
+/** A node's request for a TLS certificate. */
 struct CertificateRequest {
   /** judicator, executor or gateway. */
   1: required string role
   2: required string name
   /** A signing request (PKCS #10, as PEM). */
   3: required binary csr
-  /** Names and addresses by which others reach it, where it is a judicator. */
+  /** For a judicator, the host names and IP addresses that clients connect to. */
   4: optional list<string> hosts
-  /** A join token; not set: the certificate by which it calls is to be renewed. */
+  /** A join token. If unset, the caller's certificate is renewed. */
   5: optional string token
 }
 
-/** What it is given, each as PEM. */
+/** A node's certificate and related credentials, in PEM. */
 struct NodeCredentials {
   1: required binary certificate
   /** The certificates of the cluster's authority. */
@@ -147,7 +147,7 @@ struct NodeCredentials {
   4: optional list<string> etcd
 }
 
-/** Some bytes: here in `data`, or (not set) in the blob of that digest. */
+/** Bytes stored inline in `data` or, if that is unset, in the blob with this digest. */
 struct Content {
   /** SHA-256 in 64 lower-case hexadecimal digits. */
   1: required string digest
@@ -170,15 +170,15 @@ struct StepResult {
   9: optional Content stderr
   10: optional bool stdout_truncated
   11: optional bool stderr_truncated
-  /** Of a compile step: taken from an earlier run of the same step for the same user. */
+  /** For a compile step: reused from the same user's earlier identical compilation. */
   12: optional bool cached
-  /** Bytes that its processes wrote, wherever to. */
+  /** Total bytes written by its processes. */
   13: optional i64 bytes_written
   /** The exception that ended a Python program: a msgpack ExceptionInfo of accord.core. */
   14: optional binary exception_info
 }
 
-/** What a check found amiss with an output. */
+/** Why a check rejected an output. */
 struct Feedback {
   /** The type of the check. */
   1: required string check
@@ -188,7 +188,7 @@ struct Feedback {
   5: optional string actual
 }
 
-/** The end of a replica that the box ran to a verdict, whichever. */
+/** The result of a replica that ran to a verdict. */
 struct Result {
   1: required Verdict verdict
   2: optional StepResult compile
@@ -198,17 +198,17 @@ struct Result {
   5: optional list<string> dropped_output_files
   /** Why the verdict is WRONG_ANSWER or FORMAT_ERROR. */
   6: optional Feedback feedback
-  /** What became of each case: a msgpack list of CaseResult of accord.core. */
+  /** Per-case results: a msgpack list of CaseResult of accord.core. */
   7: optional binary cases
-  /** Seconds that went by on the executor before the first program: for the box and its files. */
+  /** Seconds spent preparing the sandbox and fetching files before the first program started. */
   8: optional double fetch_time
-  /** The points, where the tests lie apart from the task. */
+  /** The score, if the test cases come from a case pack. */
   9: optional double points
   /** A msgpack document of SpilledCases of accord.core. */
   10: optional binary spilled_cases
 }
 
-/** The end of a replica that could not be run. */
+/** An infrastructure failure that prevented a replica from running. */
 struct Failure {
   1: required ErrorClass error_class
   2: required string message
@@ -222,8 +222,8 @@ struct ReplicaRef {
 }
 
 /**
- * The end of a replica; repeated until ReportResponse.acknowledged names it. Neither result nor failure: it was
- * killed on request and its box is empty (killed), or is handed back before it began (not started).
+ * A finished replica, repeated until ReportResponse.acknowledged lists it. With neither result nor failure,
+ * it was killed on request (`killed`) or is handed back unstarted (not `started`).
  */
 struct FinishedReplica {
   1: required string task
@@ -236,7 +236,7 @@ struct FinishedReplica {
   7: required bool started
 }
 
-/** A replica that an executor knows of: waiting, running, or not yet acknowledged. */
+/** A replica that an executor holds: queued, running, or finished but not yet acknowledged. */
 struct HeldReplica {
   1: required string task
   2: required i32 number
@@ -244,7 +244,7 @@ struct HeldReplica {
   4: optional Phase phase
 }
 
-/** A piece of live output. `stream`: stdout, stderr, compile_stdout or compile_stderr. */
+/** A chunk of live output. `stream`: stdout, stderr, compile_stdout or compile_stderr. */
 struct Chunk {
   1: required string task
   2: required i32 number
@@ -261,7 +261,7 @@ struct Isolation {
   3: optional map<string, string> checks
 }
 
-/** What an executor says of itself when it registers. */
+/** The description that an executor sends when it registers. */
 struct ExecutorInfo {
   1: required string name
   2: required string instance_key
@@ -269,7 +269,7 @@ struct ExecutorInfo {
   4: optional string owner
   5: optional string address
   6: optional list<string> tags
-  /** Preset name to the version that its probe printed; others of a preset are NAME@WHICH. */
+  /** Toolchain version by preset name. Additional toolchains of a preset are keyed NAME@VARIANT. */
   7: optional map<string, string> languages
   8: optional string os
   9: optional string cpu
@@ -278,15 +278,15 @@ struct ExecutorInfo {
   12: required i32 slots
   13: required Isolation isolation
   14: optional string version
-  /** How fast one of its cores is; a typical one is 1. */
+  /** Relative speed of one core; a typical core is 1. */
   15: optional double benchmark
-  /** Whether tasks that ask for the network get it there. */
+  /** Whether it can give tasks network access. */
   16: optional bool network
-  /** Whether it belongs to a stranger; what an executor says of this does not count. */
+  /** Whether it belongs to a volunteer. The judicator sets this and ignores the executor's value. */
   17: optional bool is_public
 }
 
-/** How an executor stands with one class of tasks. */
+/** An executor's reputation for one task class. */
 struct Standing {
   1: required string task_class
   2: optional i64 consecutive_valid
@@ -295,7 +295,7 @@ struct Standing {
   5: optional double error_rate
   /** Mean seconds from sending to the report. */
   6: optional double turnaround
-  /** Replicas that it may begin today, on all slots. */
+  /** Replicas that it may start today, across all slots. */
   7: optional i64 quota
   8: optional i64 sent_today
   /** Infrastructure failures in a row. */
@@ -304,34 +304,34 @@ struct Standing {
   11: optional double suspended_until
   12: optional bool trusted
   13: optional double credit
-  /** Why it gets no work of the class, or but one task. */
+  /** Why it is restricted for this class, if it is. */
   14: optional string note
 }
 
-/** What was granted, by name. */
+/** Granted credit, by user and by owner. */
 struct Credit {
   1: required map<string, double> users
   2: required map<string, double> owners
 }
 
-/** An executor as the judicators know it. */
+/** An executor's stored record. */
 struct Executor {
   1: required ExecutorInfo info
   2: required ExecutorState state
   3: optional double registered
   4: optional double last_report
-  /** Quarantined by a person: it stays so when it comes back. */
+  /** Quarantined by an administrator. This survives a restart. */
   5: optional bool manually_quarantined
   8: optional list<Standing> standings
-  /** It was drained before it stopped. Lists leave it out. */
+  /** It was drained and then stopped. Listings omit it. */
   10: optional bool departed
 }
 
-/** One call of an executor. A push has neither wait nor vacancy; a poll names all it holds. */
+/** An executor's report. A push has no `wait` or `vacant`; a poll lists all held replicas. */
 struct Report {
   1: required string executor
   2: required string registration
-  /** Rises with every call of the same kind in a registration. */
+  /** Increases with each report of the same kind within a registration. */
   3: required i64 sequence
   4: required bool poll
   /** First in a registration, and after a Fault of code "not_registered". */
@@ -343,7 +343,7 @@ struct Report {
   10: optional i32 vacant
   11: optional double wait
   12: optional bool draining
-  /** Bytes of memory that there is room for in all; not set: as much as goes with the vacant slots. */
+  /** Total free memory in bytes. If unset, it is proportional to the vacant slots. */
   13: optional i64 memory
 }
 
@@ -354,9 +354,9 @@ struct Assignment {
   3: required string registration
 }
 
-/** The answer to a report. */
+/** The response to a report. */
 struct ReportResponse {
-  /** Echo of the report's. */
+  /** The report's sequence number. */
   1: required i64 sequence
   /** The replicas of `finished` that need not be repeated. */
   2: optional list<ReplicaRef> acknowledged
@@ -364,44 +364,44 @@ struct ReportResponse {
   4: optional list<Assignment> assign
   /** Replicas to kill (or forget) and to report as killed. */
   5: optional list<ReplicaRef> cancel
-  /** Seconds for which the poll was held because there was nothing to tell. */
+  /** Seconds for which the long poll was held open. */
   6: optional double held_seconds
 }
 
-/** A piece of the live input of a program. */
+/** A chunk of a program's live input. */
 struct LiveInput {
   /** Not set: there is nothing new. */
   1: optional binary data
-  /** Nothing more will come. */
+  /** End of input. */
   2: optional bool ended
 }
 
-/** A task as it is read. */
+/** A task with its derived status. */
 struct TaskView {
   1: required binary task
   2: required Status status
-  /** What its replicas in progress are at, by their numbers. */
+  /** The phases of its replicas in progress, by replica number. */
   3: optional map<i32, Phase> phases
 }
 
-/** What happened to a task since a cursor. */
+/** Changes to a task since a cursor. */
 struct TaskUpdates {
   1: optional TaskView view
   2: optional list<Chunk> chunks
   3: optional string cursor
-  /** Nothing more will come after this. */
+  /** True for the last update. */
   4: optional bool done
 }
 
-/** A piece of a batch's results. */
+/** A page of a batch's results. */
 struct ResultsPage {
-  /** A JSON object for each task, in order of their places. */
+  /** One JSON object per task, in index order. */
   1: optional list<binary> lines
-  /** The cursor of the next piece; not set on the last. */
+  /** The cursor of the next page; unset on the last. */
   2: optional string cursor
 }
 
-/** A bearer token. Only the SHA-256 of its secret is kept. */
+/** A bearer token. Only the SHA-256 of its secret is stored. */
 struct Token {
   1: required string id
   2: required string user
@@ -414,7 +414,7 @@ struct Token {
   9: optional string course
 }
 
-/** The token, not set where there is none. */
+/** An optional token. */
 struct MaybeToken {
   1: optional Token token
 }
@@ -425,7 +425,7 @@ struct Blob {
   2: required i64 size
 }
 
-/** The size, not set where there is none. */
+/** An optional size. */
 struct MaybeSize {
   1: optional i64 size
 }
@@ -438,7 +438,7 @@ service Judicator {
 
   TaskView cancel(1: string id) throws (1: Fault fault)
 
-  /** A new task of the same content. */
+  /** Resubmit a task as a new one. */
   binary retry_task(1: string id) throws (1: Fault fault)
 
   void purge(1: string id) throws (1: Fault fault)
@@ -446,10 +446,10 @@ service Judicator {
   /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
 
-  /** A DeadLetterGroups document: the dead letters of a user, or of all ("") by what they failed by. */
+  /** A DeadLetterGroups document: a user's dead letters, or everyone's (""), grouped by cause. */
   binary dead_letters(1: string user) throws (1: Fault fault)
 
-  /** Keep an Environment document. */
+  /** Store an Environment document. */
   void put_environment(1: string user, 2: binary environment) throws (1: Fault fault)
 
   /** An Environments document. */
@@ -478,7 +478,7 @@ service Judicator {
   /** A BatchView document. */
   binary retry_batch(1: string id) throws (1: Fault fault)
 
-  /** A BatchView document, once these tasks (NewTask documents) have the places of those in their `retry_of`. */
+  /** Replace each task named in a NewTask document's `retry_of`. Returns a BatchView document. */
   binary replace_tasks(1: string id, 2: list<binary> tasks) throws (1: Fault fault)
 
   void purge_batch(1: string id) throws (1: Fault fault)
@@ -488,7 +488,7 @@ service Judicator {
 
   map<Status, i64> counts() throws (1: Fault fault)
 
-  /** A Storage document: what a user has stored, or those who store most (""). */
+  /** A Storage document: a user's usage, or that of the heaviest users (""). */
   binary storage(1: string user) throws (1: Fault fault)
 
   /** With `wait`: when it is done, or after that many seconds. */
@@ -504,7 +504,7 @@ service Judicator {
 
   TaskUpdates follow(1: string id, 2: string cursor, 3: double wait) throws (1: Fault fault)
 
-  /** Send input to a running program, from `offset` on (-1: at the end). How many bytes it was sent in all. */
+  /** Send input to a running program at `offset` (-1: append). Returns the total bytes sent. */
   i64 write_input(1: string id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)
 
   /** The live input of a task from `offset` on. With `wait`: when there is more, or after that many seconds. */
@@ -523,32 +523,32 @@ service Judicator {
 
   list<JudicatorStatus> judicators() throws (1: Fault fault)
 
-  /** The judicators that are registered; cheap to ask. */
+  /** The registered judicators. Does not contact them. */
   list<RegisteredJudicator> registered_judicators() throws (1: Fault fault)
 
-  /** The certificates of the cluster's authority, as PEM. May be asked without a certificate. */
+  /** The cluster's CA certificates, in PEM. Needs no client certificate. */
   binary authority() throws (1: Fault fault)
 
-  /** Gives a node its certificate. May be asked without one, by a token. */
+  /** Issue a node certificate. With a join token, it needs no client certificate. */
   NodeCredentials issue_certificate(1: CertificateRequest request) throws (1: Fault fault)
 
   ClusterStats cluster_stats() throws (1: Fault fault)
 
-  /** What ran in the last minute, as a document; `everywhere`: as all judicators saw it. */
+  /** An Activity document of the last minute's runs; `everywhere`: merged from all judicators. */
   binary activity(1: bool everywhere) throws (1: Fault fault)
 
-  /** A Backlog document: the tasks that wait for an executor, by user and reason. */
+  /** A Backlog document: the pending tasks, by user and reason. */
   binary backlog() throws (1: Fault fault)
 
-  /** An Accounts document: the first users whose names have this text. */
+  /** An Accounts document: the first users whose names contain `text`. */
   binary accounts(1: string text, 2: i64 limit) throws (1: Fault fault)
 
-  /** Set the weight and the storage that a User document has. */
+  /** Set a user's weight and storage quota from a User document. */
   void set_quotas(1: binary user) throws (1: Fault fault)
 
   void revoke_token(1: string id) throws (1: Fault fault)
 
-  /** The members of etcd and MongoDB; none on a platform of one machine. */
+  /** The members of etcd and MongoDB; empty on a single-machine server. */
   list<ServerStatus> servers() throws (1: Fault fault)
 
   /** The live token with that hash. */
@@ -561,7 +561,7 @@ service Judicator {
   /** Write at most 1 MiB of an upload that the caller named; there may be no gap before `offset`. */
   void write_blob(1: string upload, 2: i64 offset, 3: binary data) throws (1: Fault fault)
 
-  /** How many bytes of an unfinished upload are there. */
+  /** The bytes received so far of an unfinished upload. */
   i64 upload_size(1: string upload) throws (1: Fault fault)
 
   /** Make an upload a blob that `user` may name in tasks; "": nobody. `expected` is its digest, or "". */
@@ -573,22 +573,22 @@ service Judicator {
   /** At most `size` bytes, and 1 MiB; empty at its end. */
   binary read_blob(1: string digest, 2: i64 offset, 3: i64 size) throws (1: Fault fault)
 
-  /** Of a blob that `user` may name; "": of any. */
+  /** The size of a blob that `user` may reference; "": of any blob. */
   MaybeSize blob_size(1: string digest, 2: string user) throws (1: Fault fault)
 }
 
-/** An answer, and how it came about. */
+/** A response with timing information. */
 struct Observed {
-  /** The message that would have come without being observed. */
+  /** The encoded response to the observed call. */
   1: required binary answer
-  /** Seconds from the call to its answer, without the way. */
+  /** Seconds spent in the judicator, excluding the network. */
   2: required double seconds
-  /** Of a failure: where in the judicator it happened, a line for each frame. */
+  /** After a failure, the judicator's traceback, one line per frame. */
   3: optional binary traceback
 }
 
-/** Served beside Judicator, for who looks for faults. */
+/** A debugging service, served beside Judicator. */
 service Observer {
-  /** Do a call of another service, given as the message that it would be. */
+  /** Run an encoded call of another service and time it. */
   Observed observe(1: binary call) throws (1: Fault fault)
 }

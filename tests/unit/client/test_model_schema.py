@@ -28,8 +28,6 @@ JSON_TYPES = {
     Mapping: {"object"},
     Sequence: {"array"},
 }
-SCHEMA_NAMES = {"Server": "StoreMemberOut"}
-"""The models whose schema is not named after them."""
 RAW_ONLY_FIELDS: dict[str, set[str]] = {
     "Replica": {"error", "error_code", "killed_at", "over_time", "report_deadline"},
     "Case": {"stderr_range", "stdout_range"},
@@ -115,7 +113,7 @@ def _covers(hint: Any, schema: Schema, schemas: Mapping[str, Schema]) -> bool:
 def schema_for(model_class: type, schemas: Mapping[str, Schema]) -> Schema:
     """Return the schema named after a model, or else that of the ``Task`` field that holds it."""
     model_name = model_class.__name__
-    if named := schemas.get(SCHEMA_NAMES.get(model_name, f"{model_name}Out")):
+    if named := schemas.get(f"{model_name}Out"):
         return named
     for name, hint in field_types(model.Task).items():
         if model_class in typing.get_args(hint):

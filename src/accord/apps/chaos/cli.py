@@ -321,7 +321,7 @@ def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], 
             f"{report.max_recovery_seconds:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
         )
     if report.programs:
-        echo(f"Right programs that were judged as right: {report.programs:,}.\n")
+        echo(f"Correct programs accepted: {report.programs:,}.\n")
     echo(f"{report.summary}\n")
     for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:
         echo(f"  {violation}\n")

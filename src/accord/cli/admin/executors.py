@@ -11,7 +11,7 @@ from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
-from accord.client import Executor, Judicator, Server
+from accord.client import Executor, Judicator, StoreMember
 from accord.core.model.units import format_size
 
 
@@ -116,7 +116,7 @@ def _format_free_disk(judicator: Judicator) -> str:
     return f"{format_size(judicator.disk_free)} free{', nearly full' if judicator.disk_low else ''}"
 
 
-def _server_row(server: Server) -> tuple[object, ...]:
+def _server_row(server: StoreMember) -> tuple[object, ...]:
     unit = "s" if server.kind == "mongodb" else "entries"
     lag = "" if server.lag is None else f"{server.lag:g} {unit}"
     return server.kind, server.name, server.state, lag, server.version, server.address

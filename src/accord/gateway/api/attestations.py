@@ -51,7 +51,9 @@ _KEY_RESPONSES: ResponseDict = {
 }
 
 
-@api.get("/tasks/<task_id>/attestation", responses=_ATTESTATION_RESPONSES)
+@api.get(
+    "/tasks/<task_id>/attestation", responses=_ATTESTATION_RESPONSES, operation_id="get_attestation"
+)
 def get_attestation(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects parameters
     """Get a signed attestation of a task's result. 409 if the task is not done or has no result."""
     task_id = get_task(path.task_id).task.id
@@ -59,7 +61,7 @@ def get_attestation(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001
     return _attachment(envelope, "application/json", f"{task_id}.attestation.json")
 
 
-@api.get("/key", responses=_KEY_RESPONSES)
+@api.get("/key", responses=_KEY_RESPONSES, operation_id="get_public_key")
 def get_public_key(query: NoQuery) -> Response:  # noqa: ARG001  # rejects parameters
     """Get the public key that verifies attestations. It never changes."""
     current_caller().require_role(Role.READER)

@@ -75,7 +75,7 @@ def test_clean_run_reports_success_and_leaves_only_the_report(folder):
     assert process.returncode == 0
     assert "No guarantee was violated." in output
     assert "work flowed again after" in output
-    assert "Right programs that were judged as right: 20." in output
+    assert "Correct programs accepted: 20." in output
     assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}
     assert read_report(directory)["violations"] == []
     assert read_report(directory)["done"] == read_report(directory)["added"] > 0

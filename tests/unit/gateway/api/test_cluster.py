@@ -304,6 +304,14 @@ def test_openapi_document_describes_every_route(shared: Site) -> None:
     assert {(path, method) for path in paths for method in paths[path]} == rules
 
 
+def test_operation_ids_are_unique_and_short(shared: Site) -> None:
+    """Client generators name their methods after them. The default ones repeat the whole path."""
+    paths = (shared.get("/api/openapi.json").json or {})["paths"]
+    ids = [operation["operationId"] for path in paths.values() for operation in path.values()]
+    assert len(set(ids)) == len(ids)
+    assert [name for name in ids if name.count("_") > 2] == []
+
+
 def test_swagger_page_serves_its_own_scripts(shared: Site) -> None:
     page = shared.get("/api/swagger").text
     assert "http://" not in page
