@@ -111,7 +111,8 @@ class PlainProgress(ProgressDisplay):
 def format_progress(state: ProgressState) -> str:
     """Format a state as one line.
 
-    >>> format_progress(ProgressState(total=1500, finished=750, failed=2, rate=31.25, eta=24.0, status="running"))
+    >>> format_progress(ProgressState(
+    ...     total=1500, finished=750, failed=2, rate=31.25, eta=24.0, status="running"))
     'running: 750 of 1500 done (50 %), 2 failed, 31 a second, 24 s left'
     """
     percent = (

@@ -41,7 +41,9 @@ def test_every_command_that_is_named_exists():
     top = typer.main.get_command(build_app())
     for page in [*PAGES, *(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]:
         text = page.read_text(encoding="utf-8")
-        for words in re.findall(r"(?:^|[`'>]|\$ |bin/)accord((?: [a-z]+\b)+)", text, re.MULTILINE):
+        for words in re.findall(
+            r"(?:^|[`'>]|\$ |bin/)accord((?: [a-z][a-z-]*\b)+)", text, re.MULTILINE
+        ):
             command: Any = top
             for word in words.split():
                 if word == "serve" or not hasattr(command, "commands"):  # cli.main takes that one
