@@ -1,19 +1,19 @@
 // The RPC interface that judicators serve to executors, gateways and other judicators.
 //
-// Strict binary protocol over a framed transport. A frame is limited to 8 MiB. A request is limited to
-// 65,536 elements (fields, list elements, map entries), 64 KiB per string and 1 MiB per binary. The
-// response echoes the request's sequence number, which the client checks. A connection carries one call
-// at a time, and after its first call it has no idle timeout.
+// Protocol: strict binary over a framed transport. Limits: 8 MiB per frame; per request, 65,536 elements
+// (fields, list elements, map entries), 64 KiB per string and 1 MiB per binary. A response echoes the
+// request's sequence number, which the client checks. A connection carries one call at a time, and may
+// stay idle indefinitely after its first call.
 //
-// Everything a third-party client needs for ping, cancel, report, executors, blobs and live output is
-// typed here. A `binary` field named `task`, `query` or `page`, and the `binary` arguments and results of
-// the batch calls, hold a document: a msgpack map keyed by the field names of NewTask, Task, TaskQuery,
-// TaskPage, NewBatch, Batch, BatchQuery, BatchPage or BatchView in accord.core. Program output is always
-// `binary`.
+// Everything that a third-party client needs for ping, cancel, report, executors, blobs and live output
+// is typed here. A `binary` field named `task`, `query` or `page`, and the `binary` arguments and results
+// of batch calls, hold a document: a msgpack map keyed by field name. Documents are the structs NewTask,
+// Task, TaskQuery, TaskPage, NewBatch, Batch, BatchQuery, BatchPage and BatchView of accord.core. Program
+// output is always `binary`.
 //
 // Empty, zero, false and unset values may be omitted. A message that lacks a required field gets a Fault
-// with code "invalid". Timestamps are seconds since the epoch by the store's clock, durations are
-// seconds, and sizes are bytes.
+// with the code "invalid". Times are Unix timestamps on the store's clock, durations are in seconds, and
+// sizes are in bytes.
 //
 // Each app may add a service in its own file. All services share one port, without multiplexing.
 
@@ -77,7 +77,7 @@ struct JudicatorStatus {
   5: optional string address
   /** The term number, if it is the leader. */
   6: optional i64 term
-  /** Seconds by which its clock is ahead of the store's. */
+  /** How far the host's clock is ahead of the store's clock, in seconds. */
   7: optional double clock_offset
   /** Why it is unreachable. The other fields then come from the registry. */
   8: optional string error
@@ -128,7 +128,7 @@ struct CertificateRequest {
   /** judicator, executor or gateway. */
   1: required string role
   2: required string name
-  /** A signing request (PKCS #10, as PEM). */
+  /** A certificate signing request (PKCS #10, PEM). */
   3: required binary csr
   /** For a judicator, the host names and IP addresses that clients connect to. */
   4: optional list<string> hosts
@@ -139,9 +139,9 @@ struct CertificateRequest {
 /** A node's certificate and related credentials, in PEM. */
 struct NodeCredentials {
   1: required binary certificate
-  /** The certificates of the cluster's authority. */
+  /** The certificates of the cluster's certificate authority (CA). */
   2: required binary ca_certificates
-  /** The authority's keys, for a judicator. */
+  /** The CA's private keys; sent only to judicators. */
   3: optional binary ca_keys
   /** host:port of etcd's members, for a judicator or gateway. */
   4: optional list<string> etcd
@@ -155,7 +155,7 @@ struct Content {
   3: optional binary data
 }
 
-/** What one step did. Exactly one of exit_code and signal is set once it has run. */
+/** The result of one step. Exactly one of exit_code and signal is set once it has run. */
 struct StepResult {
   1: optional i32 exit_code
   2: optional i32 signal
@@ -165,7 +165,7 @@ struct StepResult {
   6: optional i32 processes
   /** The name of the limit that was hit, a field of a step's limits. */
   7: optional string limit
-  /** Not set: nothing was printed. */
+  /** Unset if the output is empty. */
   8: optional Content stdout
   9: optional Content stderr
   10: optional bool stdout_truncated
@@ -298,7 +298,7 @@ struct Standing {
   /** Replicas that it may start today, across all slots. */
   7: optional i64 quota
   8: optional i64 sent_today
-  /** Infrastructure failures in a row. */
+  /** Consecutive infrastructure failures. */
   9: optional i64 failures
   10: optional double quarantined_until
   11: optional double suspended_until
@@ -334,7 +334,7 @@ struct Report {
   /** Increases with each report of the same kind within a registration. */
   3: required i64 sequence
   4: required bool poll
-  /** First in a registration, and after a Fault of code "not_registered". */
+  /** Sent in the first report of a registration, and after a "not_registered" Fault. */
   5: optional ExecutorInfo hello
   6: optional list<FinishedReplica> finished
   7: optional list<HeldReplica> progress
@@ -347,7 +347,7 @@ struct Report {
   13: optional i64 memory
 }
 
-/** A replica to run. Its document carries blobs by digest: fetch them by read_blob. */
+/** A replica to run. The task document refers to blobs by digest; fetch them with read_blob. */
 struct Assignment {
   1: required binary task
   2: required i32 number
@@ -358,7 +358,7 @@ struct Assignment {
 struct ReportResponse {
   /** The report's sequence number. */
   1: required i64 sequence
-  /** The replicas of `finished` that need not be repeated. */
+  /** The replicas in Report.finished that need not be resent. */
   2: optional list<ReplicaRef> acknowledged
   3: required bool output_stored
   4: optional list<Assignment> assign
@@ -370,7 +370,7 @@ struct ReportResponse {
 
 /** A chunk of a program's live input. */
 struct LiveInput {
-  /** Not set: there is nothing new. */
+  /** Unset if there is no new input. */
   1: optional binary data
   /** End of input. */
   2: optional bool ended
@@ -397,7 +397,7 @@ struct TaskUpdates {
 struct ResultsPage {
   /** One JSON object per task, in index order. */
   1: optional list<binary> lines
-  /** The cursor of the next page; unset on the last. */
+  /** The cursor of the next page; unset on the last page. */
   2: optional string cursor
 }
 
@@ -433,7 +433,7 @@ struct MaybeSize {
 service Judicator {
   JudicatorStatus ping() throws (1: Fault fault)
 
-  /** Add at most 100 tasks (each a NewTask document of at most 1 MiB), all or none. */
+  /** Atomically add up to 100 tasks, each a NewTask document of at most 1 MiB. */
   list<binary> add(1: list<binary> tasks) throws (1: Fault fault)
 
   TaskView cancel(1: string id) throws (1: Fault fault)
@@ -446,7 +446,7 @@ service Judicator {
   /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
 
-  /** A DeadLetterGroups document: a user's dead letters, or everyone's (""), grouped by cause. */
+  /** A DeadLetterGroups document: dead letters grouped by cause, for one user or for all (""). */
   binary dead_letters(1: string user) throws (1: Fault fault)
 
   /** Store an Environment document. */
@@ -461,12 +461,12 @@ service Judicator {
   binary create_batch(1: binary batch) throws (1: Fault fault)
 
   /**
-   * Add at most 100 tasks (each a NewTask document of at most 1 MiB) to a batch, all or none, from
-   * the place `at` on (-1: at its end), then close it if asked to. A Batch document.
+   * Atomically add up to 100 tasks (NewTask documents of at most 1 MiB) to a batch, starting at index
+   * `at` (-1: append), then close the batch if `close` is set. Returns a Batch document.
    */
   binary extend_batch(1: string id, 2: i64 at, 3: list<binary> tasks, 4: bool close) throws (1: Fault fault)
 
-  /** A BatchView document. With `wait`: when it is done, or after that many seconds. */
+  /** A BatchView document. Waits up to `wait` seconds for the batch to finish. */
   binary batch(1: string id, 2: double wait) throws (1: Fault fault)
 
   /** A BatchPage document for a BatchQuery document. */
@@ -483,15 +483,15 @@ service Judicator {
 
   void purge_batch(1: string id) throws (1: Fault fault)
 
-  /** At most `limit` lines (and 100) from the cursor on ("": from the first). */
+  /** Up to `limit` lines (at most 100), starting at the cursor ("": the beginning). */
   ResultsPage results(1: string id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
 
   map<Status, i64> counts() throws (1: Fault fault)
 
-  /** A Storage document: a user's usage, or that of the heaviest users (""). */
+  /** A Storage document: the storage usage of one user, or of the top users (""). */
   binary storage(1: string user) throws (1: Fault fault)
 
-  /** With `wait`: when it is done, or after that many seconds. */
+  /** Waits up to `wait` seconds for the task to finish. */
   TaskView get(1: string id, 2: double wait) throws (1: Fault fault)
 
   /** An attestation of the task's result: a DSSE envelope in JSON, at most 1 MiB. */
@@ -504,10 +504,10 @@ service Judicator {
 
   TaskUpdates follow(1: string id, 2: string cursor, 3: double wait) throws (1: Fault fault)
 
-  /** Send input to a running program at `offset` (-1: append). Returns the total bytes sent. */
+  /** Write input to a running program at `offset` (-1: append). Returns the total bytes received. */
   i64 write_input(1: string id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)
 
-  /** The live input of a task from `offset` on. With `wait`: when there is more, or after that many seconds. */
+  /** A task's live input from `offset`. Waits up to `wait` seconds for more. */
   LiveInput read_input(1: string id, 2: i64 offset, 3: double wait) throws (1: Fault fault)
 
   ReportResponse report(1: Report report) throws (1: Fault fault)
@@ -540,7 +540,7 @@ service Judicator {
   /** A Backlog document: the pending tasks, by user and reason. */
   binary backlog() throws (1: Fault fault)
 
-  /** An Accounts document: the first users whose names contain `text`. */
+  /** An Accounts document: the first `limit` users whose names contain `text`. */
   binary accounts(1: string text, 2: i64 limit) throws (1: Fault fault)
 
   /** Set a user's weight and storage quota from a User document. */
@@ -548,29 +548,29 @@ service Judicator {
 
   void revoke_token(1: string id) throws (1: Fault fault)
 
-  /** The members of etcd and MongoDB; empty on a single-machine server. */
+  /** The etcd and MongoDB members; empty on a single-machine server. */
   list<ServerStatus> servers() throws (1: Fault fault)
 
-  /** The live token with that hash. */
+  /** The token with this hash, unless it has expired or been revoked. */
   MaybeToken authenticate(1: string hash) throws (1: Fault fault)
 
   void put_token(1: Token token) throws (1: Fault fault)
 
   list<Token> tokens() throws (1: Fault fault)
 
-  /** Write at most 1 MiB of an upload that the caller named; there may be no gap before `offset`. */
+  /** Write up to 1 MiB to an upload, whose ID the caller chooses. There must be no gap before `offset`. */
   void write_blob(1: string upload, 2: i64 offset, 3: binary data) throws (1: Fault fault)
 
   /** The bytes received so far of an unfinished upload. */
   i64 upload_size(1: string upload) throws (1: Fault fault)
 
-  /** Make an upload a blob that `user` may name in tasks; "": nobody. `expected` is its digest, or "". */
+  /** Turn an upload into a blob that `user` ("": nobody) may use. `expected` is its digest, or "". */
   Blob commit_blob(1: string upload, 2: string user, 3: string expected) throws (1: Fault fault)
 
-  /** Let a user name a blob in tasks. */
+  /** Allow a user to reference a blob in tasks. */
   MaybeSize allow_blob(1: string digest, 2: string user) throws (1: Fault fault)
 
-  /** At most `size` bytes, and 1 MiB; empty at its end. */
+  /** Read up to `size` bytes (at most 1 MiB). Empty at the end of the blob. */
   binary read_blob(1: string digest, 2: i64 offset, 3: i64 size) throws (1: Fault fault)
 
   /** The size of a blob that `user` may reference; "": of any blob. */

@@ -22,16 +22,16 @@ service Problems {
   /** A Scores document for a ScoresQuery document. */
   binary scores(1: binary query) throws (1: accord.Fault fault)
 
-  /** A Verdicts document: of the tests of at most 100 submissions. */
+  /** A Verdicts document: the test case verdicts of at most 100 submissions. */
   binary verdicts(1: list<string> tasks) throws (1: accord.Fault fault)
 
   /** A RejudgeProgress document. `user` "": all users. `batch`, `after`: from the last response, or "". */
   binary rejudge(1: string name, 2: string user, 3: string batch, 4: string after) throws (1: accord.Fault fault)
 
-  /** A Courses document: those that a user is in or teaches, or all (""). */
+  /** A Courses document: the courses that a user attends or teaches, or all courses (""). */
   binary list_courses(1: string user) throws (1: accord.Fault fault)
 
-  /** A Course document for a CourseChange document. A new one is that user's. */
+  /** Applies a CourseChange document and returns the Course document. `user` owns a new course. */
   binary change_course(1: string name, 2: string user, 3: binary change) throws (1: accord.Fault fault)
 
   void delete_course(1: string name) throws (1: accord.Fault fault)

@@ -31,7 +31,7 @@
 #define FLUSH_GRACE_MICROS 200000
 #define MAX_FRAME_BYTES 65600 /* fits one file chunk; the interpreter handles larger frames */
 #define ROOT_COUNT 3
-#define MAX_FDS 4 /* stdin, stdout, stderr, and the exit record */
+#define MAX_FDS 4 /* stdin, stdout, stderr, and the crash record pipe */
 #define MAX_UNLINKED_FILES 100 /* beyond this, the interpreter wipes the sandbox */
 #define EMPTY_WIPE_BYTES 16 /* size of a wipe frame that preserves no files */
 #define TABLE_COUNT 5
