@@ -187,7 +187,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("kinds", nargs="*", metavar="LANGUAGE", help=", ".join(WORKLOADS))
     options = parser.parse_args()
-    for name in options.classes or WORKLOADS:
+    for name in options.kinds or WORKLOADS:
         workload = WORKLOADS[name]
         if name == "numpy" and not has_numpy():
             print("numpy: skipped, because this machine's Python has none (Debian: python3-numpy)")

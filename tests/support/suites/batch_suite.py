@@ -304,7 +304,7 @@ class BatchSuite:
         assert (view.batch.reduce_task, view.reduce_status) == (reduce_run.task.id, Status.SUCCESS)
         assert view.counters.counts == {Status.SUCCESS: 1, Status.RUN_FAILED: 1}
         (listed,) = judicator.batches(BatchQuery()).items
-        assert (listed.reduce_status, listed.explanation) == (view.reduce_status, view.why)
+        assert (listed.reduce_status, listed.explanation) == (view.reduce_status, view.explanation)
 
     def test_batch_results_are_read_in_order(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
