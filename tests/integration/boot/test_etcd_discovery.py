@@ -35,22 +35,22 @@ def waiting(location, clock):
 
 def test_node_without_cluster_responds_no_cluster(waiting, location):
     expected = NoCluster(initial_member=location.initial_member, instance="this process")
-    assert discovery.probe_peers(location, [location.peer]) == {location.peer: expected}
+    assert discovery.probe_peers(location, [location.peer_url]) == {location.peer_url: expected}
 
 
 def test_probe_returns_none_without_response(location):
-    assert discovery.probe_peer(location, location.peer) is None
+    assert discovery.probe_peer(location, location.peer_url) is None
     with socket.create_server(("127.0.0.1", location.peer_port)):  # accepts, never responds
-        assert discovery.probe_peer(location, location.peer) is None
+        assert discovery.probe_peer(location, location.peer_url) is None
 
 
 def test_plain_probe_does_not_prevent_bootstrap(waiting, location, clock):
-    discovery.probe_peer(location, location.peer)
+    discovery.probe_peer(location, location.peer_url)
     assert waiting.try_seal()
 
 
 def test_promise_not_to_bootstrap_expires(waiting, location, clock):
-    discovery.probe_peer(location, location.peer, bootstrapping=True)
+    discovery.probe_peer(location, location.peer_url, bootstrapping=True)
     assert not waiting.try_seal()
     clock.advance(BOOTSTRAP_PROMISE_SECONDS)
     assert waiting.try_seal()
@@ -58,13 +58,13 @@ def test_promise_not_to_bootstrap_expires(waiting, location, clock):
 
 def test_sealed_node_stops_responding_no_cluster(waiting, location):
     assert waiting.try_seal()
-    assert discovery.probe_peer(location, location.peer, bootstrapping=True) is None
+    assert discovery.probe_peer(location, location.peer_url, bootstrapping=True) is None
 
 
 def test_cluster_members_get_503(waiting, location):
     """Some other status codes would make them think they were removed."""
     for path in ("/raft/stream/message/1", "/members", "/raft"):
-        assert requests.post(location.peer + path, data=b"x", timeout=5).status_code == 503
+        assert requests.post(location.peer_url + path, data=b"x", timeout=5).status_code == 503
 
 
 def test_port_in_use_error_names_the_setting(waiting, location, clock):

@@ -25,11 +25,10 @@ from accord.boot.service_monitor import (
 )
 from accord.boot.supervisor import AlreadyRunning, StartFailed, Supervisor, stop_orphans
 from accord.clock import SystemClock
+from tests.integration.boot.toys import pid, read_events, toy
 from tests.support.clock import FakeClock
 from tests.support.paths import ROOT
 from tests.support.waiting import poll_until
-
-from .toys import pid, read_events, toy
 
 
 @pytest.fixture

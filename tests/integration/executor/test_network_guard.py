@@ -73,5 +73,5 @@ def test_remote_judicator_is_probed_and_must_be_reachable():
         )
         assert probed[1:] == [address]
         assert probed[0].startswith("127.0.0.1:")
-    with pytest.raises(SandboxError, match="does not answer"):
+    with pytest.raises(SandboxError, match="does not respond"):
         check_firewall(ScriptedSandboxProvider({"python3": record_probe}), (address,), UIDS)

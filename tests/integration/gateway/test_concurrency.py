@@ -12,7 +12,7 @@ GEVENT_TEMPLATE = """
 from gevent import monkey
 monkey.patch_all()
 import gevent
-from accord.gateway.http.fairness import apart, let_others
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
 
 def wait(others_go_on):
     going = []
@@ -20,7 +20,7 @@ def wait(others_go_on):
     while not going:
         others_go_on()
 
-apart(lambda: 1)  # its thread is there
+run_in_thread(lambda: 1)  # its thread is there
 {}
 print("done")
 """
@@ -28,7 +28,10 @@ print("done")
 
 @pytest.mark.parametrize(
     "busy",
-    ["wait(let_others)", "going = []; gevent.spawn(going.append, 1); apart(lambda: spin(going))"],
+    [
+        "wait(yield_to_others)",
+        "going = []; gevent.spawn(going.append, 1); run_in_thread(lambda: spin(going))",
+    ],
 )
 def test_busy_request_yields_to_others(busy: str) -> None:
     """These busy loops wait for another greenlet without sleeping, so they hang unless they yield."""
@@ -62,14 +65,14 @@ BURST = """
 from gevent import monkey
 monkey.patch_all()
 import gevent
-from accord.gateway.http.fairness import entrance
+from accord.gateway.http.fairness import admission
 
 answered = []
-entrance.know("mallory")
-entrance.know("bob")
+admission.mark_valid("mallory")
+admission.mark_valid("bob")
 
 def request(who):
-    entrance.enter(who, "host")
+    admission.wait_for_turn(who, "host")
     answered.append(who)
 
 came = []
@@ -89,7 +92,9 @@ def test_burst_from_one_user_does_not_delay_another() -> None:
 
 def test_error_in_worker_thread_propagates_without_logging(tmp_path: Path) -> None:
     stderr_path = tmp_path / "stderr"
-    code = GEVENT_TEMPLATE.format("try: apart(lambda: 1 / 0)\nexcept ZeroDivisionError: pass")
+    code = GEVENT_TEMPLATE.format(
+        "try: run_in_thread(lambda: 1 / 0)\nexcept ZeroDivisionError: pass"
+    )
     with stderr_path.open("w") as stderr:
         subprocess.run([sys.executable, "-c", code], stderr=stderr, timeout=60, check=True)
     assert stderr_path.read_text() == ""
@@ -97,13 +102,13 @@ def test_error_in_worker_thread_propagates_without_logging(tmp_path: Path) -> No
 
 BLANK_LINES = """
 import socket
-from accord.gateway.http.parsing import lines_of
+from accord.gateway.http.parsing import iter_lines
 gevent.setswitchinterval(3600)  # else the loop also looks for data when some time has passed
 one, other = socket.socketpair()
 waiting = gevent.spawn(other.recv, 1)
 gevent.sleep(0)
 one.send(b"x")
-list(lines_of([b"", b"\\n" * 5000].pop))
+list(iter_lines([b"", b"\\n" * 5000].pop))
 assert waiting.dead
 """
 

@@ -192,7 +192,7 @@ def test_volunteer_cannot_fill_the_disk(lab: Lab) -> None:
     lab.store.disk = DiskSpace(free=200 << 10, size=200 << 10)  # an eighth fits one file
     first, second = lab.client("ada-1", "ada"), lab.client("ada-2", "ada")
     first.write_blob("a", 0, b"x" * 60)
-    with pytest.raises(Forbidden, match="machines of ada have uploaded"):
+    with pytest.raises(Forbidden, match="executors of ada have reached"):
         second.write_blob("b", 0, b"x" * 60)
     lab.client("bob-1", "bob").write_blob("c", 0, b"x" * 60)
     lab.clock.advance(86400)
@@ -244,7 +244,7 @@ def test_volunteer_executor_count_and_info_size_are_limited(
     monkeypatch.setattr(executor_sessions, "MAX_EXECUTORS_PER_VOLUNTEER", 1)
     lab.connect_executor("ada-1", "ada")
     lab.connect_executor("ada-1", "ada")
-    with pytest.raises(Forbidden, match="ada has 1 machines"):
+    with pytest.raises(Forbidden, match="ada has reached the limit of 1 executors"):
         lab.connect_executor("ada-2", "ada")
     lab.connect_executor("bob-1", "bob")
 

@@ -111,11 +111,11 @@ class TestFileBlobs(BlobsSuite):
         code = """
 import resource, signal, sys
 from pathlib import Path
-from accord.stores.sqlite import FileBlobs
+from accord.stores.sqlite import FileBlobStore
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import Digest
-blobs = FileBlobs(Path(sys.argv[1]), SystemClock())
+blobs = FileBlobStore(Path(sys.argv[1]), SystemClock())
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))
 try:
@@ -141,9 +141,9 @@ except Unavailable as error:
         code = """
 import sys
 from pathlib import Path
-from accord.stores.sqlite import FileBlobs
+from accord.stores.sqlite import FileBlobStore
 from accord.clock import SystemClock
-blobs = FileBlobs(Path(sys.argv[1]), SystemClock())
+blobs = FileBlobStore(Path(sys.argv[1]), SystemClock())
 for number in range(1_000_000):
     digest, _ = blobs.put([b"%d " % number * 1000] * 20)
     print(digest, flush=True)

@@ -125,7 +125,7 @@ class BatchSuite:
 
     def test_a_gap_is_refused(self, judicator: Judicator) -> None:
         batch = judicator.create_batch(a_batch())
-        with pytest.raises(Invalid, match="place 0"):
+        with pytest.raises(Invalid, match="next index is 0"):
             judicator.extend_batch(batch.id, 1, [a_task_request()], True)
 
     def test_index_minus_one_appends(self, judicator: Judicator) -> None:

@@ -86,7 +86,7 @@ class StandaloneExecutor:
             "staged mounts": Path(f"/proc/{spawner}/mountinfo")
             .read_text()
             .count(" - tmpfs accord "),
-            "control groups": sum(1 for _ in self._cgroups()),
+            "cgroups": sum(1 for _ in self._cgroups()),
         }
 
     def resident_bytes(self) -> int:
@@ -98,7 +98,7 @@ class StandaloneExecutor:
         """Count its resources by kind. Must be empty once it has exited."""
         counts: Counter[str] = Counter()
         counts["processes"] = sum(1 for _ in self._processes())
-        counts["control groups"] = sum(1 for _ in self._cgroups())
+        counts["cgroups"] = sum(1 for _ in self._cgroups())
         counts["mounts"] = Path("/proc/self/mountinfo").read_text().count(str(self.data.parent))
         counts["temporary files"] = _count(self.scratch)
         counts["spooled files"] = sum(
