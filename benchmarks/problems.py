@@ -133,15 +133,15 @@ def main(problem_count: int) -> None:
             )
             print_latency("one problem", get_page(f"{api}/{problem_name(7)}"))
             print_latency(
-                f"scores of {USERS} people in one problem",
+                f"scores of {USERS} students in one problem",
                 get_page(f"{api}/{problem_name(7)}/scores"),
             )
-            people = [f"person-{n:03}" for n in range(USERS)]
+            students = [f"person-{n:03}" for n in range(USERS)]
             board = [problem_name(n) for n in range(SCOREBOARD_PROBLEMS)]
-            client.update_course("board", people=people, problems=board)
+            client.update_course("board", students=students, problems=board)
             scores = "/courses/board/scores"
             print_latency(
-                f"scores of {USERS} people in {SCOREBOARD_PROBLEMS} problems",
+                f"scores of {USERS} students in {SCOREBOARD_PROBLEMS} problems",
                 get_page(f"/api/v1{scores}"),
             )
             print_latency("the same as a page", get_page(scores))

@@ -174,7 +174,7 @@ class Site:
         secret = f"secret-of-{user}-{role}"
         if course:
             ProblemStub(self.judicator.channel).change_course(
-                course, user, CourseChange(people=(UserName(user),))
+                course, user, CourseChange(students=(UserName(user),))
             )
         self.judicator.put_token(
             Token(

@@ -1552,9 +1552,9 @@ ANN, BOB, TINA = UserName("ann"), UserName("bob"), UserName("tina")
 class _Courses:
     def test_course_is_created_changed_listed_and_deleted(self, judicator: Judicator) -> None:
         created = ProblemStub(judicator.channel).change_course(
-            "algo", TINA, CourseChange(title="Algorithms", people=(ANN, ANN))
+            "algo", TINA, CourseChange(title="Algorithms", students=(ANN, ANN))
         )
-        assert (created.owner, created.title, created.people) == (TINA, "Algorithms", (ANN,))
+        assert (created.owner, created.title, created.students) == (TINA, "Algorithms", (ANN,))
         changed = ProblemStub(judicator.channel).change_course(
             "algo", BOB, CourseChange(problems=(ProblemName("two-sum"),))
         )
@@ -1570,10 +1570,10 @@ class _Courses:
             == ProblemStub(judicator.channel).list_courses("")
         )
         assert not ProblemStub(judicator.channel).list_courses(BOB).items
-        for name, people in (("a/b", (ANN,)), ("algo", (UserName("a b"),))):
+        for name, students in (("a/b", (ANN,)), ("algo", (UserName("a b"),))):
             with pytest.raises(Invalid):
                 ProblemStub(judicator.channel).change_course(
-                    name, TINA, CourseChange(people=people)
+                    name, TINA, CourseChange(students=students)
                 )
         ProblemStub(judicator.channel).delete_course("algo")
         assert not ProblemStub(judicator.channel).list_courses("").items
@@ -1583,7 +1583,7 @@ class _Courses:
     def test_only_new_users_get_a_token_and_only_once(self, judicator: Judicator) -> None:
         judicator.put_token(_token_of(BOB))
         first = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN, BOB), False)
-        assert (first.course.people, list(first.tokens)) == ((ANN, BOB), [ANN])
+        assert (first.course.students, list(first.tokens)) == ((ANN, BOB), [ANN])
         token = judicator.authenticate(hash_token(first.tokens[ANN]))
         assert token is not None
         assert (token.user, token.role, token.can_see_machines) == (
@@ -1613,16 +1613,18 @@ class _Courses:
 
     def test_tokens_of_a_course_work_while_their_user_is_in_one(self, judicator: Judicator) -> None:
         secret = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), False).tokens[ANN]
-        ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(people=()))
+        ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(students=()))
         assert judicator.authenticate(hash_token(secret)) is None
-        ProblemStub(judicator.channel).change_course("other", BOB, CourseChange(people=(ANN,)))
+        ProblemStub(judicator.channel).change_course("other", BOB, CourseChange(students=(ANN,)))
         assert judicator.authenticate(hash_token(secret)) is not None
 
     def test_course_members_cannot_see_executors_with_any_token(self, judicator: Judicator) -> None:
         judicator.put_token(msgspec.structs.replace(_token_of(ANN), role=Role.SUBMITTER))
         visibility = []
-        for people in ((), (ANN,)):
-            ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(people=people))
+        for students in ((), (ANN,)):
+            ProblemStub(judicator.channel).change_course(
+                "algo", TINA, CourseChange(students=students)
+            )
             token = judicator.authenticate(hash_token("secret"))
             visibility.append(token and token.can_see_machines)
         assert visibility == [True, False]

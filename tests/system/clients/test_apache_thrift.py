@@ -360,7 +360,7 @@ class Examples:
 
     def enroll(self) -> None:
         found = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False))
-        assert found["course"]["people"] == ["ann"]
+        assert found["course"]["students"] == ["ann"]
 
     def counts(self) -> None:
         self.a_task()

@@ -99,7 +99,7 @@ def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(guar
     owner, other = guarded.token("grace", Role.TEACHER), guarded.token("alan", Role.TEACHER)
     student, admin = guarded.token("ada", Role.SUBMITTER), guarded.token("root", Role.ADMIN)
     problem = {"groups": [{"cases": [{"stdin": "SECRET", "expected": "1"}]}]}
-    course = {"people": ["ada"], "teachers": ["alan"], "problems": ["sum"]}
+    course = {"students": ["ada"], "teachers": ["alan"], "problems": ["sum"]}
     guarded.call("PUT", "/api/v1/problems/sum", json=problem, token=owner)
     guarded.call("PUT", "/api/v1/courses/intro", json=course, token=owner)
     task = guarded.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json["id"]

@@ -68,5 +68,7 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def delete_course(self, name: str) -> None:
         self._channel.call(CourseCalls.delete_course, name)
 
-    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
-        return self._channel.call(CourseCalls.enroll, name, user, people, reissue)
+    def enroll(
+        self, name: str, user: str, students: Sequence[UserName], reissue: bool
+    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        return self._channel.call(CourseCalls.enroll, name, user, students, reissue)

@@ -51,7 +51,7 @@ class CourseIn(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     title: str | None = Field(default=None, max_length=200)
-    people: list[str] | None = Field(default=None, max_length=10_000, description="The students.")
+    students: list[str] | None = Field(default=None, max_length=10_000, description="The students.")
     teachers: list[str] | None = Field(
         default=None, max_length=1_000, description="Users who may change it, besides its owner."
     )
@@ -64,14 +64,14 @@ class CourseOut(ApiDocument):
     """A course as the caller may see it."""
 
     SOURCES = (Course,)
-    COMPUTED = frozenset({"title", "people"})
+    COMPUTED = frozenset({"title", "students"})
 
     name: str
     title: str
     owner: str
     created: Time
     teachers: list[str]
-    people: list[str] | None = Field(description="Null if the caller is a student.")
+    students: list[str] | None = Field(description="Null if the caller is a student.")
     problems: list[str]
 
 
@@ -81,12 +81,12 @@ class CoursesOut(BaseModel):
     items: list[CourseOut]
 
 
-class PeopleIn(BaseModel):
+class StudentsIn(BaseModel):
     """The users to enroll in a course."""
 
     model_config = ConfigDict(extra="forbid")
 
-    people: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
+    students: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
     reissue: bool = Field(default=False, description="Also replace the tokens of existing users.")
 
 
@@ -101,7 +101,7 @@ class PersonOut(BaseModel):
     expires: OptionalTime = None
 
 
-class PeopleOut(BaseModel):
+class StudentsOut(BaseModel):
     """The enrolled users, in request order."""
 
     items: list[PersonOut]
@@ -150,8 +150,8 @@ def get_editable_course(name: str) -> Course:
 
 def course_out(course: Course) -> CourseOut:
     """Return a course as the caller may see it."""
-    people = list(course.people) if caller_teaches(course) else None
-    return CourseOut.from_sources(course, title=course.title or course.name, people=people)
+    students = list(course.students) if caller_teaches(course) else None
+    return CourseOut.from_sources(course, title=course.title or course.name, students=students)
 
 
 @api.get("", responses={200: CoursesOut}, operation_id="list_courses")
@@ -247,15 +247,15 @@ def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as 
     return Response(status=204)
 
 
-@api.post("/<course>/people", responses={201: PeopleOut}, operation_id="enroll_in_course")
-def add_people(path: CoursePath, query: NoQuery, body: PeopleIn) -> Response:  # noqa: ARG001  # as above
+@api.post("/<course>/students", responses={201: StudentsOut}, operation_id="enroll_in_course")
+def add_students(path: CoursePath, query: NoQuery, body: StudentsIn) -> Response:  # noqa: ARG001  # as above
     """Add members to a course, creating it if needed. New users each get a token."""
-    return json_response(enroll_users(path.course, body.people, reissue=body.reissue), 201)
+    return json_response(enroll_users(path.course, body.students, reissue=body.reissue), 201)
 
 
-def enroll_users(name: str, people: list[str], *, reissue: bool) -> PeopleOut:
+def enroll_users(name: str, students: list[str], *, reissue: bool) -> StudentsOut:
     """Add members to a course as the caller. Raises Forbidden or Invalid."""
-    users = [UserName(user) for user in people]
+    users = [UserName(user) for user in students]
     _find_editable_course(name)
     enrollment = problem_client().enroll(name, current_caller().user, users, reissue)
     sign_in_url = f"{_public_url()}/sign-in#"
@@ -269,7 +269,7 @@ def enroll_users(name: str, people: list[str], *, reissue: bool) -> PeopleOut:
         }
         for user, secret in tokens
     ]
-    return PeopleOut.model_validate({"items": items})
+    return StudentsOut.model_validate({"items": items})
 
 
 def _public_url() -> str:
@@ -310,8 +310,8 @@ def build_scoreboard(course: Course, problem: str = "") -> Scoreboard:
         if problem_names
         else ()
     )
-    people = course.people if user is None else [user]
-    return Scoreboard(problems=problems, rows=standings(people, problems, scores))
+    students = course.students if user is None else [user]
+    return Scoreboard(problems=problems, rows=standings(students, problems, scores))
 
 
 def fetch_verdicts(rows: list[Standing]) -> Verdicts:

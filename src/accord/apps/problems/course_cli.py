@@ -17,7 +17,7 @@ from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_json, print_json_or_table, print_table
 
-app = Typer(help="Courses: people, their problems and scores.", no_args_is_help=True)
+app = Typer(help="Courses: students, their problems and scores.", no_args_is_help=True)
 
 CourseName = Annotated[str, Argument(metavar="NAME", help="The name of the course.")]
 
@@ -26,7 +26,7 @@ CourseName = Annotated[str, Argument(metavar="NAME", help="The name of the cours
 def add(
     name: CourseName,
     users: Annotated[
-        list[str] | None, Argument(metavar="[USER]...", help="People to add, by user name.")
+        list[str] | None, Argument(metavar="[USER]...", help="Students to add, by user name.")
     ] = None,
     from_: Annotated[
         Path | None,
@@ -62,20 +62,20 @@ def add(
     rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
     if from_:
         rows += parse_roster(from_.read_text(encoding="utf-8-sig"))
-    people = extract_user_names(rows)
+    students = extract_user_names(rows)
     fields = {"title": title, "problems": problem, "teachers": teacher}
     with connect(url, token) as client:
         client.update_course(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
-        added = client.add_people(name, people, reissue_tokens=reissue) if people else ()
+        added = client.add_students(name, students, reissue_tokens=reissue) if students else ()
     issued = {person["user"]: person for person in added if person["token"]}
     token_rows = [
-        {**row, **issued[user]} for row, user in zip(rows, people, strict=True) if user in issued
+        {**row, **issued[user]} for row, user in zip(rows, students, strict=True) if user in issued
     ]
     if token_rows:
         _write_tokens(token_rows, output)
-    print_progress(f"{name}: {len(people)} people added, {len(token_rows)} new tokens")
+    print_progress(f"{name}: {len(students)} students added, {len(token_rows)} new tokens")
 
 
 def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
@@ -97,10 +97,15 @@ def list_courses(json: Json = False, url: Url = None, token: Token = None) -> No
     with connect(url, token) as client:
         courses = client.courses()
     rows = [
-        (course["name"], course["title"], len(course["people"] or ()), " ".join(course["problems"]))
+        (
+            course["name"],
+            course["title"],
+            len(course["students"] or ()),
+            " ".join(course["problems"]),
+        )
         for course in courses
     ]
-    print_json_or_table(courses, ("name", "title", "people", "problems"), rows, json=json)
+    print_json_or_table(courses, ("name", "title", "students", "problems"), rows, json=json)
 
 
 @app.command()

@@ -64,7 +64,7 @@ class CourseHandler(CourseCalls):
             items=tuple(
                 course
                 for course in courses
-                if not user or user in course.people or course.is_taught_by(UserName(user))
+                if not user or user in course.students or course.is_taught_by(UserName(user))
             )
         )
 
@@ -75,7 +75,7 @@ class CourseHandler(CourseCalls):
         courses = self.list_courses(token.user).items
         if token.course and not courses:
             return None
-        attended = next((course.name for course in courses if token.user in course.people), "")
+        attended = next((course.name for course in courses if token.user in course.students), "")
         is_student = attended and not token.role.includes(Role.ADMIN)
         return msgspec.structs.replace(token, course=attended) if is_student else token
 
@@ -152,14 +152,16 @@ class CourseHandler(CourseCalls):
 
         update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
 
-    # -- people ----------------------------------------------------------------------------
+    # -- students ----------------------------------------------------------------------------
 
-    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
-        members = tuple(UserName(ids.validate_name(member, "people")) for member in people)
+    def enroll(
+        self, name: str, user: str, students: Sequence[UserName], reissue: bool
+    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        members = tuple(UserName(ids.validate_name(member, "students")) for member in students)
         replaced_tokens = self._tokens_to_replace(name, set(members)) if reissue else []
 
         def add_members(course: Course) -> Course:
-            return apply_course_change(course, CourseChange(people=(*course.people, *members)))
+            return apply_course_change(course, CourseChange(students=(*course.students, *members)))
 
         course = self._update(name, UserName(user), add_members)
         existing_users = {LOCAL_USER, AUDIT_USER, *(member.name for member in self._store.users())}
@@ -179,14 +181,14 @@ class CourseHandler(CourseCalls):
         }
         return Enrollment(course=course, tokens=tokens, expires=now + TOKEN_TTL_SECONDS)
 
-    def _tokens_to_replace(self, name: str, people: Collection[UserName]) -> list[Token]:
+    def _tokens_to_replace(self, name: str, students: Collection[UserName]) -> list[Token]:
         """Return these users' unrevoked tokens, including expired ones.
 
         Raises Invalid if this course did not issue one of them, because issuing a token allows
         impersonating its user.
         """
         tokens = [
-            token for token in self._store.tokens() if token.user in people and not token.revoked
+            token for token in self._store.tokens() if token.user in students and not token.revoked
         ]
         stored = self._store.get_value(COURSE_PREFIX + name)
         for token in tokens:  # an older token came from a deleted course with the same name
@@ -194,7 +196,7 @@ class CourseHandler(CourseCalls):
                 raise Invalid(
                     f"{token.user} has a token that this course did not give. Ask an administrator for a new "
                     "one.",
-                    field="people",
+                    field="students",
                 )
         return tokens
 

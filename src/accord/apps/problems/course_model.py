@@ -26,7 +26,7 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
 
     title: Annotated[str | None, constraint(maxLength=200)] = None
     """The title. By default the name."""
-    people: UserNames | None = None
+    students: UserNames | None = None
     """The students."""
     teachers: UserNames | None = None
     """The users, besides the owner, who may change the course and see all scores."""
@@ -43,7 +43,7 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     created: float
     """Seconds since the epoch."""
     title: str = ""
-    people: tuple[UserName, ...] = ()
+    students: tuple[UserName, ...] = ()
     teachers: tuple[UserName, ...] = ()
     problems: tuple[ProblemName, ...] = ()
 
@@ -86,23 +86,23 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
     updates = {
         field: value for field, value in msgspec.structs.asdict(change).items() if value is not None
     }
-    for field in ("people", "teachers", "problems"):
+    for field in ("students", "teachers", "problems"):
         if field in updates:
             updates[field] = tuple(
                 dict.fromkeys(validate_name(entry, field) for entry in updates[field])
             )
     check_constraints(CourseChange(**updates))
     updated = msgspec.structs.replace(course, **updates)
-    _check_table_size(len(updated.people), len(updated.problems))
+    _check_table_size(len(updated.students), len(updated.problems))
     return updated
 
 
 def _check_table_size(rows: int, columns: int) -> None:
     if rows > MAX_MEMBERS or rows * columns > MAX_TABLE_CELLS:
         raise Invalid(
-            f"A table of people or scores has at most {MAX_MEMBERS:,} rows and {MAX_TABLE_CELLS:,} cells. "
+            f"A table of students or scores has at most {MAX_MEMBERS:,} rows and {MAX_TABLE_CELLS:,} cells. "
             "Make several courses.",
-            field="people",
+            field="students",
         )
 
 
@@ -155,7 +155,7 @@ def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
         user = _normalize_user_name(row[column], column, number)
         if user in row_by_user:
             raise Invalid(
-                f"The people {row_by_user[user]} and {number} would both be the user "
+                f"Students {row_by_user[user]} and {number} would both be the user "
                 f"{user}. Add a column 'user' "
                 "with a different name for each."
             )

@@ -76,11 +76,11 @@ def change(name: str) -> Response | tuple[str, int]:
     return redirect(url_for(".show", name=name), 303)
 
 
-@blueprint.post("/<name>/people")
-def add_people(name: str) -> str | tuple[str, int]:
+@blueprint.post("/<name>/students")
+def add_students(name: str) -> str | tuple[str, int]:
     """Enroll users and show their new tokens, which cannot be shown again."""
     course_api.get_editable_course(name)
-    table = request.form.get("people", "")
+    table = request.form.get("students", "")
     try:
         users = run_in_thread(lambda: extract_user_names(parse_roster(table)))
         enrolled = course_api.enroll_users(
@@ -95,9 +95,9 @@ def add_people(name: str) -> str | tuple[str, int]:
 def remove(name: str) -> Response:
     """Remove a member from a course."""
     course = course_api.get_editable_course(name)
-    remaining = tuple(user for user in course.people if user != request.form.get("user"))
-    course_api.save_course(name, CourseChange(people=remaining))
-    return redirect(url_for(".show", name=name, _anchor="people"), 303)
+    remaining = tuple(user for user in course.students if user != request.form.get("user"))
+    course_api.save_course(name, CourseChange(students=remaining))
+    return redirect(url_for(".show", name=name, _anchor="students"), 303)
 
 
 def _render_course(

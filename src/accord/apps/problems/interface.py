@@ -126,7 +126,9 @@ class CourseCalls(Protocol):
         """Delete a course. Its tokens keep working only for members of another course. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would lose the tokens
-    def enroll(self, name: str, user: str, people: Sequence[UserName], reissue: bool) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+    def enroll(
+        self, name: str, user: str, students: Sequence[UserName], reissue: bool
+    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
         """Add members to a course, creating it if needed, and issue tokens to new users.
 
         With ``reissue``, also replace the tokens of existing users. Raises Invalid if one of those tokens

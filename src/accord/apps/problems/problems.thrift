@@ -37,5 +37,5 @@ service Problems {
   void delete_course(1: string name) throws (1: accord.Fault fault)
 
   /** Adds members to a course. Returns an Enrollment document with the tokens of new users. */
-  binary enroll(1: string name, 2: string user, 3: list<string> people, 4: bool reissue) throws (1: accord.Fault fault)
+  binary enroll(1: string name, 2: string user, 3: list<string> students, 4: bool reissue) throws (1: accord.Fault fault)
 }

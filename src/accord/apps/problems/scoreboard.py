@@ -31,9 +31,9 @@ class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def standings(
-    people: Iterable[UserName], problems: Sequence[ProblemEntry], scores: Iterable[Score]
+    students: Iterable[UserName], problems: Sequence[ProblemEntry], scores: Iterable[Score]
 ) -> list[Standing]:
-    """Return the table, in the order of ``people``."""
+    """Return the table, in the order of ``students``."""
     scores_by_user: defaultdict[UserName, dict[ProblemName, Score]] = defaultdict(dict)
     totals: defaultdict[UserName, float] = defaultdict(float)
     for score in scores:
@@ -42,7 +42,7 @@ def standings(
         totals[user] += score.score or 0.0
     names = [problem.name for problem in problems]
     rows = []
-    for user in people:
+    for user in students:
         user_scores, total = scores_by_user.get(user, {}), totals.get(user, 0.0)
         rows.append(Standing(user=user, total=total, scores=tuple(map(user_scores.get, names))))
     return rows

@@ -22,7 +22,7 @@ class CourseMethods(ProblemMethods):
         return courses
 
     def update_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
-        """Create a course, or update its ``title``, ``people``, ``teachers`` or ``problems``, and return
+        """Create a course, or update its ``title``, ``students``, ``teachers`` or ``problems``, and return
         it.
 
         Omitted fields are unchanged.
@@ -36,8 +36,8 @@ class CourseMethods(ProblemMethods):
         """Delete a course. Its members' submissions are kept."""
         self._http.request("DELETE", _course_path(name), idempotent=False)
 
-    def add_people(
-        self, course: str, people: Sequence[str], *, reissue_tokens: bool = False
+    def add_students(
+        self, course: str, students: Sequence[str], *, reissue_tokens: bool = False
     ) -> Sequence[Mapping[str, str | None]]:
         """Add users to a course, creating it if necessary.
 
@@ -45,9 +45,9 @@ class CourseMethods(ProblemMethods):
         token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
         user.
         """
-        body = {"people": list(people), "reissue": reissue_tokens}
+        body = {"students": list(students), "reissue": reissue_tokens}
         credentials: Sequence[Mapping[str, str | None]] = self._http.json(
-            "POST", f"{_course_path(course)}/people", json=body
+            "POST", f"{_course_path(course)}/students", json=body
         )["items"]
         return credentials
 

@@ -1,4 +1,4 @@
-"""Courses over HTTP: people and their tokens, who sees what, and scores."""
+"""Courses over HTTP: students and their tokens, who sees what, and scores."""
 
 from __future__ import annotations
 
@@ -24,9 +24,11 @@ def teachers(guarded: Site) -> dict[str, str]:
     return {name: guarded.token(name, role) for name, role in roles.items()}
 
 
-def enroll(site: Site, token: str, *people: str, **more: Any) -> dict[str, str | None]:
-    """Add people to the course, and return their new tokens."""
-    response = site.post(f"{COURSES}/algo/people", json={"people": people, **more}, token=token)
+def enroll(site: Site, token: str, *students: str, **more: Any) -> dict[str, str | None]:
+    """Add students to the course, and return their new tokens."""
+    response = site.post(
+        f"{COURSES}/algo/students", json={"students": students, **more}, token=token
+    )
     assert response.status_code == 201, response.text
     return {item["user"]: item["token"] for item in (response.json or {})["items"]}
 
@@ -38,7 +40,7 @@ def update_course(site: Site, token: str, **fields: Any) -> dict[str, Any]:
     return response.json or {}
 
 
-def test_people_get_a_token_once_and_see_the_problems_of_their_course(
+def test_students_get_a_token_once_and_see_the_problems_of_their_course(
     guarded: Site, teachers: dict[str, str]
 ) -> None:
     tina = teachers["tina"]
@@ -51,7 +53,11 @@ def test_people_get_a_token_once_and_see_the_problems_of_their_course(
     assert enroll(guarded, tina, "sam", "ann").keys() == {"sam", "ann"}
     assert enroll(guarded, tina, "sam")["sam"] is None
     (course,) = (guarded.get(COURSES, token=sam).json or {})["items"]
-    assert (course["title"], course["people"], course["problems"]) == ("Algorithms", None, ["sum"])
+    assert (course["title"], course["students"], course["problems"]) == (
+        "Algorithms",
+        None,
+        ["sum"],
+    )
     new = enroll(guarded, tina, "sam", reissue=True)["sam"]
     assert (new is None, new == sam) == (False, False)
 
@@ -59,13 +65,15 @@ def test_people_get_a_token_once_and_see_the_problems_of_their_course(
 def test_only_its_teachers_change_a_course(guarded: Site, teachers: dict[str, str]) -> None:
     sam = enroll(guarded, teachers["tina"], "sam")["sam"]
     for token in (sam, teachers["tom"]):
-        people = {"people": ["eve"]}
+        students = {"students": ["eve"]}
         assert guarded.call("PUT", f"{COURSES}/algo", json={}, token=token).status_code == 403
-        assert guarded.post(f"{COURSES}/algo/people", json=people, token=token).status_code == 403
+        assert (
+            guarded.post(f"{COURSES}/algo/students", json=students, token=token).status_code == 403
+        )
         assert guarded.call("DELETE", f"{COURSES}/algo", token=token).status_code in {403, 404}
     assert guarded.get(f"{COURSES}/algo", token=teachers["tom"]).status_code == 404
     update_course(guarded, teachers["tina"], teachers=["tom"])
-    assert update_course(guarded, teachers["tom"])["people"] == ["sam"]
+    assert update_course(guarded, teachers["tom"])["students"] == ["sam"]
     update_course(guarded, teachers["root"], title="Of an administrator")
     assert guarded.call("DELETE", f"{COURSES}/algo", token=teachers["tina"]).status_code == 204
 
@@ -150,9 +158,9 @@ def test_reusing_a_deleted_course_name_inherits_no_tokens_or_problems(
     enroll(guarded, tina, "sam")
     guarded.call("DELETE", f"{COURSES}/algo", token=tina)
     guarded.pass_time(1)
-    again = {"people": ["sam"], "reissue": True}
+    again = {"students": ["sam"], "reissue": True}
     for _ in ("without a course", "with his own"):
-        assert guarded.post(f"{COURSES}/algo/people", json=again, token=tom).status_code == 422
+        assert guarded.post(f"{COURSES}/algo/students", json=again, token=tom).status_code == 422
         update_course(guarded, tom)
     assert guarded.get("/api/v1/problems/sum", token=tom).status_code == 404
 
@@ -162,10 +170,10 @@ def test_one_teacher_cannot_use_up_the_course_capacity(
     guarded: Site, teachers: dict[str, str], monkeypatch: pytest.MonkeyPatch, bound: str, most: int
 ) -> None:
     monkeypatch.setattr(course_handler, bound, most)
-    people = [f"{number:060}" for number in range(10)]
-    update_course(guarded, teachers["tom"], people=people)
+    students = [f"{number:060}" for number in range(10)]
+    update_course(guarded, teachers["tom"], students=students)
     for name, status in (("tom", 422), ("tina", 200)):
-        options = {"json": {"people": people}, "token": teachers[name]}
+        options = {"json": {"students": students}, "token": teachers[name]}
         assert guarded.call("PUT", f"{COURSES}/more", **options).status_code == status
 
 

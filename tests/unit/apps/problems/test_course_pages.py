@@ -35,9 +35,9 @@ class Classroom:
         """Post a form."""
         return self.site.post(path, token=token or self.tina, headers=ACCEPT_HTML, data=fields)
 
-    def add(self, people: str, **more: Any) -> list[str]:
-        """Add people through the form, and return their new tokens."""
-        response = self.post("/courses/algo/people", people=people, **more)
+    def add(self, students: str, **more: Any) -> list[str]:
+        """Add students through the form, and return their new tokens."""
+        response = self.post("/courses/algo/students", students=students, **more)
         assert response.status_code == 200, response.text
         return [token for token, _ in TOKEN_PATTERN.findall(html.unescape(response.text))]
 
@@ -47,7 +47,7 @@ def course(guarded: Site) -> Classroom:
     return Classroom(guarded)
 
 
-def test_people_are_added_by_a_list_or_a_table(course: Classroom) -> None:
+def test_students_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert len(course.add("Name;E-Mail\r\nAda L.;ada@uni.example\r\nBob;bob@uni.example")) == 2
     (new,) = course.add("ada@uni.example\r\nzoe")
     assert "There are no problems yet" in course.page("/problems", new)
@@ -56,7 +56,7 @@ def test_people_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert "zoe" in course.page("/courses/algo")
     course.post("/courses/algo/leave", user="zoe")
     assert "zoe" not in course.page("/courses/algo")
-    rejected = course.post("/courses/algo/people", people="name\r\n!?")
+    rejected = course.post("/courses/algo/students", students="name\r\n!?")
     assert (rejected.status_code, "makes no user name" in rejected.text) == (422, True)
 
 
