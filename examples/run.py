@@ -374,7 +374,7 @@ def run_problem_example(client: Client, example: ProblemExample, directory: Path
     clock = SystemClock()
     start = clock.monotonic()
     _, trials = push_package(
-        client, example.problem, read_package(directory), {"everybody": True}, force=True
+        client, example.problem, read_package(directory), {"everyone": True}, force=True
     )
     mismatches = [f"{trial.name} is: {trial.actual}" for trial in trials if not trial.passed]
     expected_count = example.expect.programs

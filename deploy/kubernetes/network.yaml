@@ -57,7 +57,7 @@ spec:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
 ---
-# The site is for everybody; the debug service (7002) only for who forwards a port to it.
+# The site is for everyone; the debug service (7002) only for who forwards a port to it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1714,7 +1714,7 @@ def a_version(judicator: Judicator, name: str = "sum", **changes: Any) -> Proble
         "number": 0,
         "owner": TINA,
         "created": 0.0,
-        "audience": Audience(everybody=True),
+        "audience": Audience(everyone=True),
         "groups": (),
         "case_pack": tests,
     }

@@ -42,9 +42,7 @@ def push(
     course: Annotated[
         list[str] | None, Option(help="Show it to this course's members. Can be repeated.")
     ] = None,
-    everybody: Annotated[
-        bool, Option("--everybody", help="Show it to all signed-in users.")
-    ] = False,
+    everyone: Annotated[bool, Option("--everyone", help="Show it to all signed-in users.")] = False,
     force: Annotated[
         bool,
         Option("--force", help="Store it even if an example submission gets the wrong verdict."),
@@ -58,7 +56,7 @@ def push(
     The example programs in submissions/ are run first. Each must get the verdict of its directory:
     accepted/, wrong_answer/, time_limit_exceeded/ or run_time_error/.
 
-    Without --course or --everybody, the audience is unchanged. A new problem is visible only to you.
+    Without --course or --everyone, the audience is unchanged. A new problem is visible only to you.
 
     Example: accord problem push two-sum/ --course algorithms
     """
@@ -68,7 +66,7 @@ def push(
         raise CliError(str(error)) from error
     for note in package.notes:
         print_progress(note.removesuffix("."))
-    audience = {"courses": course or [], "everybody": everybody} if course or everybody else None
+    audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
     with connect(url, token) as client:
         name = name or folder.resolve().name
         stored, trials = push_package(client, name, package, audience, force=force)

@@ -61,8 +61,8 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
 class Audience(msgspec.Struct, frozen=True, kw_only=True):
     """The users who may see a problem and submit to it."""
 
-    everybody: bool = False
-    """Everybody who can sign in."""
+    everyone: bool = False
+    """Everyone who can sign in."""
     users: Annotated[tuple[UserName, ...], constraint(maxItems=1_000)] = ()
     """Users by name."""
     courses: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
@@ -260,7 +260,7 @@ def is_visible(
         return True
     audience = entry.audience
     in_audience = (
-        audience.everybody
+        audience.everyone
         or user in audience.users
         or any(
             course.name in audience.courses or entry.name in course.problems

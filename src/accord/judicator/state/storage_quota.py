@@ -105,7 +105,7 @@ class StorageQuota(StorageCalls):
         """The blobs counted since the last full scan."""
         self._measured_at = self._next_scan_at = -math.inf
         self._hold_reasons: dict[UserName, str] = {}
-        """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everybody."""
+        """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everyone."""
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
         """Measure usage. Returns 0, because nothing is left over."""

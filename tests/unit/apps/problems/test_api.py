@@ -34,7 +34,7 @@ PROBLEMS = "/api/v1/problems"
 SUM = {
     "title": "Sum",
     "statement": "Add the numbers.",
-    "audience": {"everybody": True},
+    "audience": {"everyone": True},
     "groups": [
         {"name": "hidden", "cases": [{"stdin": "3 4\n", "expected": "7\n"}], "points": 60},
         {"sample": True, "cases": [{"stdin": "1 2\n", "expected": "3\n", "points": 40}]},

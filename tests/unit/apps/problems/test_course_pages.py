@@ -82,7 +82,7 @@ def test_statement_is_sanitized(course: Classroom) -> None:
 
 
 def test_submission_pages_show_no_infrastructure_details(course: Classroom) -> None:
-    put_problem(course.site, course.tina, audience={"everybody": True})
+    put_problem(course.site, course.tina, audience={"everyone": True})
     course.site.token("sam", Role.SUBMITTER)
     for token in (*course.add("ann"), course.site.token("sam", Role.SUBMITTER)):
         sent = course.post("/problems/sum", token, **PROGRAM)

@@ -39,7 +39,7 @@ INPUT, EXPECTED_OUTPUT, CHECKER = "SECRET-INPUT-4711", "SECRET-ANSWER-0815", "# 
 GROUP = {"cases": [{"stdin": INPUT, "expected": EXPECTED_OUTPUT}]}
 SAMPLE = {"sample": True, "cases": [{"stdin": "shown", "expected": "SHOWN"}]}
 PROBLEM = {
-    "audience": {"everybody": True},
+    "audience": {"everyone": True},
     "groups": [GROUP, SAMPLE],
     "expected": {"type": "program", "language": "python", "source": CHECKER},
 }
