@@ -303,7 +303,7 @@ class Problem(_ApiModel):
     samples: Sequence[Mapping[str, Any]] = ()
     """Public test cases: name, stdin and expected."""
     groups: Sequence[Mapping[str, Any]] = ()
-    """The test groups: name, sample, points and number (of test cases)."""
+    """The test groups: name, sample, points and case_count."""
     max_score: float = 0.0
     languages: Sequence[str] = ()
     """The allowed languages. Empty allows all."""
@@ -311,7 +311,7 @@ class Problem(_ApiModel):
     opens: str = ""
     """ISO 8601 in UTC, as is ``closes``. Empty means no restriction."""
     closes: str = ""
-    attempts: int | None = None
+    max_attempts: int | None = None
     """The maximum number of counted submissions per user. None means unlimited."""
 
 

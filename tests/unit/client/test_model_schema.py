@@ -48,7 +48,7 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
         "stdout_truncated",
     },
     "Batch": {"cancel_requested_at", "cushion", "reduce", "links", "omitted", "template"},
-    "Problem": {"audience", "counts", "created", "language_limits", "links", "show"},
+    "Problem": {"audience", "created", "language_limits", "links", "scoring_submission", "show"},
     "Executor": {
         "address",
         "benchmark",

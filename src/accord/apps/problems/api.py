@@ -126,10 +126,10 @@ class ProblemOut(ApiDocument):
     show: str
     opens: OptionalTime
     closes: OptionalTime
-    attempts: int | None = Field(
+    max_attempts: int | None = Field(
         description="The maximum number of submissions per user; null if unlimited."
     )
-    counts: str
+    scoring_submission: str
     audience: dict[str, Any] | None = Field(description="Who may see it; null for submitters.")
     links: dict[str, str]
 
@@ -423,7 +423,9 @@ def submission_factory(problem: str) -> Callable[[TaskParser], Callable[[object]
             if attempts_left is not None:
                 attempts_left -= 1
                 if attempts_left < 0:
-                    raise Forbidden(f"You can submit {version.attempts} programs to this problem.")
+                    raise Forbidden(
+                        f"You can submit {version.max_attempts} programs to this problem."
+                    )
             return _build_submission(intake, version, document)
 
         return convert
@@ -438,10 +440,10 @@ def _check_open(closes: float | None) -> None:
 
 def _attempts_left(version: ProblemVersion, user: UserName) -> int | None:
     """Return how many submissions the user has left, or None if unlimited."""
-    if version.attempts is None:
+    if version.max_attempts is None:
         return None
     scores = problem_client().scores(ScoresQuery(problems=(version.name,), user=user)).items
-    return version.attempts - sum(score.attempts for score in scores)
+    return version.max_attempts - sum(score.attempts for score in scores)
 
 
 def _build_submission(intake: TaskParser, version: ProblemVersion, document: object) -> NewTask:

@@ -90,9 +90,9 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The submission deadline, in seconds since the epoch. By default there is none."""
     audience: Audience = Audience()
     """The users who may see the problem. By default only those who may change it."""
-    attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
+    max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
     """The maximum number of submissions per user. By default unlimited."""
-    counts: Annotated[str, constraint(enum=("best", "last"))] = "best"
+    scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
     """The submission whose score counts."""
     stop_at_failure: bool = False
     """Skip the remaining test cases after the first failure."""
@@ -180,8 +180,8 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     opens: float | None = None
     closes: float | None = None
     audience: Audience = Audience()
-    attempts: int | None = None
-    counts: str = "best"
+    max_attempts: int | None = None
+    scoring_submission: str = "best"
     blobs: tuple[Digest, ...] = ()
     """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
@@ -235,8 +235,8 @@ def build_entry(
         opens=version.opens,
         closes=version.closes,
         audience=version.audience,
-        attempts=version.attempts,
-        counts=version.counts,
+        max_attempts=version.max_attempts,
+        scoring_submission=version.scoring_submission,
         blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
         size=size + (previous.size if previous else 0),
     )
@@ -333,7 +333,7 @@ def compute_scores(
     scores = []
     for user, submissions in _submissions_by_user(ordered, entry.version).items():
         judged = [attempt for attempt in submissions if attempt.status not in UNCOUNTED_STATUSES]
-        counted = _counted_submission(judged[: entry.attempts] or submissions, entry)
+        counted = _counted_submission(judged[: entry.max_attempts] or submissions, entry)
         scores.append(
             Score(
                 user=user,
@@ -392,7 +392,7 @@ def _counted_submission(
     submissions: Sequence[ProblemAttempt], entry: ProblemEntry
 ) -> ProblemAttempt:
     judged = [attempt for attempt in submissions if attempt.points is not None]
-    if entry.counts == "last" or not judged:
+    if entry.scoring_submission == "last" or not judged:
         return (judged or submissions)[-1]
     return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
 
@@ -408,7 +408,7 @@ def _scores_by_version(
     for version, attempts in sorted(attempts_by_version.items()):
         for user, submissions in _submissions_by_user(attempts, version).items():
             scores[user][version] = (
-                _counted_submission(submissions[: entry.attempts], entry).points or 0.0
+                _counted_submission(submissions[: entry.max_attempts], entry).points or 0.0
             )
     return scores
 

@@ -52,7 +52,7 @@ def _has_attempt_limit(who: Caller, problem: str) -> bool:
         version = problem_client().get_problem(problem, 0, "")
     except NotFound:  # it was deleted
         return False
-    return bool(version.attempts) and not teaches_problem(who, version.name, version.owner)
+    return bool(version.max_attempts) and not teaches_problem(who, version.name, version.owner)
 
 
 def _attempt_locked_error(problem: str, verb: str) -> Forbidden:

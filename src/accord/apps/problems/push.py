@@ -33,7 +33,7 @@ _CALIBRATION_CPU_SECONDS = 60.0
 """The CPU limit per test case until the real limit has been derived."""
 _KATTIS_VERDICTS = {"ok": "AC", "wrong_answer": "WA", "format_error": "WA", "time_limit": "TLE"}
 """Verdict codes of problem packages. Every other verdict maps to RTE."""
-_STUDENT_ONLY_FIELDS = ("audience", "opens", "closes", "attempts", "languages")
+_STUDENT_ONLY_FIELDS = ("audience", "opens", "closes", "max_attempts", "languages")
 
 
 class Trial(NamedTuple):

@@ -136,7 +136,7 @@ def test_repeated_compiler_output_is_truncated(
 
 
 def test_compatible_api_cannot_delete_an_attempt_at_a_problem(opened: Site) -> None:
-    put_problem(opened, opened.token("tina", Role.TEACHER), attempts=1)
+    put_problem(opened, opened.token("tina", Role.TEACHER), max_attempts=1)
     token = opened.token("sam", Role.SUBMITTER)
     task = submit(opened, token)["id"]
     finish_with_points(opened, 40, Verdict.WRONG_ANSWER)

@@ -139,7 +139,7 @@ def test_case_without_expected_output_is_rejected(guarded: Site, people: dict[st
 
 
 def test_the_problem_decides_all_but_the_program(guarded: Site, people: dict[str, str]) -> None:
-    put_problem(guarded, people["tina"], languages=["python"], limits={"wall": 2}, attempts=1)
+    put_problem(guarded, people["tina"], languages=["python"], limits={"wall": 2}, max_attempts=1)
     path = f"{PROBLEMS}/sum/submissions"
     changes: list[dict[str, Any]] = [
         {"limits": {"wall": 9}},
@@ -176,7 +176,7 @@ def test_a_list_of_programs_makes_a_batch(guarded: Site, people: dict[str, str])
 def test_internal_failure_has_no_score_and_uses_no_attempt(
     guarded: Site, people: dict[str, str]
 ) -> None:
-    put_problem(guarded, people["tina"], attempts=1)
+    put_problem(guarded, people["tina"], max_attempts=1)
     task = submit(guarded, people["sam"])
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message="The checker died on 3 4.")
     guarded.executor.finish(guarded.executor.take(), broken)
@@ -192,7 +192,7 @@ def test_internal_failure_has_no_score_and_uses_no_attempt(
 
 
 def test_nobody_gets_an_attempt_back_by_purging(guarded: Site, people: dict[str, str]) -> None:
-    put_problem(guarded, people["tina"], attempts=2)
+    put_problem(guarded, people["tina"], max_attempts=2)
     link = submit(guarded, people["sam"])["links"]["self"]
     lines = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=people["sam"])
     batch = f"/api/v1/batches/{(lines.json or {})['id']}"
@@ -284,7 +284,7 @@ def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
     guarded: Site, people: dict[str, str]
 ) -> None:
     sam = people["sam"]
-    put_problem(guarded, people["tina"], attempts=1)
+    put_problem(guarded, people["tina"], max_attempts=1)
     link = submit(guarded, sam)["links"]["self"]
     guarded.call("DELETE", link, token=sam)
     created = guarded.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=sam).json or {}

@@ -31,9 +31,9 @@ def an_attempt(
     ("rules", "counts"),
     [
         ({}, "b"),
-        ({"counts": "last"}, "c"),
-        ({"attempts": 1}, "a"),
-        ({"attempts": 2, "counts": "last"}, "b"),
+        ({"scoring_submission": "last"}, "c"),
+        ({"max_attempts": 1}, "a"),
+        ({"max_attempts": 2, "scoring_submission": "last"}, "b"),
     ],
 )
 def test_the_rules_say_which_submission_counts(rules: dict[str, Any], counts: str) -> None:
@@ -49,7 +49,7 @@ def test_the_rules_say_which_submission_counts(rules: dict[str, Any], counts: st
 
 def test_internal_failure_does_not_use_an_attempt() -> None:
     attempts = [an_attempt("a", None, status="failed"), an_attempt("b", 2.0), an_attempt("c", 3.0)]
-    (score,) = compute_scores(attempts, an_entry(attempts=1))
+    (score,) = compute_scores(attempts, an_entry(max_attempts=1))
     assert (score.task, score.score, score.attempts) == ("b", 2.0, 2)
 
 
