@@ -65,7 +65,7 @@ def store_problem(store: Store, blobs: BlobStore, number: int) -> ProblemVersion
         title=f"The problem of number {number}",
         statement=inline_content(b"Read two numbers and print the second.\n" * 20),
         groups=(GroupSummary(points=CASES_PER_PROBLEM, case_count=CASES_PER_PROBLEM),),
-        tests=case_pack,
+        case_pack=case_pack,
     )
     store.put_if_absent(version_key(name, 1), encode(version))
     store.put_if_absent(ENTRY_PREFIX + name, encode(build_entry(version, None)))
@@ -77,7 +77,7 @@ def make_submission(number: int, version: ProblemVersion) -> Task:
     task = succeeded(number, user=user)
     replica = task.replicas[0]
     result = replace(replica.result, points=float(number % 21)) if replica.result else None
-    spec = replace(task.spec, case_pack=version.tests)
+    spec = replace(task.spec, case_pack=version.case_pack)
     return replace(task, spec=spec, replicas=(replace(replica, result=result),))
 
 

@@ -1732,7 +1732,7 @@ class _Problems:
         self, judicator: Judicator
     ) -> None:
         first = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="One"))
-        assert (first.number, first.tests.problem, first.tests.version) == (1, "sum", 1)
+        assert (first.number, first.case_pack.problem, first.case_pack.version) == (1, "sum", 1)
         second = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="Two"))
         assert ProblemStub(judicator.channel).get_problem("sum", 0, "") == second
         assert ProblemStub(judicator.channel).get_problem("sum", 1, "") == first
@@ -1750,9 +1750,13 @@ class _Problems:
 
     def test_a_problem_needs_its_tests_and_a_free_name(self, judicator: Judicator) -> None:
         version = a_version(judicator)
-        lost = msgspec.structs.replace(version.tests, pack=Content(digest=Digest("0" * 64), size=1))
+        lost = msgspec.structs.replace(
+            version.case_pack, pack=Content(digest=Digest("0" * 64), size=1)
+        )
         with pytest.raises(NotFound):
-            ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, tests=lost))
+            ProblemStub(judicator.channel).put_problem(
+                msgspec.structs.replace(version, case_pack=lost)
+            )
         with pytest.raises(NotFound):  # sam has no access to that blob
             ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, owner=SAM))
         ProblemStub(judicator.channel).put_problem(version)

@@ -259,7 +259,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
             )
             for sample in version.samples
         ],
-        max_score=version.tests.points,
+        max_score=version.case_pack.points,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
         audience=msgspec.to_builtins(version.audience) if caller_teaches(version) else None,
@@ -503,7 +503,7 @@ def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
     body = ScoresOut(
         problem=version.name,
         version=version.number,
-        max_score=version.tests.points,
+        max_score=version.case_pack.points,
         items=items,
     )
     return json_response(body)

@@ -118,9 +118,9 @@ class ProblemHandler(ProblemCalls):
         """Store the version under the first free number from ``number``. A crash may have left orphans."""
         for candidate in itertools.count(number):
             tests = replace(
-                new.tests, problem=new.name, version=candidate, owner=new.owner, show=new.show
+                new.case_pack, problem=new.name, version=candidate, owner=new.owner, show=new.show
             )
-            version = replace(new, number=candidate, created=self._store.now(), tests=tests)
+            version = replace(new, number=candidate, created=self._store.now(), case_pack=tests)
             document = encode(version)
             if self._store.put_if_absent(version_key(new.name, candidate), document) == document:
                 return version

@@ -170,7 +170,7 @@ class ProblemIntake:
             statement=statement,
             samples=tuple(self._inline_samples(samples)),
             groups=tuple(map(_summarize_group, groups)),
-            tests=replace(make_pack_ref(tests, pack), samples=len(samples)),
+            case_pack=replace(make_pack_ref(tests, pack), samples=len(samples)),
         )
 
     def _read_chunks(self, source: Content) -> Iterator[bytes]:

@@ -157,7 +157,7 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     samples: tuple[Case, ...] = ()
     """The sample test cases that are small enough to display."""
     groups: tuple[GroupSummary, ...]
-    tests: CasePackRef
+    case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
 
 
@@ -217,7 +217,7 @@ def build_entry(
 
     ``previous`` is the entry being replaced. ``size`` is the size in bytes of a newly stored version.
     """
-    tests = version.tests
+    tests = version.case_pack
     contents = (
         version.statement,
         tests.pack,
@@ -289,7 +289,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         else version.requires,
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
-        case_pack=version.tests,
+        case_pack=version.case_pack,
     )
 
 

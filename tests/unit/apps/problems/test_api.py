@@ -243,7 +243,7 @@ def test_case_packs_live_as_long_as_the_problem_and_are_backed_up(
     put_problem(guarded, people["tina"])
     put_problem(guarded, people["tina"])
     packs = [
-        ProblemStub(guarded.judicator.channel).get_problem("sum", n, "").tests.pack.digest
+        ProblemStub(guarded.judicator.channel).get_problem("sum", n, "").case_pack.pack.digest
         for n in (1, 2)
     ]
     store, blobs = guarded.store, guarded.judicator.context.blobs

@@ -132,7 +132,7 @@ def asked(guarded: Site, request: pytest.FixtureRequest) -> LeakScenario:
 
 def _digests(version: ProblemVersion) -> Iterator[str]:
     """Yield the digests that would confirm a guess or give access to the test cases."""
-    yield version.tests.pack.digest
+    yield version.case_pack.pack.digest
     for text in (INPUT, EXPECTED_OUTPUT, CHECKER, f"SHOWN{INPUT}"):
         yield hashlib.sha256(text.encode()).hexdigest()
 

@@ -220,7 +220,7 @@ def test_each_version_of_a_problem_counts_until_it_is_deleted(world: JudicatorHa
         owner=ADA,
         created=0.0,
         groups=(),
-        tests=tests,
+        case_pack=tests,
         statement=inline_content(b"x" * 22 * KIB),
     )
     for _ in range(2):
