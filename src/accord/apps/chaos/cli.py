@@ -59,7 +59,7 @@ def chaos(
         str | None,
         Option(
             metavar="KINDS",
-            help="Only these faults, separated by commas: kill, freeze, cut, power, disk, clock."
+            help="Only these faults, separated by commas: kill, freeze, partition, power, disk, clock."
             " Default: all.",
         ),
     ] = None,
@@ -152,7 +152,7 @@ def _build_plan(
     from accord.apps.chaos.faults import FAULT_KINDS, FAULTS, ChaosCapabilities, skipped_faults
     from accord.clock import SystemIds
 
-    probes = {"cut": network.probe_namespaces, "disk": nodes.probe_small_disks}
+    probes = {"partition": network.probe_namespaces, "disk": nodes.probe_small_disks}
     missing = {
         kind: reason for kind, probe in probes.items() if kind in kinds and (reason := probe())
     }
@@ -212,7 +212,7 @@ def running_cluster(
     (directory / _SETTINGS_FILE).write_bytes(msgspec.json.encode(node_settings(ledgers)))
     os.environ.pop("ACCORD_LOG_LEVEL", None)  # the checks need the debug log
     with ExitStack() as cleanup:
-        network = None if "cut" in disabled_kinds else Network()
+        network = None if "partition" in disabled_kinds else Network()
         if network:
             cleanup.callback(network.remove)
         placement = IsolatedPlacement(network)

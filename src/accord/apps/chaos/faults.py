@@ -20,7 +20,7 @@ MIN_HA_JUDICATORS, MIN_HA_EXECUTORS = 3, 2
 FAULT_KINDS = {
     "kill": "SIGKILL to one service",
     "freeze": "SIGSTOP to one service",
-    "cut": "a node that others do not reach",
+    "partition": "a network partition",
     "power": "SIGKILL to every process of every node",
     "disk": "a disk that is full",
     "clock": "a clock that is an hour off",
@@ -147,21 +147,21 @@ FAULTS = (
         inject=kill_injector("gateway"),
     ),
     Fault(
-        kind="cut",
+        kind="partition",
         description="the primary is cut off from its peers",
         choose_target=target_leader("mongodb"),
         inject=lambda machines, name: machines.partition(name),
         min_judicators=MIN_HA_JUDICATORS,
     ),
     Fault(
-        kind="cut",
+        kind="partition",
         description="a judicator is cut off from etcd",
         choose_target=target_leader("judicator"),
         inject=lambda machines, name: machines.partition(name, etcd_only=True),
         min_judicators=MIN_HA_JUDICATORS,
     ),
     Fault(
-        kind="cut",
+        kind="partition",
         description="an executor comes back after its lease",
         choose_target=target_executor,
         inject=partition_past_lease,

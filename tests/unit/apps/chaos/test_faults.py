@@ -35,8 +35,10 @@ def test_full_cluster_on_a_capable_host_skips_no_fault():
 
 
 def test_unsupported_fault_is_skipped_with_the_reason():
-    skipped = skipped_faults(ChaosCapabilities(unsupported={"cut": "network namespaces need root"}))
-    assert {*skipped} == {fault.description for fault in FAULTS if fault.kind == "cut"}
+    skipped = skipped_faults(
+        ChaosCapabilities(unsupported={"partition": "network namespaces need root"})
+    )
+    assert {*skipped} == {fault.description for fault in FAULTS if fault.kind == "partition"}
     assert {*skipped.values()} == {"network namespaces need root"}
 
 
