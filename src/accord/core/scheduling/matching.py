@@ -40,7 +40,7 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     cpus: int = 1
     memory: int = 0
     """Bytes that a machine must have, rounded up to a power of two of at least 512 MiB."""
-    takes: int = 0
+    reserved_memory: int = 0
     """Bytes of memory reserved while the task runs, rounded up more finely."""
     isolation: str = ""
     network: bool = False
@@ -153,7 +153,7 @@ def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
         tags=tuple(sorted(set(spec.requires.tags))),
         cpus=spec.requires.cpus,
         memory=memory,
-        takes=reserved_memory(spec),
+        reserved_memory=reserved_memory(spec),
         isolation=spec.requires.isolation,
         network=spec.network,
         platform=platform,
@@ -470,7 +470,7 @@ def resources_for(needs: RequirementClass, info: ExecutorInfo) -> Resources:
     """Return the resources that a task of this class occupies on an executor, with enough slots for its
     CPUs.
     """
-    return compute_resources(needs.cpus, needs.takes, info.slots, info.cores, info.memory)
+    return compute_resources(needs.cpus, needs.reserved_memory, info.slots, info.cores, info.memory)
 
 
 def compute_resources(

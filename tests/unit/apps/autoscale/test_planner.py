@@ -26,9 +26,9 @@ from accord.core.scheduling.matching import RequirementClass
 
 SETTLE_SECONDS = 15.0
 POOL = PoolSettings(name="lab", maximum=10, cooldown=60.0)
-PYTHON = RequirementClass(language="python", memory=512 * MIB, takes=512 * MIB)
-WIDE = RequirementClass(language="python", cpus=4, memory=512 * MIB, takes=512 * MIB)
-GO = RequirementClass(language="go", memory=512 * MIB, takes=512 * MIB)
+PYTHON = RequirementClass(language="python", memory=512 * MIB, reserved_memory=512 * MIB)
+WIDE = RequirementClass(language="python", cpus=4, memory=512 * MIB, reserved_memory=512 * MIB)
+GO = RequirementClass(language="go", memory=512 * MIB, reserved_memory=512 * MIB)
 
 
 def an_executor(name="lab-1", state=ExecutorState.ONLINE):

@@ -193,7 +193,7 @@ def test_memory_limit_grows_up_to_the_max():
         limits_mib.append(driver.task.replicas[-1].memory // MIB)
     assert limits_mib == [1024, 1536, 1536]
     needs = requirement_class(driver.task)
-    assert (needs.memory, needs.takes) == (2048 * MIB, 1536 * MIB)
+    assert (needs.memory, needs.reserved_memory) == (2048 * MIB, 1536 * MIB)
     spec = failures.with_memory(driver.task.spec, 1024 * MIB)
     assert spec.execute.limits.memory == 1024 * MIB
 
