@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from accord.config import Settings
 
 LOW_DISK_BYTES = 1 << 30
-_STATE_SYMBOLS = {"ok": "✓", "missing": "·", "bad": "✗"}
-_STATE_COLORS = {"ok": "green", "missing": "yellow", "bad": "red"}
+_STATE_SYMBOLS = {"ok": "✓", "warning": "·", "error": "✗"}
+_STATE_COLORS = {"ok": "green", "warning": "yellow", "error": "red"}
 
 
-CheckState = Literal["ok", "missing", "bad"]
+CheckState = Literal["ok", "warning", "error"]
 
 
 class MachineCheck(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class MachineCheck(msgspec.Struct, frozen=True):
 
     subject: str
     state: CheckState
-    """``missing`` is a warning. ``bad`` means that Accord cannot run."""
+    """``error`` means that Accord cannot run."""
     detail: str
     remedy: str = ""
 
@@ -54,7 +54,7 @@ def doctor(json: Json = False, data: Data = None, config: Config = None) -> None
             _print_check(check)
     if json:
         print_json([msgspec.to_builtins(check) for check in checks])
-    raise typer.Exit(1 if any(check.state == "bad" for check in checks) else 0)
+    raise typer.Exit(1 if any(check.state == "error" for check in checks) else 0)
 
 
 def _print_check(check: MachineCheck) -> None:
@@ -82,14 +82,14 @@ def _check_program(program: ServerProgram, configured: str) -> MachineCheck:
         return MachineCheck(program.name, "ok", str(find_program(program, configured)))
     except Unavailable as error:
         detail = f"not found; only judicators of a cluster need {program.name}"
-        return MachineCheck(program.name, "missing", detail, error.message.partition(". ")[2])
+        return MachineCheck(program.name, "warning", detail, error.message.partition(". ")[2])
 
 
 def _check_python() -> MachineCheck:
     version = ".".join(str(part) for part in sys.version_info[:3])
     if sys.platform != "linux":
         return MachineCheck(
-            "system", "bad", f"this is {sys.platform}", "Accord runs on Linux only."
+            "system", "error", f"this is {sys.platform}", "Accord runs on Linux only."
         )
     return MachineCheck("python", "ok", f"{version} on Linux {os.uname().release}")
 
@@ -98,11 +98,11 @@ def _check_disk(data: Path) -> MachineCheck:
     remedy = "Choose another directory with --data."
     nearest_existing = next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
     if not os.access(nearest_existing, os.W_OK):
-        return MachineCheck("disk", "bad", f"{nearest_existing} cannot be written", remedy)
+        return MachineCheck("disk", "error", f"{nearest_existing} cannot be written", remedy)
     free = shutil.disk_usage(nearest_existing).free
     if free < LOW_DISK_BYTES:
         detail = f"only {format_size(free)} free for {data}"
-        return MachineCheck("disk", "missing", detail, f"Free some space. {remedy}")
+        return MachineCheck("disk", "warning", detail, f"Free some space. {remedy}")
     return MachineCheck("disk", "ok", f"{format_size(free)} free for {data}")
 
 
@@ -112,7 +112,7 @@ def _check_port(host: str, port: int, purpose: str) -> MachineCheck:
     except OSError as error:
         remedy = "If Accord does not run already, choose another port: accord up --port 7100"
         return MachineCheck(
-            "port", "missing", f"{port} for the {purpose}: {error.strerror}", remedy
+            "port", "warning", f"{port} for the {purpose}: {error.strerror}", remedy
         )
     return MachineCheck("port", "ok", f"{port} for the {purpose} is free")
 
@@ -125,7 +125,7 @@ def _check_sandbox(settings: Settings) -> Iterator[MachineCheck]:
     for diagnosis in diagnose(settings.sandbox, SystemClock(), settings.executor.first_uid):
         all_ok = all_ok and diagnosis.ok
         state: CheckState = (
-            "bad" if not diagnosis.ok else "missing" if diagnosis.inconclusive else "ok"
+            "error" if not diagnosis.ok else "warning" if diagnosis.inconclusive else "ok"
         )
         yield MachineCheck(diagnosis.topic, state, diagnosis.detail, diagnosis.remedy)
     if all_ok:
@@ -145,4 +145,4 @@ def _check_languages(settings: Settings) -> Iterator[MachineCheck]:
                 f"On Debian: apt-get install {PRESETS[name].package}" if name in PRESETS else ""
             )
             reason = absent.get(name, "its probe returned no result")
-            yield MachineCheck(name, "missing", reason, remedy)
+            yield MachineCheck(name, "warning", reason, remedy)
