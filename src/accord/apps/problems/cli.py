@@ -33,7 +33,7 @@ ProblemName = Annotated[str, Argument(metavar="NAME", help="The name of the prob
 
 @app.command()
 def push(
-    folder: Annotated[
+    directory: Annotated[
         Path, Argument(help="A directory of tests (1.in, 1.ans), or an ICPC or Kattis package.")
     ],
     name: Annotated[
@@ -61,14 +61,14 @@ def push(
     Example: accord problem push two-sum/ --course algorithms
     """
     try:
-        package = read_package(folder)
+        package = read_package(directory)
     except ValueError as error:
         raise CliError(str(error)) from error
     for note in package.notes:
         print_progress(note.removesuffix("."))
     audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
     with connect(url, token) as client:
-        name = name or folder.resolve().name
+        name = name or directory.resolve().name
         stored, trials = push_package(client, name, package, audience, force=force)
         has_submissions = stored and stored.version > 1 and client.scores(name)
     if json and stored:
