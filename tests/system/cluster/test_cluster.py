@@ -276,7 +276,7 @@ def test_node_joins_with_a_token_and_is_rejected_once_revoked(
     argv = [sys.executable, "-m", "accord", "node", "executor", "--node-join", token]
     argv += ["--node-name", "newcomer", "--executor-tags", "new", "--executor-first-uid", "440000"]
     with (
-        (tmp_path / "said").open("wb") as log,
+        (tmp_path / "node.log").open("wb") as log,
         subprocess.Popen(
             [*argv, "--data", str(tmp_path / "n")], stderr=log, env=clean_env()
         ) as node,

@@ -37,7 +37,7 @@ class JoinedMachine:
         self._argv = ["nsenter", f"--net={space}"] if space else []
         self._argv += [sys.executable, "-m", "accord", "join"]
         self._data = folder
-        self.log_path = folder.with_suffix(".said")
+        self.log_path = folder.with_suffix(".log")
         self._uid = str(410_000 + 10_000 * number)
         self.process: subprocess.Popen[bytes] | None = None
 

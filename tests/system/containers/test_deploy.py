@@ -38,10 +38,10 @@ MANIFESTS = sorted(
     p for p in (DEPLOY / "kubernetes").glob("*.yaml") if p.name != "kustomization.yaml"
 )
 OBJECTS: list[dict[str, Any]] = [
-    found
+    manifest
     for path in MANIFESTS
-    for found in yaml.safe_load_all(path.read_text(encoding="utf-8"))
-    if found
+    for manifest in yaml.safe_load_all(path.read_text(encoding="utf-8"))
+    if manifest
 ]
 UNITS = sorted((DEPLOY / "systemd").iterdir())
 VARIABLES = {one.env_var for one in iter_settings()}

@@ -47,7 +47,7 @@ class Container:
     def start(self, arguments: list[str], env: dict[str, str]) -> subprocess.Popen[bytes]:
         """Run the image's program there."""
         self._folder.mkdir(exist_ok=True)
-        with (self._folder / "said").open("ab") as log:
+        with (self._folder / "node.log").open("ab") as log:
             return subprocess.Popen(
                 [*self._prefix, *arguments], env=self._env(env), stdout=log, stderr=log
             )

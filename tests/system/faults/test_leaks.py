@@ -122,9 +122,9 @@ class Workload:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
-    made = VirtualCluster(tmp_path)
-    yield made
-    made.close()
+    virtual = VirtualCluster(tmp_path)
+    yield virtual
+    virtual.close()
 
 
 @pytest.fixture

@@ -29,8 +29,8 @@ from tests.system.published import DOCKER, KUBERNETES, FakeApiServer, Operation,
 
 RBAC_RULES = [
     rule
-    for found in yaml.safe_load_all((DEPLOY / "kubernetes" / "scaling.yaml").read_text("utf-8"))
-    for rule in found.get("rules", ())
+    for manifest in yaml.safe_load_all((DEPLOY / "kubernetes" / "scaling.yaml").read_text("utf-8"))
+    for rule in manifest.get("rules", ())
 ]
 
 
@@ -49,7 +49,7 @@ class FakeKubernetes:
     """Simulates a Deployment, its pods and its ReplicaSet controller."""
 
     def __init__(self) -> None:
-        self.replicas, self.version, self.made = 0, 1, 0
+        self.replicas, self.version, self.pods_created = 0, 1, 0
         self.pods: dict[str, dict[str, Any]] = {}
         self.faults: list[Response | None] = []
         """Responses to the next mutating requests."""
@@ -112,8 +112,8 @@ class FakeKubernetes:
         for pod in self.pods.values():
             pod["ready"] = pod["ready"] or ready
         while len(self.pods) < self.replicas:
-            self.made += 1
-            self.pods[f"lab-7d4b9-{self.made}"] = {"ready": ready, "cost": ""}
+            self.pods_created += 1
+            self.pods[f"lab-7d4b9-{self.pods_created}"] = {"ready": ready, "cost": ""}
 
 
 class TestKubernetesScaler(ScalerSuite):

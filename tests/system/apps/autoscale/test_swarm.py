@@ -46,10 +46,10 @@ def single_host_stack(generated: Path, socket: Path) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def stack(engine: Engine) -> Iterator[Client]:
     """Deploy the stack as its header comment describes, and yield an admin client."""
-    init = ["cluster", "init", "--data", "/made/authority", "--tokens", "/made/tokens"]
-    generated = engine.folder / "made"
+    init = ["cluster", "init", "--data", "/generated/authority", "--tokens", "/generated/tokens"]
+    generated = engine.folder / "generated"
     generated.mkdir()
-    engine.docker("run", "--rm", "--user=0:0", f"--volume={generated}:/made", "accord", *init)
+    engine.docker("run", "--rm", "--user=0:0", f"--volume={generated}:/generated", "accord", *init)
     engine.socket.chmod(0o666)  # as for members of its group
     engine.docker("swarm", "init", f"--advertise-addr={engine.host}")
     try:
