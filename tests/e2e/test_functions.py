@@ -93,7 +93,7 @@ def test_exception_is_reraised_with_remote_traceback(executor: Executor) -> None
     with pytest.raises(OddNumberError) as caught:
         next(results)
     assert caught.value.number == 3
-    assert "in halved" in str(caught.value.__cause__)
+    assert "in halve" in str(caught.value.__cause__)
 
 
 def block_for(seconds: float) -> None:
