@@ -24,13 +24,13 @@ class FakeReplicaSet:
         self.primary = "a"
         self.kept: AgreedTime | None = None
 
-    def load_agreement(self) -> AgreedTime | None:
+    def load_agreed_time(self) -> AgreedTime | None:
         return self.kept
 
     def read_clock(self) -> ClockReading:
         return ClockReading(self.primary, self.clock.now() + self.errors[self.primary])
 
-    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+    def compare_and_swap_agreed_time(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
         if self.kept != expected:
             return False
         self.kept = new

@@ -64,27 +64,29 @@ class JudgedWorkload:
         return not any(thread.is_alive() for thread in self._threads)
 
     def _run_batches(self, thread_index: int) -> None:
-        names = itertools.cycle(_PROBLEMS)
+        problem_names = itertools.cycle(_PROBLEMS)
         for start in range(thread_index * BATCH_SIZE, self._count, CONCURRENT_BATCHES * BATCH_SIZE):
-            numbers = range(start, min(start + BATCH_SIZE, self._count))
-            results = self._run_batch(next(names), numbers)
+            program_numbers = range(start, min(start + BATCH_SIZE, self._count))
+            results = self._run_batch(next(problem_names), program_numbers)
             if self._stop.is_set():
                 return
-            messages = find_violations(numbers, results)
+            messages = find_violations(program_numbers, results)
             with self._lock:
                 self.violations += messages
-                self.passed += len(numbers) - len(messages)
+                self.passed += len(program_numbers) - len(messages)
 
-    def _run_batch(self, name: str, numbers: range) -> Collection[Mapping[str, Any]]:
+    def _run_batch(
+        self, problem_name: str, program_numbers: range
+    ) -> Collection[Mapping[str, Any]]:
         """Submit programs that differ only in a comment. Return their results, or none on timeout."""
-        source, check_fields = _PROBLEMS[name]
+        source, check_fields = _PROBLEMS[problem_name]
         cases = [{"stdin": f"{n}\n", "expected": f"{2 * n}\n"} for n in _CASE_INPUTS]
         problem = {
             "groups": [{"points": FULL_POINTS, "cases": cases}],
             "limits": _LIMITS,
             **check_fields,
         }
-        programs = [{"language": "bash", "source": f"{source}  # {n}\n"} for n in numbers]
+        programs = [{"language": "bash", "source": f"{source}  # {n}\n"} for n in program_numbers]
         deadline = self._clock.monotonic() + BATCH_TIMEOUT_SECONDS
 
         def retry(call: Callable[[], T | None]) -> T | None:
@@ -96,11 +98,11 @@ class JudgedWorkload:
                 self._stop.wait(0.5)
             return None
 
-        key = f"programs-{numbers.start}"
+        key = f"programs-{program_numbers.start}"
         client = self._client
-        if numbers.start < CONCURRENT_BATCHES * BATCH_SIZE * len(_PROBLEMS):
-            retry(lambda: client.put_problem(name, problem))
-        batch = retry(lambda: client.submit_all_to(name, programs, key=key))
+        if program_numbers.start < CONCURRENT_BATCHES * BATCH_SIZE * len(_PROBLEMS):
+            retry(lambda: client.put_problem(problem_name, problem))
+        batch = retry(lambda: client.submit_all_to(problem_name, programs, key=key))
         if batch is None:
             return ()
         batch_id = batch.id
@@ -108,7 +110,9 @@ class JudgedWorkload:
         return retry(lambda: [*client.batch_results(batch_id)]) or ()
 
 
-def find_violations(numbers: Collection[int], results: Collection[Mapping[str, Any]]) -> list[str]:
+def find_violations(
+    program_numbers: Collection[int], results: Collection[Mapping[str, Any]]
+) -> list[str]:
     """Return a description of each wrong or missing result.
 
     >>> right = {"id": "A", "status": "success", "score": 10.0}
@@ -124,6 +128,6 @@ def find_violations(numbers: Collection[int], results: Collection[Mapping[str, A
         if result["status"] != "success" or result["score"] != FULL_POINTS
     ]
     ids = {result["id"] for result in results}
-    if len(ids) != len(numbers):
-        messages.append(f"lost: {len(ids)} of {len(numbers)} programs were judged")
+    if len(ids) != len(program_numbers):
+        messages.append(f"lost: {len(ids)} of {len(program_numbers)} programs were judged")
     return messages

@@ -334,7 +334,7 @@ def _resolve_owner(name: str, who: Caller) -> UserName:
 
 
 @api.patch("/<problem>", responses={200: ProblemOut}, operation_id="activate_problem_version")
-def use(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
+def activate_version(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
     """Activate another version, for new submissions and for scoring."""
     get_editable_problem(path.problem)
     problem_client().activate_version(path.problem, body.version)

@@ -122,8 +122,8 @@ def _verify_package(
     """
     accepted = [example for example in package.programs if example.category == "accepted"]
     others = [example for example in package.programs if example.category != "accepted"]
-    answer_programs = _expected_output_programs(package)
-    if not (package.programs or answer_programs):
+    expected_output_programs = _expected_output_programs(package)
+    if not (package.programs or expected_output_programs):
         return problem, ()
     derive_time_limit = bool(package.time_multiplier and accepted)
     limits = problem.get("limits", {})
@@ -136,7 +136,7 @@ def _verify_package(
             {**limits, **time_limits(_CALIBRATION_CPU_SECONDS)} if derive_time_limit else limits
         )
         client.put_problem(trial_name, {**trial_problem, "limits": initial_limits})
-        trials = _run_trials(client, trial_name, [*answer_programs, *accepted], case_names)
+        trials = _run_trials(client, trial_name, [*expected_output_programs, *accepted], case_names)
         times = [
             example.max_cpu_seconds
             for example in trials

@@ -35,7 +35,7 @@ class ProblemMethods(BatchMethods):
             yield Problem.from_json(item)
 
     def problem(self, name: str, version: int = 0) -> Problem:
-        """Return a problem, by default its active version."""
+        """Return a version of a problem. The default, 0, selects the active version."""
         return self._request_problem("GET", _problem_path(name), params={"version": version})
 
     def activate_problem_version(self, name: str, version: int) -> Problem:
@@ -69,8 +69,10 @@ class ProblemMethods(BatchMethods):
     def submit_all_to(
         self, problem: str, programs: Iterable[TaskLine], *, key: str | None = None
     ) -> Batch:
-        """Submit any number of programs as a batch: each as ``{"language": …, "source": …}``. Broken
-        connections are treated as by ``stream_batch``.
+        """Submit any number of programs to a problem as one batch.
+
+        Each program is ``{"language": …, "source": …}``. A broken connection is retried as in
+        ``stream_batch``.
         """
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         return self._post_task_stream(
@@ -80,7 +82,9 @@ class ProblemMethods(BatchMethods):
     def submissions(
         self, problem: str, *, limit: int | None = None, user: str | None = None
     ) -> Iterator[Task]:
-        """Yield your submissions to a problem, newest first. Its teachers see those of all users."""
+        """Yield your submissions to a problem, newest first. The problem's teachers see all users'
+        submissions.
+        """
         for item in paginate(
             self._http, f"{_problem_path(problem)}/submissions", limit, {"user": user}
         ):

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.lifecycle.status import OPEN_STATUSES, Status, completion_of
+from accord.core.lifecycle.status import OPEN_STATUSES, Status, dependency_outcome_of
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.parameters import Axis, TableAxis
 from accord.core.model.spec import Assimilation, Labels, Name, Spec
@@ -308,14 +308,14 @@ def status_of_batch(batch: Batch, counters: BatchCounters) -> BatchStatus:
     return BatchStatus.FINISHING if batch.reduce else BatchStatus.RUNNING
 
 
-def completion_of_batch(
+def batch_dependency_outcome(
     batch: Batch, counters: BatchCounters, reduce_task: Task | None
 ) -> DependencyOutcome:
     """Return what dependent tasks are told about a finished batch. Its files are the reduce task's output
     files.
     """
     reduce_completion = (
-        completion_of(reduce_task) if reduce_task else DependencyOutcome(id=batch.id)
+        dependency_outcome_of(reduce_task) if reduce_task else DependencyOutcome(id=batch.id)
     )
     failed = "cancelled" if batch.cancel_requested_at is not None else _describe_failures(counters)
     return msgspec.structs.replace(

@@ -226,7 +226,7 @@ def result_of(task: Task) -> Result | None:
     return _canonical_replica(task).result if task.canonical is not None else None
 
 
-def completion_of(task: Task) -> DependencyOutcome:
+def dependency_outcome_of(task: Task) -> DependencyOutcome:
     """Return what dependent tasks are told about a finished task."""
     task = redact_hidden_cases(task)
     status, result = status_of(task), result_of(task)

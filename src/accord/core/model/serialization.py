@@ -116,32 +116,32 @@ def preserve_unknown_fields(
     Return the merged document, and whether there were any. They are preserved at the top level, in list
     elements with a ``number`` (replicas), and inside every value that did not change.
     """
-    known = msgspec.msgpack.decode(encode(decode(stored)))
+    round_tripped = msgspec.msgpack.decode(encode(decode(stored)))
     original = msgspec.msgpack.decode(stored)
     new = msgspec.msgpack.decode(changed)
-    merged = _merge_map(new, original, known)
+    merged = _merge_map(new, original, round_tripped)
     return (changed, False) if merged == new else (encode(merged), True)
 
 
-def _merge_map(new: _Map, stored: _Map, known: _Map) -> _Map:
+def _merge_map(new: _Map, stored: _Map, decoded: _Map) -> _Map:
     """Merge into ``new`` the fields of ``stored`` that are missing from ``known``, its decoded form."""
-    unknown = {name: value for name, value in stored.items() if name not in known}
+    unknown = {name: value for name, value in stored.items() if name not in decoded}
     return unknown | {
-        name: _merge_value(value, stored[name], known[name])
-        if name in stored and name in known
+        name: _merge_value(value, stored[name], decoded[name])
+        if name in stored and name in decoded
         else value
         for name, value in new.items()
     }
 
 
-def _merge_value(new: Any, stored: Any, known: Any) -> Any:
-    if isinstance(new, dict) and new == known:
-        return _merge_map(new, stored, known)
-    if not (isinstance(new, list) and isinstance(known, list)):
+def _merge_value(new: Any, stored: Any, decoded: Any) -> Any:
+    if isinstance(new, dict) and new == decoded:
+        return _merge_map(new, stored, decoded)
+    if not (isinstance(new, list) and isinstance(decoded, list)):
         return new
     previous = {
-        _element_key(index, decoded): (raw, decoded)
-        for index, (raw, decoded) in enumerate(zip(stored, known, strict=True))
+        _element_key(index, decoded_item): (raw, decoded_item)
+        for index, (raw, decoded_item) in enumerate(zip(stored, decoded, strict=True))
     }
     return [
         _merge_element(item, *previous[_element_key(index, item)])
@@ -151,8 +151,12 @@ def _merge_value(new: Any, stored: Any, known: Any) -> Any:
     ]
 
 
-def _merge_element(new: Any, stored: Any, known: Any) -> Any:
-    return _merge_map(new, stored, known) if _is_numbered(new) else _merge_value(new, stored, known)
+def _merge_element(new: Any, stored: Any, decoded: Any) -> Any:
+    return (
+        _merge_map(new, stored, decoded)
+        if _is_numbered(new)
+        else _merge_value(new, stored, decoded)
+    )
 
 
 def _element_key(index: int, element: Any) -> Any:

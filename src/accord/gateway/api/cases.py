@@ -48,7 +48,7 @@ class CasesOut(BaseModel):
 
 
 @api.get("/<task_id>/cases", responses={200: CasesOut}, operation_id="list_cases")
-def listing(path: TaskPath, query: CasesQuery) -> Response:
+def list_cases(path: TaskPath, query: CasesQuery) -> Response:
     """List the test cases of a task that have run."""
     task = get_task(path.task_id).task
     result = result_of(task)

@@ -97,7 +97,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @api.get("/<task_id>/files", responses={200: FilesOut}, operation_id="list_files")
-def listing(path: TaskPath, query: FileQuery) -> Response:
+def list_files(path: TaskPath, query: FileQuery) -> Response:
     """List a task's files."""
     task = get_task(path.task_id).task
     files = files_of(task, query.replica)
@@ -105,7 +105,7 @@ def listing(path: TaskPath, query: FileQuery) -> Response:
 
 
 @api.get("/<task_id>/files/<path:name>", responses=BINARY_RESPONSES, operation_id="download_file")
-def download(path: FilePath, query: FileQuery) -> Response:
+def download_file(path: FilePath, query: FileQuery) -> Response:
     """Download a file, or a byte range of it."""
     task = get_task(path.task_id).task
     return download_response(_find_download(task, path.name, query.replica))
@@ -212,7 +212,8 @@ def _case_pack_download(task: Task, name: str) -> Download | None:
 def _zip_download(files: dict[str, Content]) -> Download:
     """Zip source files into a temporary file.
 
-    Raises TooLarge above the body size limit: many names can refer to the same large blob.
+    Raises TooLarge if their total size exceeds the body size limit. That is possible because many names
+    can refer to the same large blob.
     """
     max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:

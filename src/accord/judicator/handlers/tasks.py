@@ -16,7 +16,7 @@ from accord.core.lifecycle.status import (
     Status,
     TaskPage,
     TaskQuery,
-    completion_of,
+    dependency_outcome_of,
     status_of,
 )
 from accord.core.model import ids
@@ -243,7 +243,7 @@ class TaskHandler(TaskCalls):
         added = self._task_factory.add(new_tasks)
         retry_ids = {task.retry_of: task.id for task in added if task.retry_of}
         originals = self._store.get(list(retry_ids)) if retry_ids else {}
-        failed_ids = [id_ for id_, task in originals.items() if completion_of(task).failed]
+        failed_ids = [id_ for id_, task in originals.items() if dependency_outcome_of(task).failed]
         events = {id_: (Replayed(by=retry_ids[id_]),) for id_ in failed_ids}
         if events:  # they stop being dead letters, and dependents can follow the retry
             self._task_updater.apply_events(events)

@@ -11,9 +11,14 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from accord.core.lifecycle.admission import check_path
-from accord.core.lifecycle.batch import Batch, BatchCounters, completion_of_batch, status_of_batch
+from accord.core.lifecycle.batch import (
+    Batch,
+    BatchCounters,
+    batch_dependency_outcome,
+    status_of_batch,
+)
 from accord.core.lifecycle.events import DependencyEnded, DependentAdded, DependentsNotified
-from accord.core.lifecycle.status import completion_of, is_done, status_of
+from accord.core.lifecycle.status import dependency_outcome_of, is_done, status_of
 from accord.core.model.dependencies import (
     NOTIFY_DEPENDENTS_HOLDER,
     dependency_holder,
@@ -67,7 +72,7 @@ class DependencyTracker:
         fully_notified = []
         for task in ended_tasks:
             if budget_by_user[task.user] > 0:
-                count = self._notify_page(self._compact_end(completion_of(task)))
+                count = self._notify_page(self._compact_end(dependency_outcome_of(task)))
                 budget_by_user[task.user] -= count + 1
                 fully_notified += [task] if count < NOTIFY_PAGE_SIZE else []
         self._task_updater.apply_events_to(
@@ -76,7 +81,7 @@ class DependencyTracker:
         return len(ended_tasks)
 
     def notify_all_dependents(self, task: Task) -> None:
-        end = self._compact_end(completion_of(task))
+        end = self._compact_end(dependency_outcome_of(task))
         while task.has_dependents and self._notify_page(end) == NOTIFY_PAGE_SIZE:
             pass
 
@@ -201,7 +206,7 @@ class DependencyTracker:
                     target = (
                         self._task_updater.apply_event(target.id, DependentAdded()).task or target
                     )
-                return self._compact_end(completion_of(target)) if is_done(target) else None
+                return self._compact_end(dependency_outcome_of(target)) if is_done(target) else None
             batch, counters = target
             if batch.done is not None:
                 return self._batch_end(batch, counters)
@@ -216,7 +221,7 @@ class DependencyTracker:
         reduce_task = (
             self._store.get([reduce_task_id]).get(reduce_task_id) if reduce_task_id else None
         )
-        return self._compact_end(completion_of_batch(batch, counters, reduce_task))
+        return self._compact_end(batch_dependency_outcome(batch, counters, reduce_task))
 
     def _find_task_or_batch(
         self, id_: str, user: UserName

@@ -36,8 +36,8 @@ from accord.judicator.state.versioned import cas_attempts
 from accord.ports.reports import ConnectionListener, Report
 from accord.ports.store import Store
 
-POLL = "poll"
-PUSH = "push"
+POLL_CONNECTION = "poll"
+PUSH_CONNECTION = "push"
 """The two kinds of connection."""
 
 ReplicaKey = tuple[TaskId, int]
@@ -116,7 +116,7 @@ class SessionRegistry(ConnectionListener):
             session = self._register(report, report.hello, now)
         else:
             session = self._find_session(report) or self._adopt_registration(report)
-        kind = POLL if report.poll else PUSH
+        kind = POLL_CONNECTION if report.poll else PUSH_CONNECTION
         with self._lock:
             if session.is_ended:
                 raise NotRegistered(executor=report.executor)

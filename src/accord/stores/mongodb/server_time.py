@@ -46,14 +46,14 @@ class AgreedTime(NamedTuple):
 class TimeSource(Protocol):
     """A server clock and storage for the agreed time. Every method may raise Unavailable."""
 
-    def load_agreement(self) -> AgreedTime | None:
-        """Return the last agreement, or None if there is none."""
+    def load_agreed_time(self) -> AgreedTime | None:
+        """Return the last agreed time, or None if there is none."""
 
     def read_clock(self) -> ClockReading:
         """Read the primary's clock."""
 
-    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
-        """Store ``new`` if the current agreement is ``expected``, and return whether it was stored."""
+    def compare_and_swap_agreed_time(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+        """Store ``new`` if the stored agreed time is ``expected``, and return whether it was stored."""
 
 
 def reconcile_time(
@@ -131,7 +131,9 @@ class ClusterClock:
 
     def _sync(self, *, reliable: bool, max_round_trip: float | None) -> bool:
         """Return whether an agreement was reached."""
-        last = self._source.load_agreement()  # loaded first, so it is never later than the reading
+        last = (
+            self._source.load_agreed_time()
+        )  # loaded first, so it is never later than the reading
         before = self._clock.monotonic()
         reading = self._source.read_clock()
         after = self._clock.monotonic()
@@ -146,7 +148,7 @@ class ClusterClock:
         is_unchanged = (
             last is not None and new[:2] == last[:2] and new.at - last.at < SYNC_INTERVAL_SECONDS
         )
-        if not is_unchanged and not self._source.swap_agreement(last, new):
+        if not is_unchanged and not self._source.compare_and_swap_agreed_time(last, new):
             return False
         self._offset, self._wall_offset, self._synced_at = new.at - after, wall_offset, after
         return True
@@ -158,13 +160,13 @@ class CallableTimeSource(TimeSource):
     def __init__(self, read: Callable[[], float]) -> None:
         self._read = read
 
-    def load_agreement(self) -> None:
+    def load_agreed_time(self) -> None:
         """Nothing has to be."""
 
     def read_clock(self) -> ClockReading:
         return ClockReading("", self._read())
 
-    def swap_agreement(self, _expected: AgreedTime | None, _new: AgreedTime) -> bool:
+    def compare_and_swap_agreed_time(self, _expected: AgreedTime | None, _new: AgreedTime) -> bool:
         return True
 
 
@@ -175,7 +177,7 @@ class PrimaryTimeSource(TimeSource):
         self._database = database
         self._collection = database["time"]
 
-    def load_agreement(self) -> AgreedTime | None:
+    def load_agreed_time(self) -> AgreedTime | None:
         document = self._database.read(lambda: self._collection.find_one({"_id": "time"}))
         return (
             AgreedTime(document["server"], document["offset"], document["at"]) if document else None
@@ -185,7 +187,7 @@ class PrimaryTimeSource(TimeSource):
         hello = self._database.read(lambda: self._database.raw.command("hello"))
         return ClockReading(hello["me"], float(hello["localTime"].replace(tzinfo=UTC).timestamp()))
 
-    def swap_agreement(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
+    def compare_and_swap_agreed_time(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
         if expected is None:
             insert = {"$setOnInsert": new._asdict()}
             result = self._database.write(

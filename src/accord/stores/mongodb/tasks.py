@@ -53,6 +53,7 @@ TASK_SHAPE = f"{schema_fingerprint(Task)}-3"
 """Identifies this version's task fields. Increment the suffix when the query fields change."""
 
 _STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size")
+"""The projection of ``_read_states``: a task's metadata without its encoded body."""
 
 
 class PreparedTask(NamedTuple):

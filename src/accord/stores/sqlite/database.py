@@ -31,8 +31,9 @@ BUSY_TIMEOUT_SECONDS = 10.0
 WAL_CHECKPOINT_BYTES = 64 << 20
 """The write-ahead log is checkpointed when it reaches this size."""
 DISK_SIZE_DIVISOR = 64
-"""On a small disk, the checkpoint threshold and the ballast are capped at the disk size divided by this."""
+"""The checkpoint threshold and the ballast file are each capped at the disk size divided by this."""
 BALLAST_BYTES = 8 << 20
+"""The size of the placeholder file that is deleted to free space when the disk is full."""
 MAX_IDLE_READERS = 32
 """Further connections are opened on demand and closed after use."""
 
@@ -119,21 +120,21 @@ def load_migrations() -> dict[int, Traversable]:
     return dict(sorted(scripts.items()))
 
 
-def migrate(db: sqlite3.Connection, clock: Clock, steps: dict[int, Traversable]) -> None:
+def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversable]) -> None:
     """Apply pending migrations in one transaction. Raises Corrupt if a newer Accord wrote the schema."""
     db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
     try:
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
         current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
-        latest = max(steps)
+        latest = max(migrations)
         if current > latest:
             raise Corrupt(
                 f"The store's schema is version {current}, but this Accord knows versions up to "
                 f"{latest}: a newer Accord wrote it. Upgrade this one, or give it another data "
                 "directory."
             )
-        for version in [v for v in steps if v > current]:
-            for statement in _split_statements(steps[version].read_text(encoding="utf-8")):
+        for version in [v for v in migrations if v > current]:
+            for statement in _split_statements(migrations[version].read_text(encoding="utf-8")):
                 db.execute(statement)
             db.execute("INSERT INTO schema VALUES (?, ?)", (version, clock.now()))
         db.execute("COMMIT")

@@ -834,7 +834,7 @@ def _translate_msgspec_error(message: str, base_path: str) -> Invalid:
         type_names = [
             _TYPE_NAMES.get(kind, kind) for kind in expected[1].split(" | ") if kind != "null"
         ]
-        got = _TYPE_NAMES.get(expected[2] or "", expected[2] or "that")
-        problem = f"must be {' or '.join(type_names)}, not {got}"
+        actual_type = _TYPE_NAMES.get(expected[2] or "", expected[2] or "that")
+        problem = f"must be {' or '.join(type_names)}, not {actual_type}"
     field = path or "The document"
     return Invalid(f"{field} {problem}.", field=path)
