@@ -289,7 +289,7 @@ def _unreachable_message(error: Unavailable, addresses: Sequence[str]) -> str:
     if "certificate" in error.message or "tried" not in error.fields:
         return error.message.rstrip(".")
     return (
-        f"Nothing answers at {' or '.join(addresses)} yet. Check that Accord runs there, and that its "
+        f"Nothing responds at {' or '.join(addresses)} yet. Check that Accord runs there, and that its "
         "firewall allows this port. This machine tries again until you stop it"
     )
 
@@ -400,9 +400,8 @@ def _certificate_hosts(settings: Settings) -> list[str]:
         }
     from accord.boot.etcd.paths import EtcdLocation, host_of
 
-    previous = EtcdLocation.from_settings(
-        settings
-    ).saved_member  # peers use the old address until it is updated
+    # Peers use the old address until it is updated.
+    previous = EtcdLocation.from_settings(settings).saved_member
     addresses |= {host_of(peer) for peer in previous.peers} if previous else set()
     return [host, *sorted({address.partition("%")[0] for address in addresses})]
 

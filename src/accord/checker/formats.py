@@ -272,9 +272,9 @@ def _check_encoding(options: Mapping[str, Any], output: bytes) -> None:
     try:
         codec = codecs.lookup(name)
     except LookupError as error:
-        raise ValueError(f"There is no encoding {name!r}.") from error
+        raise ValueError(f"Unknown encoding {name!r}.") from error
     if not getattr(codec, "_is_text_encoding", True):
-        raise ValueError(f"{name!r} is not an encoding of text.")
+        raise ValueError(f"{name!r} is not a text encoding.")
     _decode(output, name)
 
 

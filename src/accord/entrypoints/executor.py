@@ -28,9 +28,8 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
     timeout_options = (
         {"response_timeout": settings.executor.lease / 3} if settings.node.role else {}
     )
-    polls, pushes = connect_many(
-        settings, 2, **timeout_options
-    )  # a long poll must not block pushes
+    # A long poll must not block pushes.
+    polls, pushes = connect_many(settings, 2, **timeout_options)
 
     def reset_connections() -> None:
         polls.reset()

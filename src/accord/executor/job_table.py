@@ -479,9 +479,8 @@ class JobTable:
             self.push_ready.notify()
 
     def notify_output(self, job: Job) -> None:
-        if (
-            job.unsent_output_since is not None
-        ):  # already noted; a stale read only costs taking the lock
+        # Already noted; a stale read only costs taking the lock.
+        if job.unsent_output_since is not None:
             return
         with self.changed:
             job.unsent_output_since = self._clock.monotonic()

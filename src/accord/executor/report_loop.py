@@ -289,9 +289,8 @@ class Pusher:
                 response = _send_report(self._judicator, report)
         except AccordError as error:
             self._state.handle_error(error, "push")
-            if (
-                self._consecutive_failures
-            ):  # two failures in a row suggest more than a lost response
+            # Two failures in a row suggest more than a lost response.
+            if self._consecutive_failures:
                 self._outbox.handle_failure(push)
             self._consecutive_failures += 1
             self._not_before = self._clock.monotonic() + self._backoff.next()

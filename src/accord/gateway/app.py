@@ -115,9 +115,8 @@ def make_app(
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
     for extension in extensions:
-        for (
-            page_blueprint
-        ) in extension.pages:  # under "web", so that the site's error handler applies
+        # Under "web", so that the site's error handler applies.
+        for page_blueprint in extension.pages:
             app.register_blueprint(
                 page_blueprint, name=f"{site.blueprint.name}.{page_blueprint.name}"
             )

@@ -206,9 +206,8 @@ class Proxy:
             uploader = gevent.spawn(_relay_request, client, upstream)
             try:
                 while chunk := upstream.recv(_CHUNK_BYTES):
-                    with self._slow_clients.wait_for_client(
-                        host, None
-                    ):  # a reader may pause, as a pager does
+                    # A reader may pause, as a pager does.
+                    with self._slow_clients.wait_for_client(host, None):
                         client.sendall(chunk)
             finally:
                 uploader.kill()

@@ -174,9 +174,8 @@ def _work_seconds(
 ) -> float | None:
     """Return a call's duration without its long-poll wait, or None if that wait is unknown."""
     if isinstance(result, ReportResponse):
-        return (
-            seconds - result.held_seconds if result.held_seconds <= seconds else seconds
-        )  # else it was parked
+        # If held_seconds is larger, it was parked.
+        return seconds - result.held_seconds if result.held_seconds <= seconds else seconds
     if arguments and isinstance(arguments[0], ParkablePoll) and arguments[0].parking.continuation:
         return None  # it is observed when it gets its response
     return None if call.waits and arguments[-1] else seconds

@@ -374,9 +374,8 @@ _codecs: dict[Any, TypeCodec] = {
     UserName: _validated_string_codec(ids.validate_name),
     ids.RegistrationId: _validated_string_codec(_check_id_length),
     TokenId: _validated_string_codec(_check_id_length),
-    tuple[bytes, ...]: binary.list_codec(
-        FRAME_SIZED_BINARY_CODEC, tuple
-    ),  # a line can hold a task's output
+    # A line can hold a task's output.
+    tuple[bytes, ...]: binary.list_codec(FRAME_SIZED_BINARY_CODEC, tuple),
     **{type_: _document_codec(type_, free) for type_, free in _REQUEST_DOCUMENTS.items()},
     **{
         type_: _document_codec(type_, BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES)

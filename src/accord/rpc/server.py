@@ -366,9 +366,8 @@ class RpcServer:
         )
         if connection.parked_request and not connection.closed:
             response = self._dispatch(connection, connection.parked_request)
-            if (
-                response and timer_fired
-            ):  # the executor is idle, so its next poll can wait for a tick
+            # The executor is idle, so its next poll can wait for a tick.
+            if response and timer_fired:
                 connection.muted_since = self._clock.monotonic()
                 self._workers.set_muted(connection.sock, muted=True)
                 self._workers.schedule(connection.sock.fileno(), 0.0)
@@ -459,9 +458,8 @@ class RpcServer:
                 request = dispatch.parse_request(frame, self._methods)
         if report := request.report:
             connection.record_report(report)
-            if (
-                report.wait and size <= SMALL_FRAME_BYTES
-            ):  # never park a large one: it must keep its budget
+            # Never park a large one: it must keep its budget.
+            if report.wait and size <= SMALL_FRAME_BYTES:
                 fields = msgspec.structs.asdict(report)
                 request.arguments[0] = ParkablePoll(**fields, parking=connection.parking)
         return request

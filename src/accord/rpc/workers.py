@@ -94,9 +94,8 @@ class WorkerPool:
     def _tick(self) -> float:
         tick, elapsed = divmod(self._clock.monotonic(), TICK_SECONDS)
         with self._lock:
-            helpers = (
-                _BACKLOG_THREADS_PER_TICK if self._due else 1
-            )  # a peer or the store may block one
+            # A peer or the store may block one.
+            helpers = _BACKLOG_THREADS_PER_TICK if self._due else 1
             for expired_tick in [
                 scheduled_tick for scheduled_tick in self._scheduled if scheduled_tick <= tick
             ]:

@@ -386,9 +386,8 @@ class LinuxSandbox:
             self._started.root_fds
         ):
             return False
-        if not any(
-            self._running.wipe() for _ in range(_MAX_WIPE_ATTEMPTS)
-        ):  # each wipe resumes where the previous one timed out
+        # Each wipe resumes where the previous one timed out.
+        if not any(self._running.wipe() for _ in range(_MAX_WIPE_ATTEMPTS)):
             self.kill()
         return True
 

@@ -31,9 +31,8 @@ class ReusedFiles:
     def __init__(self, root_fd: int, snapshot_fd: int) -> None:
         self.inodes: set[int] = set()
         self._top_level_names = {os.fsencode(name) for name in os.listdir(root_fd)}
-        self._snapshot_fd = os.dup(
-            snapshot_fd
-        )  # while it is open, its inode number cannot be reused
+        # While it is open, its inode number cannot be reused.
+        self._snapshot_fd = os.dup(snapshot_fd)
         self._inotify_fd = _check_errno(_libc.inotify_init1(_INOTIFY_INIT_FLAGS))
         try:
             self._root_watch = self._watch_tree(root_fd)
@@ -80,9 +79,8 @@ class ReusedFiles:
                 watch, _, _, length = _INOTIFY_EVENT.unpack_from(events, offset)
                 offset += _INOTIFY_EVENT.size + length
                 name = events[offset - length : offset].rstrip(b"\0")
-                if (
-                    not name or watch != self._root_watch or name in self._top_level_names
-                ):  # no name: also overflow
+                # No name: also overflow.
+                if not name or watch != self._root_watch or name in self._top_level_names:
                     modified = True
                 elif not modified:
                     modified = None

@@ -330,9 +330,8 @@ class CertificateIssuer(NodeCalls):
                 f"The name of this machine must begin with {token.owner}-. Use --node-name "
                 f"{token.owner}-{peer.name}."
             )
-        _check_name_available(
-            peer, self._records.certificates(peer), key
-        )  # before the token is used up
+        # Before the token is used up.
+        _check_name_available(peer, self._records.certificates(peer), key)
         self._records.redeem(token, key)
         return token
 

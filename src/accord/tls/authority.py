@@ -143,9 +143,8 @@ class CertificateAuthority:
             x509.CertificateRevocationListBuilder()
             .issuer_name(self._node_issuer.certificate.subject)
             .last_update(_to_datetime(now - BACKDATE_SECONDS))
-            .next_update(
-                _to_datetime(now + CA_LIFETIME_SECONDS)
-            )  # an expired CRL locks everyone out of mongod
+            # An expired CRL locks everyone out of mongod.
+            .next_update(_to_datetime(now + CA_LIFETIME_SECONDS))
             .add_extension(x509.CRLNumber(int(now)), critical=False)
         )
         for serial, revoked_at in sorted(serials.items()):

@@ -121,7 +121,7 @@ def test_stalled_interactor_is_bad_input(cluster):
         interactive_spec("echo 1; read -r said", "sleep 3; exit 42", limits=Limits(wall=0.5)),
     )
     assert reason_of(task) == "bad_input"
-    assert "The interactor did not answer the program for 0.5 s." in task.replicas[-1].message
+    assert "The interactor did not respond to the program for 0.5 s." in task.replicas[-1].message
 
 
 def test_crashing_interactor_is_bad_input_not_wrong_answer(cluster):

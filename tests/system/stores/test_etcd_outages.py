@@ -25,7 +25,7 @@ def test_client_reconnects_after_server_restart(own_server):
     client = EtcdClient(own_server.address)
     client.put("test/a", b"1")
     own_server.signal(signal.SIGKILL)
-    with pytest.raises(Unavailable, match="does not answer"):
+    with pytest.raises(Unavailable, match="does not respond"):
         client.get("test/a")
     own_server.start()
     assert client.get("test/a") == b"1"
@@ -52,7 +52,7 @@ def test_every_call_returns_though_the_server_is_frozen(own_server):
     own_server.signal(signal.SIGSTOP)
 
     def fails(call):
-        with pytest.raises(Unavailable, match="does not answer"):
+        with pytest.raises(Unavailable, match="does not respond"):
             CALLS[call](client)
 
     with ThreadPoolExecutor(len(CALLS)) as threads:

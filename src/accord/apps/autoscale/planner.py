@@ -183,9 +183,8 @@ def plan_pool(
         snapshot.can_remove_by_name
         and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.startup_timeout
     ):
-        snapshot = _replace(
-            snapshot, machines=[m for m in snapshot.machines if m.name]
-        )  # give up on machines that never appeared
+        # Give up on machines that never appeared.
+        snapshot = _replace(snapshot, machines=[m for m in snapshot.machines if m.name])
     phases = _removal_phases(
         record, previous.machine_names if snapshot.can_remove_by_name else (), timers, snapshot
     )
@@ -407,9 +406,8 @@ def _removal_phases(
         for n in {*record.removal_phases, *previous_names}
         if n not in machines and n in snapshot.executors
     ]
-    phases = dict.fromkeys(
-        sorted(gone), RemovalPhase.REMOVED
-    )  # until its executor is lost, and forgotten
+    # Until its executor is lost, and forgotten.
+    phases = dict.fromkeys(sorted(gone), RemovalPhase.REMOVED)
     for name, phase in record.removal_phases.items():
         if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):
             working = phase is RemovalPhase.REMOVED and _is_active(machines[name], None)

@@ -117,12 +117,12 @@ def find_violations(
 
     >>> right = {"id": "A", "status": "success", "score": 10.0}
     >>> find_violations(range(2), [right, {**right, "id": "B", "status": "run_failed", "score": 0.0}])
-    ['judged wrongly: the right program B ended as run_failed, with score 0.0']
+    ['wrong verdict: the correct program B ended as run_failed, with score 0.0']
     >>> find_violations(range(2), [right])
     ['lost: 1 of 2 programs were judged']
     """
     messages = [
-        f"judged wrongly: the right program {result['id']} ended as {result['status']}, "
+        f"wrong verdict: the correct program {result['id']} ended as {result['status']}, "
         f"with score {result['score']}"
         for result in results
         if result["status"] != "success" or result["score"] != FULL_POINTS

@@ -119,9 +119,8 @@ class Network:
         hosts, self._hosts = self._hosts, {}
         for number, name in enumerate(hosts, 1):
             link = f"{self._bridge}v{number}"
-            if _interface_path(
-                link
-            ).exists():  # deleting the namespace removes it only asynchronously
+            # Deleting the namespace removes it only asynchronously.
+            if _interface_path(link).exists():
                 run_tool("ip", "link", "del", link)
             if Path(self.namespace_path(name)).exists():
                 run_tool("ip", "netns", "del", f"{self._bridge}-{name}")

@@ -25,7 +25,7 @@ from accord.gateway.api.responses import raw_json_response
 from accord.gateway.http.auth import current_services
 
 _WAIT_TIMEOUT_SECONDS = 300.0
-_SIGNAL_NAMES = {one.value: one.name for one in signal.Signals}
+_SIGNAL_NAMES = {sig.value: sig.name for sig in signal.Signals}
 _VERSION_PATTERN = re.compile(r"\d+(\.\d+)*")
 _VERSION_RANGE_PATTERN = re.compile(r"(\d+(?:\.\d+)*)?(?:\.?[x*])*")
 """A version or a version prefix, such as 3.11.2, 3.x or ``*``."""

@@ -63,10 +63,10 @@ exec("from typing import *; from collections import *; from functools import *; 
      "itertools, bisect, math, random, re, string, sys; del pow", names)
 arguments = json.load(sys.stdin)
 with contextlib.redirect_stdout(sys.stderr):
-    made = runpy.run_path("solution.py", names)
-    call = made[NAME] if NAME in made else getattr(made["Solution"](), NAME)
-    found = call(*arguments)
-print(json.dumps(found, default=list))
+    solution = runpy.run_path("solution.py", names)
+    call = solution[NAME] if NAME in solution else getattr(solution["Solution"](), NAME)
+    result = call(*arguments)
+print(json.dumps(result, default=list))
 """
 """Calls a function of ``solution.py`` with the arguments of a case, and prints what it returns as JSON."""
 _ASSERT_PRELUDE = """\

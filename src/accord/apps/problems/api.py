@@ -130,7 +130,9 @@ class ProblemOut(ApiDocument):
         description="The maximum number of submissions per user; null if unlimited."
     )
     scoring_submission: str
-    audience: dict[str, Any] | None = Field(description="Who may see it; null for submitters.")
+    audience: dict[str, Any] | None = Field(
+        description="The users who may see the problem; null for submitters."
+    )
     links: dict[str, str]
 
 

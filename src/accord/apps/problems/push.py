@@ -170,9 +170,8 @@ def _expected_output_programs(package: ProblemPackage) -> list[ExampleSubmission
     """
     cases = [case for group in package.problem["groups"] for case in group["cases"]]
     rule = package.problem.get("expected") or {}
-    has_checker = (
-        rule.get("type") == "program" and "passes" not in rule
-    )  # else .ans is not an output
+    # Otherwise .ans is not an output.
+    has_checker = rule.get("type") == "program" and "passes" not in rule
     if not has_checker or not all("expected" in case for case in cases):
         return []
     buffer = io.BytesIO()

@@ -411,7 +411,7 @@ class Discovery:
         if response is None or (isinstance(response, NoCluster) and response.instance == instance):
             return
         raise config_error(
-            f"Another node answers at {self._location.peer_url}. Set node.host to the name or address of "
+            f"Another node responds at {self._location.peer_url}. Set node.host to the name or address of "
             "this node, and etcd.peer_port to a free port."
         )
 
@@ -540,5 +540,5 @@ class Discovery:
                 f"There is already a judicator {member.name} at {member.peers[0]}. Give this node "
                 "another name: node.name."
             )
-        self._log_waiting(f"its member {member.name} does not answer and may be replaced soon")
+        self._log_waiting(f"its member {member.name} does not respond and may be replaced soon")
         return downtime >= REPLACE_MEMBER_AFTER_SECONDS

@@ -212,9 +212,8 @@ class MemberService:
             return False
         self._has_served_clients = True
         self._program.record_version()
-        self._location.force_new_cluster_marker.unlink(
-            missing_ok=True
-        )  # or a restart would evict new members
+        # Otherwise a restart would evict new members.
+        self._location.force_new_cluster_marker.unlink(missing_ok=True)
         self._record_response()
         if status.learner:
             self._request_promotion(status)
@@ -255,7 +254,7 @@ class MemberService:
         self._failed_probes += 1
         downtime = self._clock.monotonic() - self._last_response_at
         if downtime > self._hang_timeout and self._failed_probes >= MIN_FAILED_PROBES:
-            _log.error("etcd does not answer, so it is killed", extra={"action": "hung"})
+            _log.error("Killing etcd because it does not respond", extra={"action": "hung"})
             server.kill()
 
     def _request_promotion(self, status: EtcdStatus) -> None:
@@ -427,7 +426,7 @@ class EtcdGatewayService:
                 if current and voter_addresses(current) != endpoints:
                     return self._save_members(current)
                 if failed_checks >= MAX_FAILED_GATEWAY_CHECKS:
-                    _log.error("The gateway to etcd does not answer", extra={"action": "hung"})
+                    _log.error("The gateway to etcd does not respond", extra={"action": "hung"})
                     return members
         finally:
             server.stop(1.0)

@@ -143,9 +143,8 @@ def _mongod_command(
             location.key_file,
         ),
         *("--port", str(location.port), "--nounixsocket"),
-        *(
-            ["--ipv6"] if socket.has_dualstack_ipv6() else []
-        ),  # mongod fails to start with this option if IPv6 is unavailable
+        # mongod fails to start with this option if IPv6 is unavailable.
+        *(["--ipv6"] if socket.has_dualstack_ipv6() else []),
         *(("--bind_ip", location.host.strip("[]")) if loopback_only else ("--bind_ip_all",)),
         *("--wiredTigerCacheSizeGB", str(cache_gib), "--quiet"),
         *("--setParameter", f"shutdownTimeoutMillisForSignaledShutdown={_SHUTDOWN_QUIESCE_MS}"),
@@ -252,7 +251,7 @@ def _supervise(
             )
         if is_hung:
             server.kill()
-            raise Unavailable("mongod did not answer, so it was killed.")
+            raise Unavailable("mongod did not respond, so it was killed.")
         if membership.fatal_error:
             raise membership.fatal_error
         if hang_detector.has_responded:

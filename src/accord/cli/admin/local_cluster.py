@@ -211,9 +211,8 @@ class LocalCluster:
     def _create_executor_or_gateway(
         self, role: str, name: str, port: int, config: Path | None
     ) -> LocalNode:
-        etcd_client_port, website_port, *_ = self._allocate_ports(
-            4, port
-        )  # the last is for the debug service
+        # The last is for the debug service.
+        etcd_client_port, website_port, *_ = self._allocate_ports(4, port)
         overrides: dict[str, Any] = {
             "etcd": {"client_port": etcd_client_port, "join": self._etcd_endpoints()}
         }

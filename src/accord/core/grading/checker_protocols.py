@@ -231,7 +231,7 @@ def _diagnose_deadlock(check: Check, interaction: InteractionResult) -> Feedback
         message = "The program prints more than the interactor reads."
     elif interaction.unread_bytes or interactor_step.cpu_time > step.wall_time / 2:
         raise Invalid(
-            f"The interactor did not answer the program for {step.wall_time:.1f} s. Make it faster, or "
+            f"The interactor did not respond to the program for {step.wall_time:.1f} s. Make it faster, or "
             "check whether it reads all that the program prints.",
             field=check.field,
         )

@@ -270,7 +270,7 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
 def _check_command_size(size: int, field: str) -> None:
     if size > _MAX_COMMAND_BYTES:
         raise Invalid(
-            f"Command, arguments and environment are longer than {_MAX_COMMAND_BYTES} bytes together. "
+            f"Command, arguments and environment exceed {_MAX_COMMAND_BYTES} bytes in total. "
             "Send the rest as stdin or as files.",
             field=field,
         )

@@ -620,7 +620,7 @@ _FAILURE_EXPLANATIONS: Mapping[Reason, tuple[str, str]] = {
         "Run `accord doctor` on these executors, then retry the task.",
     ),
     Reason.TOO_MANY_LOST: (
-        "Failed: {lost} stopped answering while it ran there. The program may crash its machine.",
+        "Failed: {lost} stopped responding while it ran there. The program may crash its machine.",
         "Check what the program does, and lower its limits before you retry.",
     ),
     Reason.TOO_MANY_REPLICAS: (

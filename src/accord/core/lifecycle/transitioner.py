@@ -680,9 +680,9 @@ def _comparison_violation(task: Task) -> str:
     if (run.state is ComparisonState.IN_PROGRESS) != (
         run.executor is not None and run.result is None
     ):
-        return "a comparison run is on an executor exactly while in progress or answered"
+        return "a comparison run must be in progress exactly when it has an executor and no result"
     if run.result is not None and run.state is not ComparisonState.OVER:
-        return "a comparison run is answered, yet not over"
+        return "a comparison run has a result but is not over"
     return ""
 
 

@@ -240,16 +240,16 @@ NETWORK_OFF = FailureKind(
 """Replaces any network_fail if the task has no network access."""
 
 VERDICT_BY_LIMIT: Mapping[str, Verdict] = {
-    known.key: known.failure_class
-    for known in FAILURE_KINDS
-    if known.source is FailureSource.LIMIT
-    and isinstance(known.failure_class, Verdict)
-    and known.failure_class is not _RUNTIME
+    kind.key: kind.failure_class
+    for kind in FAILURE_KINDS
+    if kind.source is FailureSource.LIMIT
+    and isinstance(kind.failure_class, Verdict)
+    and kind.failure_class is not _RUNTIME
 }
 """The limits that determine the verdict when they are hit, however the program exits."""
 
-FAILURE_CODES = frozenset(known.code for known in (*FAILURE_KINDS, NETWORK_OFF))
-FAILURE_CLASSES = frozenset(str(known.failure_class) for known in FAILURE_KINDS)
+FAILURE_CODES = frozenset(kind.code for kind in (*FAILURE_KINDS, NETWORK_OFF))
+FAILURE_CLASSES = frozenset(str(kind.failure_class) for kind in FAILURE_KINDS)
 
 
 def classify_replica(spec: Spec, replica: Replica) -> FailureKind | None:
@@ -299,7 +299,7 @@ def _find_kind(source: FailureSource, key: str) -> FailureKind | None:
     return _KIND_BY_KEY.get((source, key))
 
 
-_KIND_BY_KEY = {(known.source, known.key): known for known in reversed(FAILURE_KINDS)}
+_KIND_BY_KEY = {(kind.source, kind.key): kind for kind in reversed(FAILURE_KINDS)}
 _KINDS_BY_EXCEPTION: dict[str, list[FailureKind]] = {}
 for _kind in FAILURE_KINDS:
     if _kind.source is FailureSource.EXCEPTION:

@@ -118,9 +118,8 @@ class _Node(dict[int, "_Node"]):
             node = node.failure_link
         else:
             target = node[byte]
-        if (
-            self.depth < 2 or len(self) < _SMALL_DICT_ENTRIES
-        ):  # memoize only while memory stays bounded
+        # Memoize only while memory stays bounded.
+        if self.depth < 2 or len(self) < _SMALL_DICT_ENTRIES:
             self[byte] = target
         return target
 

@@ -144,9 +144,7 @@ def _select_replica(task: Task, number: int | None) -> Replica | None:
         return None
     replica = task.replica(number)
     if replica is None:
-        raise NotFound(
-            "The task has no replica with this number. The task's document lists its replicas."
-        )
+        raise NotFound("The task has no replica with this number. See the task's replicas field.")
     return replica
 
 
@@ -218,7 +216,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
     max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
-            f"The files have more than {max_bytes} bytes together. Download them one by "
+            f"The files exceed {max_bytes} bytes in total. Download them one by "
             "one: …/files lists them."
         )
     judicator = current_services().judicator

@@ -135,7 +135,7 @@ def _add_cors_headers(request: Request, response: Response, settings: GatewaySet
 def _log_request(request: Request, status: int, user: str | None, seconds: float) -> None:
     rule = request.url_rule
     _log.info(
-        "A request was answered",
+        "Request completed",
         extra={
             "action": "request",
             "method": request.method,

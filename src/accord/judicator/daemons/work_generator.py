@@ -187,9 +187,8 @@ class AdvanceBatches:
         ):
             return 0
         events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
-        if len(self._task_updater.apply_events_to(to_retry, events)) == len(
-            to_retry
-        ):  # otherwise the next pass repeats this page
+        # Otherwise the next pass repeats this page.
+        if len(self._task_updater.apply_events_to(to_retry, events)) == len(to_retry):
             self._retry_cursors[batch.id] = (requested_at, tasks[-1].id)
         return len(tasks)
 

@@ -44,9 +44,8 @@ class EnvironmentHandler(EnvironmentCalls):
                 field="name",
             )
         digest = environment.archive.digest
-        if (
-            self._blobs.size_for(digest, user) != environment.archive.size
-        ):  # also restarts its grace period
+        # Also restarts its grace period.
+        if self._blobs.size_for(digest, user) != environment.archive.size:
             raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
         self._set_or_delete(user, environment.name, encode(environment))
 

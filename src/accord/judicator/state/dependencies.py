@@ -72,7 +72,7 @@ class DependencyTracker:
         fully_notified = []
         for task in ended_tasks:
             if budget_by_user[task.user] > 0:
-                count = self._notify_page(self._compact_end(dependency_outcome_of(task)))
+                count = self._notify_page(self._compact_outcome(dependency_outcome_of(task)))
                 budget_by_user[task.user] -= count + 1
                 fully_notified += [task] if count < NOTIFY_PAGE_SIZE else []
         self._task_updater.apply_events_to(
@@ -81,7 +81,7 @@ class DependencyTracker:
         return len(ended_tasks)
 
     def notify_all_dependents(self, task: Task) -> None:
-        end = self._compact_end(dependency_outcome_of(task))
+        end = self._compact_outcome(dependency_outcome_of(task))
         while task.has_dependents and self._notify_page(end) == NOTIFY_PAGE_SIZE:
             pass
 
@@ -196,7 +196,7 @@ class DependencyTracker:
         return tuple(end for dependency in dependencies if (end := cache[user, dependency.id]))
 
     def _get_end_or_subscribe(self, id_: str, user: UserName) -> DependencyOutcome | None:
-        """Return the end of a task or batch. If it has not ended, flag it as awaited and return None."""
+        """Return the outcome of a task or batch. If it has not ended, flag it as awaited and return None."""
         for _ in cas_attempts("batch"):
             target = self._find_task_or_batch(id_, user)
             if target is None:
@@ -206,7 +206,11 @@ class DependencyTracker:
                     target = (
                         self._task_updater.apply_event(target.id, DependentAdded()).task or target
                     )
-                return self._compact_end(dependency_outcome_of(target)) if is_done(target) else None
+                return (
+                    self._compact_outcome(dependency_outcome_of(target))
+                    if is_done(target)
+                    else None
+                )
             batch, counters = target
             if batch.done is not None:
                 return self._batch_end(batch, counters)
@@ -221,7 +225,7 @@ class DependencyTracker:
         reduce_task = (
             self._store.get([reduce_task_id]).get(reduce_task_id) if reduce_task_id else None
         )
-        return self._compact_end(batch_dependency_outcome(batch, counters, reduce_task))
+        return self._compact_outcome(batch_dependency_outcome(batch, counters, reduce_task))
 
     def _find_task_or_batch(
         self, id_: str, user: UserName
@@ -237,8 +241,8 @@ class DependencyTracker:
         task = self._store.get([TaskId(id_)]).get(TaskId(id_))
         return task if task and task.user == user else None
 
-    def _compact_end(self, end: DependencyOutcome) -> DependencyOutcome:
-        """Prepare an end for being copied into many task documents.
+    def _compact_outcome(self, end: DependencyOutcome) -> DependencyOutcome:
+        """Prepare an outcome for being copied into many task documents.
 
         Moves large files to the blob store, and drops files whose paths are not valid in a task.
         """

@@ -437,9 +437,8 @@ class ExecutorCache:
         executors = self._store.executors()
         with self._lock:
             self._last_read = now, executors
-            if (
-                self._update_count == update_count
-            ):  # otherwise this read may predate a concurrent update
+            # Otherwise this read may predate a concurrent update.
+            if self._update_count == update_count:
                 self._by_name = {executor.info.name: executor for executor in executors}
                 self.benchmarks.update({e.info.name: e.info.benchmark for e in executors})
         return executors

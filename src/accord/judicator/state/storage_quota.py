@@ -204,9 +204,8 @@ class StorageQuota(StorageCalls):
             return
         other_upload_bytes = self.get_upload_usage().get(user, 0) - spooled_bytes
         self._usage_of(user, {user: other_upload_bytes}).check(spooled_bytes + new_bytes)
-        written = (
-            self._disk_bytes.get(NO_USER) + spooled_bytes
-        )  # the commit copies the whole upload
+        # The commit copies the whole upload.
+        written = self._disk_bytes.get(NO_USER) + spooled_bytes
         check_space(self._space, self._reserve_bytes(self._space), written + new_bytes)
 
     def has_capacity(self, user: UserName) -> bool:

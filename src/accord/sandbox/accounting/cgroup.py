@@ -262,9 +262,8 @@ class _V1Account:
             self._pids.read_int("pids.peak"),
             self._refused_forks_before,
         )
-        if (
-            not 0 < pids_peak <= self._process_limit
-        ):  # it reached the limit, or there is no pids.peak
+        # It reached the limit, or there is no pids.peak.
+        if not 0 < pids_peak <= self._process_limit:
             refused = self._pids.read_field("pids.events", "max")
         # Memory still charged after the exit (files, cache, the init) was not the program's.
         total = UsageTotal(

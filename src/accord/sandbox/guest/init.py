@@ -322,9 +322,8 @@ class _ProgramRunner:
             )
         os.close(start_time_write)
         frame.close()
-        pidfd = _ctypes.call_function(
-            self._syscall, (SYS_PIDFD_OPEN, pid, 0)
-        )  # not in Python 3.8's os
+        # Not in Python 3.8's os.
+        pidfd = _ctypes.call_function(self._syscall, (SYS_PIDFD_OPEN, pid, 0))
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
         # The child reports when it execs, so that its setup does not count as wall time.

@@ -119,9 +119,8 @@ class CallSupervisor:
                 os.open(f"/proc/{pid}/fd/{dir_fd}", os.O_PATH | os.O_CLOEXEC)
             )
         else:
-            follow = (
-                call in ("chmod", "fchmodat") or not flags & _AT_SYMLINK_NOFOLLOW
-            )  # these two have no flags
+            # These two have no flags.
+            follow = call in ("chmod", "fchmodat") or not flags & _AT_SYMLINK_NOFOLLOW
             fd = self._open_as_caller(
                 pid, dir_fd, _read_process_path(pid, path_address), follow=follow
             )

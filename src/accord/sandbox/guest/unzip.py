@@ -155,9 +155,8 @@ def unpack(
             raise BadArchive(f"it contains {entry.quoted_name} twice")
         seen.add(tuple(entry.parts))
         unclaimed_bytes -= entry.compressed_size
-        if (
-            unclaimed_bytes < 0 and entry.compressed_size <= archive_size
-        ):  # zip bomb: a megabyte could take hours
+        # Zip bomb: a megabyte could take hours.
+        if unclaimed_bytes < 0 and entry.compressed_size <= archive_size:
             raise BadArchive("its entries overlap")
         _count_parent_dirs(entry, directories, limits)
         try:

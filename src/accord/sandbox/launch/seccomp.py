@@ -225,9 +225,8 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.load(_OFFSET_ARG1)
     asm.jump_unless_equal(0, "refuse")
     asm.ret(_RET_ALLOW)
-    asm.label(
-        "pair"
-    )  # connection-oriented Unix pairs only: a datagram socket can send to any address
+    # Connection-oriented Unix pairs only: a datagram socket can send to any address.
+    asm.label("pair")
     asm.load(_OFFSET_ARG0)
     asm.jump_unless_equal(_AF_UNIX, "family")
     asm.load(_OFFSET_ARG1)

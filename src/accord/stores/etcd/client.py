@@ -228,7 +228,7 @@ class EtcdClient:
 
     def _unreachable_error(self, error: requests.RequestException) -> Unavailable:
         kind = type(error).__name__
-        return Unavailable(f"etcd at {self.address} does not answer ({kind}). Is it running?")
+        return Unavailable(f"etcd at {self.address} does not respond ({kind}). Is it running?")
 
 
 def new_session(credentials: Credentials | None) -> requests.Session:

@@ -24,7 +24,7 @@ from accord.tls.credentials import Credentials
 REPLICA_SET_NAME = "accord"
 
 DIRECT_TIMEOUT_SECONDS = 2.0
-"""For commands that a healthy member answers immediately."""
+"""For commands that a healthy member responds to immediately."""
 
 Client = MongoClient[dict[str, Any]]
 
@@ -192,7 +192,7 @@ def member_statuses(
         config = admin.command("replSetGetConfig", read_preference=preference)["config"]
         status = admin.command("replSetGetStatus", read_preference=preference)["members"]
     except PyMongoError as error:
-        raise Unavailable("No member of MongoDB answers.") from error
+        raise Unavailable("No member of MongoDB responds.") from error
     states = {entry["name"]: entry for entry in status}
     configured = config["members"]
     primaries = [m["host"] for m in configured if states.get(m["host"], {}).get("state") == 1]

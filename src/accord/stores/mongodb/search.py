@@ -171,9 +171,8 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
         scans = [scan.filter({"status": status_filter}) if query.status else scan]
     else:
         scan = _base_scan(query)
-        if (
-            query.status or scan.index not in _INDEXES_ORDERED_BY_ID
-        ):  # the others have the status before the id
+        # The others have the status before the id.
+        if query.status or scan.index not in _INDEXES_ORDERED_BY_ID:
             scan = scan.filter({"status": {"$in": status_values(query.status)}})
         scans = [scan]
         if overrides and query.status:

@@ -131,9 +131,8 @@ class ClusterClock:
 
     def _sync(self, *, reliable: bool, max_round_trip: float | None) -> bool:
         """Return whether an agreement was reached."""
-        last = (
-            self._source.load_agreed_time()
-        )  # loaded first, so it is never later than the reading
+        # Loaded first, so it is never later than the reading.
+        last = self._source.load_agreed_time()
         before = self._clock.monotonic()
         reading = self._source.read_clock()
         after = self._clock.monotonic()

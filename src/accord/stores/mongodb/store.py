@@ -71,9 +71,8 @@ class MongoStore(
         db = Database(client, database)
         db.set_transaction_timeout()
         migrate_schema(db, restoring=restoring)
-        max_task_bytes = (
-            MAX_TASK_BYTES if restoring else MAX_NEW_TASK_BYTES
-        )  # a backup's tasks have results
+        # A backup's tasks have results.
+        max_task_bytes = MAX_TASK_BYTES if restoring else MAX_NEW_TASK_BYTES
         self._feeds = FeedPublisher(clock, feed_capacity)
         store_id = ObjectId()
         runner = TransactionRunner(db, self._feeds, store_id)

@@ -166,7 +166,7 @@ class TestKubernetesScaler(ScalerSuite):
         monkeypatch.setattr(kubernetes, "TIMEOUT_SECONDS", (0.2, 0.2))
         scaler = self.open_scaler(self.pool)
         self.cluster.faults = [None]
-        with pytest.raises(Unavailable, match="does not answer"):
+        with pytest.raises(Unavailable, match="does not respond"):
             scaler.grow(1)
         scaler.close()
 
@@ -312,7 +312,7 @@ class TestSwarmScaler(ScalerSuite):
     def test_unresponsive_engine_times_out(self):
         scaler = self.open_scaler(self.pool, timeout=0.2)
         self.engine.faults = [None]
-        with pytest.raises(Unavailable, match="does not answer"):
+        with pytest.raises(Unavailable, match="does not respond"):
             scaler.grow(1)
         scaler.close()
 

@@ -358,7 +358,7 @@ def test_network_error_explains_that_the_network_is_off() -> None:
             "2 attempts failed because of errors on the executors",
             "accord doctor",
         ),
-        (ErrorMask.TOO_MANY_LOST, "1 executor stopped answering", "lower its limits"),
+        (ErrorMask.TOO_MANY_LOST, "1 executor stopped responding", "lower its limits"),
         (ErrorMask.TOO_MANY_REPLICAS, "3 attempts gave no result", "raise max_total_replicas"),
         (
             ErrorMask.TOO_MANY_SUCCESSES,

@@ -731,7 +731,7 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
         ({"comparison": ComparisonRun()}, "nothing waits for"),
         (
             {"need_validate": True, "comparison": ComparisonRun(executor=E1)},
-            "exactly while in progress or answered",
+            "exactly when it has an executor and no result",
         ),
         ({"file_delete_state": Stage.READY}, "in the same write"),
         ({"file_delete_state": Stage.DONE}, "before the task is assimilated"),

@@ -78,7 +78,7 @@ def test_the_code_arrives_exactly_and_reaches_no_log(
         assert stdin.inline == "1+1 é".encode()
     assert (response.status_code, response.data) == (200, b"42\n")
     lines = [str(vars(record)) for record in caplog.records]
-    assert any("A request was answered" in line for line in lines)
+    assert any("Request completed" in line for line in lines)
     logged = "".join(lines) + "".join(capfd.readouterr())
     for secret in ("a+b", quote_plus("a+b"), "SNOWMAN", "\N{SNOWMAN}", quote_plus("\N{SNOWMAN}")):
         assert secret not in logged

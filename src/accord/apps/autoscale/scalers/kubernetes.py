@@ -110,9 +110,8 @@ class KubernetesScaler:
                     "them instead of a drained one, so drained pods wait."
                 )
             for pod in filter(_has_low_cost, others):
-                self._set_deletion_cost(
-                    pod, DEFAULT_COST
-                )  # its removal was interrupted, and it may be in use again
+                # Its removal was interrupted, and it may be in use again.
+                self._set_deletion_cost(pod, DEFAULT_COST)
             for pod in chosen:
                 self._set_deletion_cost(pod, LOW_COST)
             self._set_replicas(len(others), scale)
@@ -157,7 +156,7 @@ class KubernetesScaler:
                 f"Kubernetes refuses to scale {deployment}: {error.reason}."
             ) from error
         except urllib3.exceptions.HTTPError as error:
-            raise Unavailable(f"Kubernetes does not answer: {type(error).__name__}.") from error
+            raise Unavailable(f"Kubernetes does not respond: {type(error).__name__}.") from error
 
 
 def _connect() -> tuple[client.ApiClient, str]:

@@ -45,7 +45,7 @@ class SwarmScaler:
                 f"Docker refuses to scale pool {self._pool.name}: {reason}."
             ) from error
         except (docker.errors.DockerException, requests.RequestException) as error:
-            raise Unavailable(f"Docker does not answer: {type(error).__name__}.") from error
+            raise Unavailable(f"Docker does not respond: {type(error).__name__}.") from error
 
     def list_machines(self) -> list[ExecutorName]:
         with self._api() as api:

@@ -378,7 +378,7 @@ def _check_listed_values(axes: Sequence[Axis]) -> None:
     )
     if size > _MAX_LISTED_VALUES_BYTES:
         raise Invalid(
-            f"The listed values have over {_MAX_LISTED_VALUES_BYTES} bytes together. Send them as csv.",
+            f"The listed values exceed {_MAX_LISTED_VALUES_BYTES} bytes in total. Send them as csv.",
             field="parameters",
         )
 

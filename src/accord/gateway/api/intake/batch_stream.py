@@ -260,9 +260,8 @@ class BatchWriter:
     def _mark_rejected_task(self, error: AccordError) -> None:
         """Set the error's field ``position`` to the position of the rejected task, if that is known."""
         index = error.fields.pop("index", None)
-        is_batch_error = error.retry or isinstance(
-            error, (AlreadyDone, StorageFull)
-        )  # not caused by any one task
+        # Not caused by any one task.
+        is_batch_error = error.retry or isinstance(error, (AlreadyDone, StorageFull))
         if index is None and len(self._buffer) == 1 and not is_batch_error:
             index = 0
         if isinstance(index, int) and index < len(self._buffer):

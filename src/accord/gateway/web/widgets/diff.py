@@ -68,9 +68,8 @@ def compare(
         scanned.append((number, left_line, right_line, not lines_match(left_line, right_line)))
         if first_diff is None and scanned[-1][3]:
             first_diff = len(scanned) - 1
-        if (
-            first_diff is not None and len(scanned) > first_diff + _MAX_ROWS
-        ):  # the rest is not shown
+        # The rest is not shown.
+        if first_diff is not None and len(scanned) > first_diff + _MAX_ROWS:
             break
     if first_diff is None:
         return None

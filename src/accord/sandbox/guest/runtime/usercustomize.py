@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _RUNTIME_DIR = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
 _INHERITED_RECORD_FD, _HIDDEN_RECORD_FD = 3, 99
+"""The pipe for the record of an uncaught exception: as inherited, and after it is moved out of the way."""
 _FLUSH_SIGNAL, _SIGKILL, _SIGXCPU = 63, 9, 24
 """The first is sent at a time limit, and must match ``FLUSH_SIGNAL`` in command.py."""
 
@@ -49,9 +50,8 @@ def _install_hooks() -> None:
         try:
             # Skip the record in a forked child, or if the program has reused the descriptor.
             can_report = os.getpid() == pid and os.path.samestat(os.fstat(record_fd), pipe_stat)
-            if can_report and issubclass(
-                exc_type, Exception
-            ):  # not for KeyboardInterrupt and the like
+            # Not for KeyboardInterrupt and the like.
+            if can_report and issubclass(exc_type, Exception):
                 sys.path[:] = [_RUNTIME_DIR, *original_path]  # so the program cannot shadow modules
                 import accord_exception  # type: ignore[import-not-found]  # beside this file
 
