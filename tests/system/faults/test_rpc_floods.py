@@ -38,7 +38,8 @@ from accord.clock import SystemClock
 from accord.rpc.server import RpcServer
 from tests.support.builders import a_new_task, a_spec
 from tests.support.rpc_helpers import ScriptedHandler
-server = RpcServer(ScriptedHandler(add=lambda new: []).served, "127.0.0.1:0", SystemClock(), frame_timeout=2.0)
+served = ScriptedHandler(add=lambda new: []).served
+server = RpcServer(served, "127.0.0.1:0", SystemClock(), frame_timeout=2.0)
 server.start()
 print(server.address, flush=True)
 sys.stdin.read()

@@ -69,6 +69,10 @@ class ProblemStub(ProblemCalls, CourseCalls):
         self._channel.call(CourseCalls.delete_course, name)
 
     def enroll(
-        self, name: str, user: str, students: Sequence[UserName], reissue: bool
-    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        self,
+        name: str,
+        user: str,
+        students: Sequence[UserName],
+        reissue: bool,  # noqa: FBT001  # Thrift is positional
+    ) -> Enrollment:
         return self._channel.call(CourseCalls.enroll, name, user, students, reissue)

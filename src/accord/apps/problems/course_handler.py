@@ -155,8 +155,12 @@ class CourseHandler(CourseCalls):
     # -- students ----------------------------------------------------------------------------
 
     def enroll(
-        self, name: str, user: str, students: Sequence[UserName], reissue: bool
-    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        self,
+        name: str,
+        user: str,
+        students: Sequence[UserName],
+        reissue: bool,  # noqa: FBT001  # Thrift is positional
+    ) -> Enrollment:
         members = tuple(UserName(ids.validate_name(member, "students")) for member in students)
         replaced_tokens = self._tokens_to_replace(name, set(members)) if reissue else []
 

@@ -127,8 +127,12 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would lose the tokens
     def enroll(
-        self, name: str, user: str, students: Sequence[UserName], reissue: bool
-    ) -> Enrollment:  # noqa: FBT001  # Thrift is positional
+        self,
+        name: str,
+        user: str,
+        students: Sequence[UserName],
+        reissue: bool,  # noqa: FBT001  # Thrift is positional
+    ) -> Enrollment:
         """Add members to a course, creating it if needed, and issue tokens to new users.
 
         With ``reissue``, also replace the tokens of existing users. Raises Invalid if one of those tokens
