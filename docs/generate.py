@@ -1,7 +1,7 @@
 """Generates the reference tables from the code.
 
 ``python docs/generate.py`` rewrites them; ``--check`` only lists outdated pages and exits with 1.
-Everything between ``<!-- markdown_table: NAME -->`` and ``<!-- end -->`` is generated, as is the whole sample
+Everything between ``<!-- table: NAME -->`` and ``<!-- end -->`` is generated, as is the whole sample
 configuration file.
 """
 
@@ -79,16 +79,16 @@ def render_failure_codes() -> str:
         ]
         for kind in (*failures.FAILURE_KINDS, failures.NETWORK_OFF)
     ]
-    return markdown_table(["detected by", "which", "class", "code", "meaning"], rows)
+    return markdown_table(["detected by", "trigger", "class", "code", "meaning"], rows)
 
 
 def _format_failure_trigger(kind: failures.FailureKind) -> str:
-    says = f", saying “{kind.message_contains}”" if kind.message_contains else ""
-    return f"`{kind.key}`{says}"
+    suffix = f", with the message “{kind.message_contains}”" if kind.message_contains else ""
+    return f"`{kind.key}`{suffix}"
 
 
 def render_limits() -> str:
-    """Defaults, caps and floors."""
+    """Defaults, caps and minimums."""
     docs = config.field_docs(limits.Limits)
     rows = [
         [
@@ -106,7 +106,7 @@ def render_limits() -> str:
         ]
         for f in limits.Limits.__struct_fields__
     ]
-    return markdown_table(["limit", "execute", "compile", "cap", "floor", "meaning"], rows)
+    return markdown_table(["limit", "execute", "compile", "cap", "minimum", "meaning"], rows)
 
 
 def render_languages() -> str:
@@ -121,7 +121,7 @@ def render_languages() -> str:
         ]
         for p in languages.PRESETS.values()
     ]
-    return markdown_table(["language", "", "file", "compile", "run"], rows)
+    return markdown_table(["language", "name", "file", "compile", "run"], rows)
 
 
 def render_metrics() -> str:
@@ -133,9 +133,7 @@ def render_metrics() -> str:
             for m in metrics
         ]
         header = ["metric", "type", "labels", "meaning"]
-        parts.append(
-            f"## Of {'an' if source[0] == 'e' else 'a'} {source}\n\n{markdown_table(header, rows)}"
-        )
+        parts.append(f"## {source.capitalize()} metrics\n\n{markdown_table(header, rows)}")
     return "\n\n".join(parts)
 
 
@@ -210,12 +208,9 @@ def _render_schemas(names: Iterable[str]) -> str:
             [f"`{field}`", _describe_type(value), value.get("description", "")]
             for field, value in schema["properties"].items()
         ]
-        fields = f"\n\n{markdown_table(['field', 'value', 'meaning'], rows)}" if rows else ""
+        fields = f"\n\n{markdown_table(['field', 'type', 'meaning'], rows)}" if rows else ""
         parts.append(f"## {name}\n\n{description}{fields}")
     return "\n\n".join(parts)
-
-
-_JSON_TYPE_NAMES = {"string": "string", "integer": "integer", "boolean": "true or false"}
 
 
 def _describe_type(schema: dict[str, Any]) -> str:
@@ -229,7 +224,7 @@ def _describe_type(schema: dict[str, Any]) -> str:
         return " or ".join(dict.fromkeys(alternatives))
     if enum_values := schema.get("enum"):
         return " or ".join(f"`{option}`" for option in enum_values if option != "")
-    kind = schema.get("type", "anything")
+    kind = schema.get("type", "any")
     if kind == "array":
         return f"list of {_describe_type(schema['items'])}" if schema.get("items") else "list"
     if kind == "object":
@@ -239,7 +234,7 @@ def _describe_type(schema: dict[str, Any]) -> str:
             if isinstance(value_schema, dict)
             else "object"
         )
-    return _JSON_TYPE_NAMES.get(kind, kind)
+    return str(kind)
 
 
 TABLES: dict[str, Callable[[], str]] = {
@@ -265,7 +260,7 @@ def regenerate(text: str) -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Rewrite, or check."""
+    """Regenerate the pages, or with ``--check`` list the outdated ones. Return the exit code."""
     stale = []
     for page in [*sorted(DOCS_DIR.rglob("*.md")), SAMPLE_CONFIG_PATH]:
         text = page.read_text(encoding="utf-8") if page.exists() else ""
