@@ -198,9 +198,8 @@ def main() -> None:
                 partial(judge_unsandboxed, workload), unique_sources(workload, "bare"), 2
             )
             with start_server() as (url, _):
-                measure_client_rate(
-                    url, workload, unique_sources(workload, "first")[:2]
-                )  # warm up the sandboxes
+                # Warm up the sandboxes.
+                measure_client_rate(url, workload, unique_sources(workload, "first")[:2])
                 clients = measure_client_rate(url, workload, unique_sources(workload, "clients"))
                 batch = measure_batch_rate(url, workload, unique_sources(workload, "batch"))
                 problem = measure_problem_rate(url, workload, unique_sources(workload, "problem"))

@@ -119,9 +119,8 @@ def main(problem_count: int) -> None:
         with start_server(data=data) as (url, _), Client(url, timeout=120) as client:
 
             def get_page(path: str) -> Callable[[], object]:
-                return lambda: (
-                    client._http.request("GET", path, idempotent=True).content
-                )  # any path
+                # Any path.
+                return lambda: client._http.request("GET", path, idempotent=True).content
 
             api = "/api/v1/problems"
             print_latency("the first 50", get_page(api))

@@ -140,9 +140,8 @@ class ReplicaSet:
             collection = self.client[database].get_collection(name, write_concern=WriteConcern(1))
             collection.delete_many({})
         no_match = {"_id": "none"}
-        self.client[database]["schema"].delete_one(
-            no_match
-        )  # waits until a majority has the deletes
+        # Waits until a majority has the deletes.
+        self.client[database]["schema"].delete_one(no_match)
 
     def stop(self) -> None:
         """Kill all members."""

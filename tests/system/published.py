@@ -60,9 +60,8 @@ class ApiSpec:
         matches = [
             (match, name) for pattern, name in self._paths if (match := pattern.fullmatch(path))
         ]
-        matches.sort(
-            key=lambda candidate: len(candidate[0].groupdict())
-        )  # /services/create is no /services/{id}
+        # /services/create is no /services/{id}.
+        matches.sort(key=lambda candidate: len(candidate[0].groupdict()))
         best = next(
             (candidate for candidate in matches if verb in self.all["paths"][candidate[1]]), None
         )

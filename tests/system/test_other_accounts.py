@@ -63,9 +63,8 @@ def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> N
 @needs_root
 def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer) -> None:
     own = [running.data, *running.data.rglob("*")]
-    libraries = (
-        running.data / "executor" / "libraries"
-    )  # mounted in sandboxes: only what compilers make of their own files
+    # Mounted in sandboxes: only what compilers make of their own files.
+    libraries = running.data / "executor" / "libraries"
     accessible = {path for path in own if path.lstat().st_mode & 0o077 and not path.is_socket()}
     assert {
         path for path in accessible if path != libraries and libraries not in path.parents

@@ -191,9 +191,8 @@ def test_invalid_pool_error_says_what_to_change(pool, role, why):
 def test_cluster_scaler_is_rejected_at_single_machine_startup_not_at_load(
     monkeypatch,
 ):
-    monkeypatch.setattr(
-        "importlib.util.find_spec", lambda _: object()
-    )  # Docker's client is optional
+    # Docker's client is optional.
+    monkeypatch.setattr("importlib.util.find_spec", lambda _: object())
     settings = load(None, {"ACCORD_SCALING_POOLS": '[{"name": "lab", "scaler": "swarm"}]'}, {})
     with pytest.raises(Invalid, match="for a cluster"):
         check_single_machine(settings)

@@ -112,8 +112,8 @@ class ServerExecutable:
         name = self._program.name
         return (
             f" The data are of {name} {self._data_version}, but {self.path} is "
-            f"{_read_version(self.path)}. Install {name} "
-            f"{self._data_version} or newer, or set {self._program.setting} to its path."
+            f"{_read_version(self.path)}. Install {name} {self._data_version} or newer, or set "
+            f"{self._program.setting} to its path."
         )
 
 

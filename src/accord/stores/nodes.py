@@ -202,8 +202,8 @@ class NodeRecords:
             if (token or renewed_serial) and len(certificates) >= MAX_CERTIFICATES_PER_NODE:
                 raise Forbidden(
                     f"The {peer.role} {peer.name} has {MAX_CERTIFICATES_PER_NODE} valid "
-                    "certificates, but needs only one. "
-                    f"To revoke them all so that it can rejoin: accord node revoke {peer.name}"
+                    "certificates, but needs only one. To revoke them all so that it can rejoin: "
+                    f"accord node revoke {peer.name}"
                 )
             joined_with = token or (certificates[-1].token if certificates else None)
             issued = IssuedCertificate(

@@ -172,9 +172,8 @@ def test_node_of_another_cluster_is_rejected_with_a_reason(
         pytest.raises(Unavailable, match="not a judicator of this node's cluster"),
     ):
         client.ping()
-    mixed = issue_credentials(
-        served.authority, tmp_path, "executor"
-    )  # it trusts us, and we do not trust it
+    # It trusts us, and we do not trust it.
+    mixed = issue_credentials(served.authority, tmp_path, "executor")
     mixed.install({mixed.node_pem: other.node_pem.read_bytes()})
     with (
         remote_client(served.server.address, dial=tls_dialer(mixed.client_context)) as client,

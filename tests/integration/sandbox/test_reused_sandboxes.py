@@ -553,9 +553,8 @@ def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
             box.write("a", [b"x"])
             bash(box, "setsid sleep 60 & echo up > b" if number % 2 else "true")
             box.close()
-        poll_until(
-            lambda: leakable_resources(provider) == before
-        )  # a fork of the init may be about to end
+        # A fork of the init may be about to end.
+        poll_until(lambda: leakable_resources(provider) == before)
     finally:
         provider.close()
 

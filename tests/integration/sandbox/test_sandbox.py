@@ -83,9 +83,8 @@ def test_bubblewrap_may_be_in_a_private_directory(private_directory):
         shutil.copytree(package, private_directory / package.name)
         shutil.copytree(f"{package}.libs", private_directory / f"{package.name}.libs")
         program = private_directory / program.relative_to(package.parent)
-        subprocess.run(
-            ["chmod", "-R", "go=", str(private_directory)], check=True
-        )  # as umask 077 leaves it
+        # As umask 077 leaves it.
+        subprocess.run(["chmod", "-R", "go=", str(private_directory)], check=True)
     provider = make_provider(bwrap=str(program))
     try:
         with open_sandbox(provider) as box:

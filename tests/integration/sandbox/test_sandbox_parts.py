@@ -92,9 +92,8 @@ def test_ordinary_syscalls_pass_the_filter(machine):
 
 def test_filter_checks_syscall_arguments(machine):
     program, audit = seccomp.build_filter(machine), machine.audit_arch
-    assert (
-        run_filter(program, audit, machine.clone, 0x3D0F00) == ALLOW
-    )  # what threads are made with
+    # What threads are made with.
+    assert run_filter(program, audit, machine.clone, 0x3D0F00) == ALLOW
     for flag in (0x20000, 0x2000000, 0x4000000, 0x8000000, 0x10000000, 0x20000000, 0x40000000):
         assert run_filter(program, audit, machine.clone, flag | 17) == EPERM
     assert run_filter(program, audit, machine.prlimit64, 0) == ALLOW

@@ -50,7 +50,6 @@ def test_new_connections_present_the_new_certificate(tmp_path: Path) -> None:
             assert serials.get(timeout=30) == first
             node.install({node.node_pem: new.node_pem.read_bytes()})
             reload_certificate(client, node)
-            assert second in {
-                serials.get(timeout=30) for _ in range(5)
-            }  # some may have been under way
+            # Some may have been under way.
+            assert second in {serials.get(timeout=30) for _ in range(5)}
         listener.shutdown(socket.SHUT_RDWR)

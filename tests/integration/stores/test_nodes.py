@@ -382,9 +382,8 @@ def test_revoked_node_cannot_reuse_its_token(cluster: JudicatorServer) -> None:
     key = credentials.node_pem.read_bytes().partition(b"-----BEGIN CERTIFICATE")[0]
     assert not cluster.roll.revoke(find_node(cluster.roll, "sly"))
     credentials.node_pem.unlink()
-    credentials.install(
-        {credentials.directory / "joining.key": key}
-    )  # the one that the token was for
+    # The one that the token was for.
+    credentials.install({credentials.directory / "joining.key": key})
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.start("sly", token)
 

@@ -282,9 +282,8 @@ class BatchStoreSuite:
 
     def test_add_to_batch_is_rolled_back_if_a_task_cannot_be_stored(self) -> None:
         self.store.put_batch(batch())
-        broken = task(
-            2, batch=BATCH_ID, canonical=7
-        )  # there is no such replica, so it has no status
+        # There is no such replica, so it has no status.
+        broken = task(2, batch=BATCH_ID, canonical=7)
         try:
             self.store.add_to_batch(batch(total=2), [task(1, batch=BATCH_ID), broken])
         except Exception:  # noqa: BLE001  # each store raises its own error type

@@ -1121,9 +1121,8 @@ ln -s /etc folder/etc; echo good > good; touch hidden; chmod 0 hidden; mkdir shu
     listen = "import socket; socket.socket(socket.AF_UNIX).bind('sock')"
     with open_sandbox(provider) as sandbox:
         assert bash(sandbox, script).ran.exit_code == 0
-        sockets = (
-            ["sock"] if python(sandbox, listen).ran.exit_code == 0 else []
-        )  # not every sandbox allows sockets
+        # Not every sandbox allows sockets.
+        sockets = ["sock"] if python(sandbox, listen).ran.exit_code == 0 else []
         assert contents(sandbox, ["**"]) == {
             **{
                 f"passed over: {name}": b""

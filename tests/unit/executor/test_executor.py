@@ -154,9 +154,8 @@ def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
 
 
 def test_long_runs_are_not_prefetched(cluster, monkeypatch):
-    monkeypatch.setattr(
-        "accord.core.scheduling.executor.SHORT_RUN_SECONDS", 0.0
-    )  # all runs are long
+    # All runs are long.
+    monkeypatch.setattr("accord.core.scheduling.executor.SHORT_RUN_SECONDS", 0.0)
     polls = cluster.line()
     polls.altered = lambda report, orders: msgspec.structs.replace(
         orders, held_seconds=orders.held_seconds + 1.0

@@ -104,9 +104,8 @@ def read_output(output: Content) -> bytes:
     g.read = g.get("read", 0) + output.size
     if g.read > _MAX_RESPONSE_OUTPUT_BYTES:
         raise TooLarge(
-            f"The outputs exceed {_MAX_RESPONSE_OUTPUT_BYTES >> 20} MiB in total. "
-            "Download them from the "
-            "page of the task."
+            f"The outputs exceed {_MAX_RESPONSE_OUTPUT_BYTES >> 20} MiB in total. Download them "
+            "from the page of the task."
         )
     if output.inline is None:
         acquire_upload_slot()

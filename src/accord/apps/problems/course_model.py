@@ -155,9 +155,8 @@ def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
         user = _normalize_user_name(row[column], column, number)
         if user in row_by_user:
             raise Invalid(
-                f"Students {row_by_user[user]} and {number} would both be the user "
-                f"{user}. Add a column 'user' "
-                "with a different name for each."
+                f"Students {row_by_user[user]} and {number} would both be the user {user}. Add a "
+                "column 'user' with a different name for each."
             )
         row_by_user[user] = number
     return list(row_by_user)

@@ -63,14 +63,12 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     runs = limits_per_run(spec)
     compiled = None
     if spec.compile and result.compile:
-        compile_elapsed = (
-            math.inf if result.compile.cached else elapsed
-        )  # cached times are from an earlier run
+        # Cached times are from an earlier run.
+        compile_elapsed = math.inf if result.compile.cached else elapsed
         limits = (spec.compile.limits,)
         compiled = _truncate_exception(_clamp_times(result.compile, limits, cores, compile_elapsed))
-    concurrency = min(
-        len(runs), max(1, cores)
-    )  # test cases run in parallel, but their times add up
+    # Test cases run in parallel, but their times add up.
+    concurrency = min(len(runs), max(1, cores))
     cores_per_run = -(-cores // concurrency)  # rounded up
     executed = _truncate_exception(
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)

@@ -243,9 +243,8 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
         )
     variables = env_of(step)
     words = (*command, *step.args, *variables, *variables.values())
-    _check_command_size(
-        sum(map(len, words)) + len(words), field
-    )  # cheap check before the per-word ones
+    # Cheap check before the per-word ones.
+    _check_command_size(sum(map(len, words)) + len(words), field)
     for name in variables:
         _require(
             _ENV_NAME_PATTERN.fullmatch(name) is not None,

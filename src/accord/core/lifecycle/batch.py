@@ -335,9 +335,8 @@ def _explain_receiving(view: BatchView) -> str:
             "Close it to finish it."
         )
     return (
-        f"{_describe_progress(view)} More tasks are still arriving. If the submission "
-        "is interrupted, send it "
-        "again with the same key. No task runs twice."
+        f"{_describe_progress(view)} More tasks are still arriving. If the submission is "
+        "interrupted, send it again with the same key. No task runs twice."
     )
 
 
@@ -348,9 +347,8 @@ def _explain_running(view: BatchView) -> str:
         return f"{text} The failed tasks are being submitted again."
     if ungenerated:
         text += (
-            f" {ungenerated:,} more tasks will be created later, so that at most "
-            f"{batch.cushion:,} wait at the "
-            "same time."
+            f" {ungenerated:,} more tasks will be created later, so that at most {batch.cushion:,} "
+            "wait at the same time."
         )
     if batch.reduce is not None:
         text += " When all are done, the reduce task receives their results."

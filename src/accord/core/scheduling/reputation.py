@@ -400,9 +400,8 @@ def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
     events: list[ReputationEvent] = []
     for replica in new:
         events += _replica_events(after, old_by_number.pop(replica.number, None), replica)
-    handed_back = (
-        r for r in old_by_number.values() if r.state is ReplicaState.IN_PROGRESS
-    )  # since removed
+    # Since removed.
+    handed_back = (r for r in old_by_number.values() if r.state is ReplicaState.IN_PROGRESS)
     events += [_build_event(after, replica, ReputationEventKind.EXCUSED) for replica in handed_back]
     return tuple(events + _confirmation_events(before, after))
 

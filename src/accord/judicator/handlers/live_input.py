@@ -92,9 +92,8 @@ def _check_write_range(start: int, end: int, stored_size: int, *, is_closed: boo
         raise AlreadyDone("The input of this program is already closed.")
     if end > MAX_LIVE_INPUT_BYTES:
         raise TooLarge(
-            f"A program takes at most {MAX_LIVE_INPUT_BYTES >> 20} MiB while it runs. Submit "
-            "long input with the task, as "
-            "stdin.",
+            f"A program takes at most {MAX_LIVE_INPUT_BYTES >> 20} MiB while it runs. Submit long "
+            "input with the task, as stdin.",
             limit=MAX_LIVE_INPUT_BYTES,
         )
 

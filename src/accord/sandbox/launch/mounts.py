@@ -195,9 +195,8 @@ def validate_mount(mount: Mount) -> str:
     target = os.path.normpath(mount.target or mount.source)
     if not mount.source.startswith("/") or not target.startswith("/") or target == "/":
         raise SandboxError(
-            f"The paths of the mount {mount.source!r} at {target!r} must begin with /, and "
-            "must not be / itself. "
-            "Change sandbox.mounts."
+            f"The paths of the mount {mount.source!r} at {target!r} must begin with /, and must not "
+            "be / itself. Change sandbox.mounts."
         )
     is_reserved = any(PurePosixPath(target).is_relative_to(path) for path in _RESERVED_TARGETS)
     if is_reserved or target == "/tmp":  # noqa: S108 - a sandbox path

@@ -60,9 +60,8 @@ def test_push_creates_problem_and_verifies_its_submissions(server, folder):
     assert "wrong answer in test 2: Line 1 differs: expected -2, got 12." in result.stdout
     assert "The time limit is 1 s" in result.stderr
     with Client(server.url) as client:
-        assert [item.name for item in client.problems(search="sum")] == [
-            "sum"
-        ]  # none for trials is left
+        # None for trials is left.
+        assert [item.name for item in client.problems(search="sum")] == ["sum"]
         assert client.scores("sum") == []
         assert client.problem("sum").limits["cpu"] == 1
 

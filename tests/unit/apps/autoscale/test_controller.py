@@ -388,9 +388,8 @@ def test_removal_completes_before_scale_up(lab: Lab) -> None:
 
     lab.scaler.grow, lab.scaler.remove = growing, removing  # type: ignore[method-assign]
     lab.world.add()
-    lab.pass_time(
-        lab.world.pools[0].startup_timeout + 5
-    )  # it does not start, and another takes its place
+    # It does not start, and another takes its place.
+    lab.pass_time(lab.world.pools[0].startup_timeout + 5)
     assert [what for _, what in calls] == ["grow", "remove", "grow"]
     assert calls[1][0] < calls[2][0]
 

@@ -52,9 +52,8 @@ def test_t2_replica_does_not_time_out_while_cancellation_is_unconfirmed() -> Non
     cancelling = a_task_of("", replicas=codes, error_mask=16, cancel_requested_at=NOW - 5)
     assert replica_codes(transitioned(cancelling)) == "P"
     assert transitioned(cancelling).assimilate_state is Stage.INIT
-    assert (
-        transitioned(cancelling).transition_time == NOW + 10 * DAYS
-    )  # nor is its deadline waited for
+    # Nor is its deadline waited for.
+    assert transitioned(cancelling).transition_time == NOW + 10 * DAYS
     bare = a_task_of("", replicas=codes, error_mask=16)
     assert replica_codes(transitioned(bare)) == "N"
     assert transitioned(bare).assimilate_state is Stage.READY

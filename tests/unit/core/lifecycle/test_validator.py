@@ -428,9 +428,8 @@ def test_undecidable_results_disagree_once_comparison_attempts_are_exhausted() -
     third = validator.replace(
         after, replicas=(*after.replicas, a_coded_replica(2, "S=b")), need_validate=True
     )
-    assert (
-        replica_codes(validated(third)) == "SN SV SV"
-    )  # equal bytes; nobody can tell of the other
+    # Equal bytes; nobody can tell of the other.
+    assert replica_codes(validated(third)) == "SN SV SV"
 
 
 def test_straggler_is_unchecked_once_comparison_attempts_are_exhausted() -> None:

@@ -47,9 +47,8 @@ def test_built_once_per_version_and_flags_across_restarts(tmp_path):
     assert first == again != other
     assert first is not None
     directory = tmp_path / Path(first).name
-    assert (
-        first == f"/libraries/{directory.name}"
-    )  # a sandbox that mounts a directory under /tmp is not reused
+    # A sandbox that mounts a directory under /tmp is not reused.
+    assert first == f"/libraries/{directory.name}"
     assert (directory / "ab" / "x-d").read_bytes() == b"fmt"
     assert {path.stat().st_mode & 0o777 for path in directory.rglob("*")} == {0o755, 0o644}
     assert len(sandbox.runs) == 2

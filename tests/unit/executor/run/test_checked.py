@@ -315,9 +315,8 @@ def test_a_pack_that_is_too_large_for_the_cache_is_read_in_parts(bench):
     large = b"x" * bench.cache.max_item_bytes
     cases = (a_case(b"1", b"1"), a_case(large, large))
     spec = packed_spec(bench, cases=cases)
-    bench.sandbox.acts["python3"] = ScriptedProgram(
-        stdout=CHECKS_PASSED
-    )  # compares the long outputs
+    # Compares the long outputs.
+    bench.sandbox.acts["python3"] = ScriptedProgram(stdout=CHECKS_PASSED)
     assert result(run(bench, **spec)).points == 2
 
 

@@ -28,9 +28,8 @@ def enter(polls: PollRegistry, name: str = "e1", vacant: int = 1, fits: str = "c
 
 @pytest.fixture
 def polls(monkeypatch: pytest.MonkeyPatch) -> PollRegistry:
-    monkeypatch.setattr(
-        "accord.judicator.state.long_poll.PREDECESSOR_TIMEOUT_SECONDS", 0.0
-    )  # no thread is there to leave
+    # No thread is there to leave.
+    monkeypatch.setattr("accord.judicator.state.long_poll.PREDECESSOR_TIMEOUT_SECONDS", 0.0)
     return PollRegistry(FakeClock())
 
 

@@ -245,9 +245,9 @@ class BatchParser:
         pack = spec.case_pack and spec.case_pack.pack
         if pack and not run_in_thread(lambda: names.isdisjoint(self._placeholder_names(pack))):
             raise Invalid(
-                f"More than {MAX_INLINE_CASES} cases cannot have placeholders, because "
-                "they are the same for all "
-                "tasks. Write the placeholders into args, or send the tasks as a list or stream.",
+                f"More than {MAX_INLINE_CASES} cases cannot have placeholders, because they are the "
+                "same for all tasks. Write the placeholders into args, or send the tasks as a list "
+                "or stream.",
                 field="template.cases",
             )
         for field, content in contents_in(spec):

@@ -227,9 +227,8 @@ def _check_main_file_in_zip(submission: Submission, paths: list[str]) -> None:
     )
     if missing_file:
         raise Invalid(
-            f"The zip file has no {missing_file}, which the language {submission.language} "
-            "needs. Rename your file, "
-            "or use your own commands.",
+            f"The zip file has no {missing_file}, which the language {submission.language} needs. "
+            "Rename your file, or use your own commands.",
             field="source.zip",
         )
 
