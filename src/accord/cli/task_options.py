@@ -1,7 +1,7 @@
 """The options that describe a task, shared by ``run``, ``submit``, ``batch submit`` and ``map``.
 
-Many of them set one field of ``core.model.spec`` and take their type, limits and help from it. A command
-declares a parameter ``options``, which ``with_task_options`` replaces with them.
+Many options set one field of ``core.model.spec`` and take their type, limits and help from that field.
+To accept them, a command declares an ``options`` parameter and is decorated with ``with_task_options``.
 """
 
 from __future__ import annotations
@@ -365,10 +365,10 @@ def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
         fields["env"] = env
     if rules := parse_retry_rules(options.get("retry")):
         fields["retry"] = rules
-    return fields | checking_fields(**{name: options.get(name) for name in _CHECKING_OPTIONS})
+    return fields | output_check_fields(**{name: options.get(name) for name in _CHECKING_OPTIONS})
 
 
-def checking_fields(
+def output_check_fields(
     expected: Path | None = None,
     compare: str | None = None,
     check: Sequence[str] | None = None,

@@ -13,7 +13,7 @@ from accord.core.model.errors import SandboxError, Unavailable
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
 from accord.metrics.endpoint import serve_metrics
-from accord.rpc.discovery import connect_many, judicator_source
+from accord.rpc.discovery import connect_many, open_judicator_discovery
 
 _HEARTBEAT_INTERVAL_SECONDS = 5.0
 _DISCOVERY_INTERVAL_SECONDS = 0.2
@@ -76,7 +76,7 @@ def _judicators_to_block(settings: Settings, stop: threading.Event) -> list[str]
     """
     if not (settings.node.role and settings.sandbox.network):
         return []  # sandboxes cannot reach a standalone judicator's socket
-    discovery = judicator_source(settings)
+    discovery = open_judicator_discovery(settings)
     while not stop.is_set():
         with contextlib.suppress(Unavailable):  # they may be starting
             if addresses := [member.address for member in discovery.judicators()]:

@@ -73,7 +73,7 @@ class Sample(NamedTuple):
 
 
 _CALL_BUCKETS_SECONDS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)
-"""From an in-memory read to a call during failover."""
+"""For call durations, which range from an in-memory read to a call during failover."""
 _RUN_BUCKETS_SECONDS = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
 """For run times and queue waits."""
 

@@ -65,7 +65,7 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a member of etcd or of MongoDB's replica set."""
+    """The status of an etcd or MongoDB member."""
 
     kind: str
     """``etcd`` or ``mongodb``."""
@@ -457,7 +457,7 @@ class ClusterCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def servers(self) -> list[ServerStatus]:
-        """Return the members of etcd and MongoDB, including those that are down. Empty without a cluster."""
+        """Return the etcd and MongoDB members, including those that are down. Empty without a cluster."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # RPC arguments are positional

@@ -27,8 +27,8 @@ class JudicatorDirectory:
     Args:
         seeds: addresses for the first query, and the fallback if no discovered address responds:
             they may be DNS names, and all judicators may have moved.
-        query: returns the list from the judicator at an address. Raises Unavailable, also if
-            that judicator has lost the list.
+        query: returns the list from the judicator at an address. Raises Unavailable if that
+            judicator does not respond or cannot provide the list.
         on_change: called with the addresses whenever they change.
     """
 
@@ -101,13 +101,17 @@ _EXECUTOR_REFRESH_SECONDS = 3.0
 """Longer than the default, because there may be thousands of executors."""
 
 
-def judicator_source(settings: Settings) -> JudicatorAddresses:
+def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     """Return this node's source of judicator addresses."""
-    return _open_directory(settings) if settings.node.role == EXECUTOR else open_registry(settings)
+    return (
+        _open_judicator_directory(settings)
+        if settings.node.role == EXECUTOR
+        else open_registry(settings)
+    )
 
 
 def connect(settings: Settings, **options: Any) -> RemoteJudicator:
-    """Return a client of the judicators. ``options`` are those of RemoteJudicator."""
+    """Return a judicator client. ``options`` are passed to RemoteJudicator."""
     return connect_many(settings, 1, **options)[0]
 
 
@@ -119,13 +123,13 @@ def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJ
     refresh = (
         _EXECUTOR_REFRESH_SECONDS if settings.node.role == EXECUTOR else REFRESH_INTERVAL_SECONDS
     )
-    source = judicator_source(settings)
-    choice = JudicatorSelector(
+    source = open_judicator_discovery(settings)
+    selector = JudicatorSelector(
         source, settings.node.name, SystemClock(), SystemIds(), refresh=refresh
     )
     options = {"dial": _dialer_for(settings), **options}
     clients = [
-        RemoteJudicator(choice.addresses, on_failure=choice.record_failure, **options)
+        RemoteJudicator(selector.addresses, on_failure=selector.record_failure, **options)
         for _ in range(count)
     ]
 
@@ -133,7 +137,7 @@ def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJ
         for client in clients:
             client.reset(address)
 
-    choice.on_departure = reset_connections
+    selector.on_departure = reset_connections
     return clients
 
 
@@ -152,7 +156,7 @@ def _dialer_for(settings: Settings) -> Dialer:
     return tls_dialer(credentials.client_context, lambda: credentials.version)
 
 
-def _open_directory(settings: Settings) -> JudicatorDirectory:
+def _open_judicator_directory(settings: Settings) -> JudicatorDirectory:
     state_dir = node_directory(settings)
     clients: dict[str, RemoteJudicator] = {}
 

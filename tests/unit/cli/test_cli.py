@@ -19,7 +19,7 @@ from accord.cli import connection, errors
 from accord.cli.errors import CliError
 from accord.cli.options import parse_duration, parse_size, parse_typed_object
 from accord.cli.output import print_table
-from accord.cli.task_options import TASK_OPTIONS, checking_fields
+from accord.cli.task_options import TASK_OPTIONS, output_check_fields
 from accord.cli.user.tasks import format_agreement, replica_row, wait_for_task
 from accord.client import Client, Executor, Task, Unauthenticated
 from accord.entrypoints import cli
@@ -504,7 +504,9 @@ def test_interrupted_wait_prints_the_task_id(capsys):
 def test_cases_are_loaded_from_a_directory_by_name(tmp_path):
     for name, text in {"10.in": "c", "2.in": "b", "2.out": "B", "x.in": "d", "x.ans": "D"}.items():
         (tmp_path / name).write_text(text)
-    assert checking_fields(cases=tmp_path, allow_missing_expected=True, stop_at_failure=True) == {
+    assert output_check_fields(
+        cases=tmp_path, allow_missing_expected=True, stop_at_failure=True
+    ) == {
         "cases": [
             {"name": "2", "stdin": b"b", "expected": b"B"},
             {"name": "10", "stdin": b"c"},
@@ -519,7 +521,9 @@ def test_expected_output_and_format_may_be_short_or_json(tmp_path):
     expected_file.write_text("3\n")
     schema = tmp_path / "schema.json"
     schema.write_text('{"type": "json", "schema": true}')
-    fields = checking_fields(expected_file, '{"type": "numbers", "abs": 1}', ["url", str(schema)])
+    fields = output_check_fields(
+        expected_file, '{"type": "numbers", "abs": 1}', ["url", str(schema)]
+    )
     assert fields == {
         "expected": {"type": "numbers", "abs": 1, "text": b"3\n"},
         "check": [{"type": "url"}, {"type": "json", "schema": True}],

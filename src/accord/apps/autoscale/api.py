@@ -37,21 +37,21 @@ class DecisionOut(ApiDocument):
 
     SOURCES = (ScalingDecision,)
 
-    at: OptionalTime
+    at: OptionalTime = Field(description="When the decision was made.")
     previous_size: int = Field(description="Executors that were accepting work or starting.")
     desired_size: int
     reason: str
     start: int = Field(description="Executors that were started.")
     resume: list[str] = Field(description="Draining executors that were resumed.")
-    drain: list[str]
+    drain: list[str] = Field(description="Executors chosen to be drained.")
     remove: list[str] = Field(description="Drained, empty executors that were stopped.")
     pending: dict[str, int] = Field(description="Pending tasks, by requirements.")
     running: dict[str, int] = Field(description="Tasks on its executors, by requirements.")
     machines: dict[str, int] = Field(description="The number of machines, by state.")
-    minimum: int
-    maximum: int
-    pinned_size: int | None
-    dry_run: bool
+    minimum: int = Field(description="The minimum number of executors.")
+    maximum: int = Field(description="The maximum number of executors.")
+    pinned_size: int | None = Field(description="The size that an administrator pinned.")
+    dry_run: bool = Field(description="Whether decisions are only shown, and not carried out.")
 
 
 class PoolOut(ApiDocument):
@@ -61,14 +61,16 @@ class PoolOut(ApiDocument):
     COMPUTED = frozenset({"decisions"})
 
     name: str
-    scaler: str
+    scaler: str = Field(
+        description="What starts and stops the executors, such as local or kubernetes."
+    )
     desired_size: int = Field(
         description="The desired size. External autoscalers such as KEDA read it."
     )
-    minimum: int
-    maximum: int
+    minimum: int = Field(description="The minimum number of executors.")
+    maximum: int = Field(description="The maximum number of executors.")
     pinned_size: int | None = Field(description="The size that an administrator pinned.")
-    dry_run: bool
+    dry_run: bool = Field(description="Whether decisions are only shown, and not carried out.")
     removal_phases: dict[str, str] = Field(
         description="The removal phase of each departing executor."
     )

@@ -38,7 +38,7 @@ from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
     idempotency_key_openapi,
-    pending_blobs,
+    new_pending_blobs,
 )
 from accord.gateway.api.responses import (
     API_PREFIX,
@@ -88,7 +88,7 @@ class GroupOut(ApiDocument):
     SOURCES = (GroupSummary,)
 
     name: str
-    sample: bool
+    sample: bool = Field(description="Whether submitters can see these test cases.")
     points: float = Field(description="The group's total.")
     case_count: int = Field(description="The number of test cases.")
 
@@ -121,19 +121,26 @@ class ProblemOut(ApiDocument):
     groups: list[GroupOut]
     max_score: float
     languages: list[str] = Field(description="The allowed languages. Empty allows all.")
-    limits: dict[str, Any]
-    language_limits: dict[str, dict[str, Any]]
-    show: str
-    opens: OptionalTime
-    closes: OptionalTime
+    limits: dict[str, Any] = Field(description="The resource limits per test case.")
+    language_limits: dict[str, dict[str, Any]] = Field(
+        description="Overrides of the limits, by language."
+    )
+    show: str = Field(
+        description="What submitters see: score (only the score), tests (also each test case's verdict) or "
+        "differences (also the first difference)."
+    )
+    opens: OptionalTime = Field(
+        description="When submitters can first see the problem; null if immediately."
+    )
+    closes: OptionalTime = Field(description="The submission deadline; null if there is none.")
     max_attempts: int | None = Field(
         description="The maximum number of submissions per user; null if unlimited."
     )
-    scoring_submission: str
+    scoring_submission: str = Field(description="The submission whose score counts: best or last.")
     audience: dict[str, Any] | None = Field(
         description="The users who may see the problem; null for submitters."
     )
-    links: dict[str, str]
+    links: dict[str, str] = Field(description="The URL paths of related resources.")
 
 
 class EntryOut(ApiDocument):
@@ -148,15 +155,17 @@ class EntryOut(ApiDocument):
     version: int
     max_score: float
     case_count: int
-    opens: OptionalTime
-    closes: OptionalTime
+    opens: OptionalTime = Field(
+        description="When submitters can first see the problem; null if immediately."
+    )
+    closes: OptionalTime = Field(description="The submission deadline; null if there is none.")
 
 
 class ProblemsOut(BaseModel):
     """One page of problems, by name."""
 
     items: list[EntryOut]
-    next: str | None
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
 
 
 class ProblemsQuery(QueryModel):
@@ -188,10 +197,10 @@ class ScoreOut(ApiDocument):
     COMPUTED = frozenset({"versions"})
 
     user: str
-    score: float | None
+    score: float | None = Field(description="Null if no submission has a verdict yet.")
     task: str = Field(description="The submission that counts.")
     version: int = Field(description="The version that judged it.")
-    attempts: int
+    attempts: int = Field(description="The number of submissions. Rejudging does not increase it.")
     versions: dict[str, float] = Field(description="The score under each problem version.")
 
 
@@ -320,7 +329,7 @@ def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejec
     who.require_role(Role.TEACHER)
     name, owner = ProblemName(checked_name(path.problem)), _resolve_owner(path.problem, who)
     services = current_services()
-    intake = ProblemIntake(services, pending_blobs(owner), owner)
+    intake = ProblemIntake(services, new_pending_blobs(owner), owner)
     stored = problem_client().put_problem(intake.build_version(name, request.get_json()))
     return json_response(problem_out(stored), 201)
 
@@ -396,7 +405,7 @@ def add_submission(problem: str, document: object, key: str | None = None) -> Ta
     """Submit a program to a problem as the caller. Also used by the web pages."""
     who = current_caller()
     intake = TaskParser(
-        current_services().settings, pending_blobs(who.user), who.user, admin=who.admin
+        current_services().settings, new_pending_blobs(who.user), who.user, admin=who.admin
     )
     new_task = submission_factory(problem)(intake)(document)
     new_task = msgspec.structs.replace(new_task, key=key)

@@ -20,7 +20,7 @@ from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, PUBLIC_ROLE, ROLES
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, Unavailable
-from accord.rpc.discovery import KnownNodes, judicator_source
+from accord.rpc.discovery import KnownNodes, open_judicator_discovery
 from accord.stores.nodes import NodeRecords, StoreExpiringMap, find_node
 from accord.tls.authority import load_authority
 from accord.tls.credentials import Credentials, node_directory
@@ -141,7 +141,9 @@ def _judicator_addresses(settings: Settings) -> tuple[str, ...]:
     if not settings.node.role:
         return _local_addresses(settings) if settings.judicator.join else ()
     try:
-        addresses = tuple(member.address for member in judicator_source(settings).judicators())
+        addresses = tuple(
+            member.address for member in open_judicator_discovery(settings).judicators()
+        )
     except Unavailable:
         addresses = KnownNodes.read(node_directory(settings)).judicators
     return addresses or (f"{settings.node.host}:{settings.judicator.port}",)

@@ -144,9 +144,9 @@ class Launcher:
     def _obtain_certificate(self) -> None:
         """Obtain the node's TLS certificate. This may wait for another node."""
         from accord.boot.enrollment import NodeCertificateManager
-        from accord.rpc.discovery import judicator_source
+        from accord.rpc.discovery import open_judicator_discovery
 
-        discovery = judicator_source(self.settings)
+        discovery = open_judicator_discovery(self.settings)
         self._node_certificate = NodeCertificateManager(
             self.settings, self._clock, discovery.judicators, self._notify
         )

@@ -21,7 +21,7 @@ class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     owner: str = ""
     os: str = ""
     cpu: str = ""
-    """With ``os``, the platform that the executor reports. Used for homogeneous redundancy."""
+    """``os`` and ``cpu`` are the platform that the executor reports. Used for homogeneous redundancy."""
     trusted: bool = False
     """True if the executor's result may be accepted without replication, under adaptive redundancy."""
 

@@ -351,7 +351,7 @@ class ReputationEventKind(enum.StrEnum):
     """The kinds of event that affect an executor's reputation."""
 
     SUCCESS = "success"
-    """It reported a verdict."""
+    """The executor reported a verdict, whether or not the program passed."""
     VALID = "valid"
     CONFIRMED = "confirmed"
     """Another executor confirmed a result that was already valid."""

@@ -56,7 +56,7 @@ from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
     idempotency_key_openapi,
-    pending_blobs,
+    new_pending_blobs,
 )
 from accord.gateway.api.responses import (
     API_PREFIX,
@@ -253,7 +253,7 @@ def _batch_parser(
     caller: Caller, head: BatchFields, parser_factory: TaskParserFactory | None = None
 ) -> BatchParser:
     settings, defaults = current_services().settings, task_defaults(head)
-    blobs = pending_blobs(caller.user)
+    blobs = new_pending_blobs(caller.user)
     parser = BatchParser(settings, blobs, caller.user, defaults, admin=caller.admin)
     if parser_factory:
         parser.parse_task = parser_factory(
@@ -375,7 +375,7 @@ def _prepare_add(path: BatchPath, query: AddQuery) -> tuple[BatchParser, BatchWr
     batch = get_batch_for_update(path.batch_id).batch
     services = current_services()
     parser = BatchParser(
-        services.settings, pending_blobs(batch.user), batch.user, admin=current_caller().admin
+        services.settings, new_pending_blobs(batch.user), batch.user, admin=current_caller().admin
     )
     index = -1 if query.index is None else query.index
     return parser, BatchWriter(services.judicator, parser.blobs, index, lambda: batch)

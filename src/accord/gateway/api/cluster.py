@@ -66,7 +66,7 @@ class LanguageOut(BaseModel):
     name: str
     title: str
     file: str = Field(description="The file name given to a single-file source.")
-    compiled: bool
+    compiled: bool = Field(description="Whether its programs have a compile step.")
     executors: dict[str, str] = Field(description="The language's version on each online executor.")
 
 

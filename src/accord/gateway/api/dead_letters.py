@@ -58,12 +58,12 @@ class DeadLetterGroupOut(ApiDocument):
     SOURCES = (DeadLetterGroup,)
     COMPUTED = frozenset({"error_class", "error_code", "failure_message"})
 
-    name: str
-    error_class: str
-    error_code: str
+    name: str = Field(description="A stable identifier, of the form class:code:fingerprint.")
+    error_class: str = Field(description="The category of the failure.")
+    error_code: str = Field(description="The specific cause of the failure.")
     failure_message: str = Field(description="Why the latest task failed.")
     count: int
-    latest: SummaryOut
+    latest: SummaryOut = Field(description="The latest task in the group.")
 
 
 class GroupsOut(BaseModel):

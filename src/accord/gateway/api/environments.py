@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from accord.core.model.spec import Environment
 from accord.core.model.user import Role
-from accord.gateway.api.intake.uploads import pending_blobs
+from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
@@ -47,9 +47,9 @@ class EnvironmentOut(BaseModel):
     """An environment."""
 
     name: str
-    python: str
-    interpreter: bool
-    sha256: str
+    python: str = Field(description="The Python version.")
+    interpreter: bool = Field(description="Whether the archive includes the interpreter.")
+    sha256: str = Field(description="The SHA-256 of the archive.")
     size: int = Field(description="The size of the archive, in bytes.")
 
 
@@ -83,7 +83,7 @@ def put(path: EnvironmentPath, body: EnvironmentIn) -> Response:
     """Create or replace an environment. Existing tasks keep the one they were submitted with."""
     current_caller().require_role(Role.SUBMITTER)
     user = current_caller().user
-    archive = pending_blobs(user).resolve_digest(body.sha256, "sha256")
+    archive = new_pending_blobs(user).resolve_digest(body.sha256, "sha256")
     environment = Environment(
         name=path.name, archive=archive, python=body.python, interpreter=body.interpreter
     )

@@ -127,9 +127,9 @@ class FileOut(ApiDocument):
     COMPUTED = frozenset({"name", "sha256", "href"})
 
     name: str
-    size: int
+    size: int = Field(description="In bytes.")
     sha256: str
-    href: str
+    href: str = Field(description="The URL path to download it from.")
 
 
 class ReplicaOut(ApiDocument):
@@ -138,33 +138,49 @@ class ReplicaOut(ApiDocument):
     SOURCES = (Replica, StepResult)
     COMPUTED = frozenset({"phase", "canonical", "digest", "output_digests", "error", "error_code"})
 
-    number: int
+    number: int = Field(description="Starts at 0, and is unique within the task.")
     executor: str | None
-    owner: str
-    state: str
-    phase: str | None
-    outcome: str | None
+    owner: str = Field(description="The owner of the executor; empty if it has none.")
+    state: str = Field(description="unsent, in_progress or over.")
+    phase: str | None = Field(
+        description="While it runs: fetching, compiling, running or checking."
+    )
+    outcome: str | None = Field(
+        description="How the run ended, once it is over. success means that the program got a verdict, good "
+        "or bad."
+    )
     verdict: str | None
-    validity: str
-    canonical: bool
-    digest: str | None
-    output_digests: dict[str, str]
+    validity: str = Field(
+        description="Whether its result agrees with the others: init (not compared yet), valid, invalid, "
+        "inconclusive, no_check or too_late."
+    )
+    canonical: bool = Field(description="Whether its result is the task's result.")
+    digest: str | None = Field(description="The SHA-256 of the program's stdout.")
+    output_digests: dict[str, str] = Field(description="The SHA-256 of each output file, by path.")
     exit_code: int | None
-    signal: int | None
-    wall_time: float | None
-    cpu_time: float | None
-    peak_memory: int | None
-    bytes_written: int | None
-    limit: str | None
-    credit: float
-    sent_time: OptionalTime
-    received_time: OptionalTime
-    report_deadline: OptionalTime
-    killed_at: OptionalTime
-    over_time: OptionalTime
-    error: str | None
+    signal: int | None = Field(
+        description="The number of the signal that killed the program, if any."
+    )
+    wall_time: float | None = Field(description="Elapsed time, in seconds.")
+    cpu_time: float | None = Field(description="In seconds, for all its processes.")
+    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    bytes_written: int | None = Field(
+        description="Bytes written to any destination; 0 if not measured."
+    )
+    limit: str | None = Field(description="The name of the limit that the program hit, if any.")
+    credit: float = Field(
+        description="The credit earned, in CPU seconds on a machine with benchmark 1."
+    )
+    sent_time: OptionalTime = Field(description="When it was sent to the executor.")
+    received_time: OptionalTime = Field(
+        description="When the executor reported its end. Null if it was lost."
+    )
+    report_deadline: OptionalTime = Field(description="When its result is due.")
+    killed_at: OptionalTime = Field(description="When its sandbox was reported empty after a kill.")
+    over_time: OptionalTime = Field(description="When it ended.")
+    error: str | None = Field(description="The error class, if it failed.")
     error_code: str | None = Field(description="The specific cause of the failure.")
-    message: str
+    message: str = Field(description="The reason for the outcome, if it needs one.")
 
 
 class ComparisonRunOut(ApiDocument):
@@ -174,9 +190,9 @@ class ComparisonRunOut(ApiDocument):
 
     state: str
     executor: str | None
-    candidates: list[int]
-    attempts: int
-    message: str
+    candidates: list[int] = Field(description="The numbers of the replicas to compare.")
+    attempts: int = Field(description="The number of comparison runs that failed or were lost.")
+    message: str = Field(description="Why the last attempt produced no result.")
 
 
 class FeedbackOut(ApiDocument):
@@ -184,9 +200,11 @@ class FeedbackOut(ApiDocument):
 
     SOURCES = (Feedback,)
 
-    check: str
+    check: str = Field(description="The type of the check.")
     message: str
-    location: str
+    location: str = Field(
+        description="A line, a token or a JSON path. Empty if it concerns the whole output."
+    )
     expected: str | None
     actual: str | None
 
@@ -199,7 +217,7 @@ class FrameOut(ApiDocument):
     file: str
     line: int
     function: str
-    locals: dict[str, str]
+    locals: dict[str, str] = Field(description="The local variables, by name.")
 
 
 class ExceptionOut(ApiDocument):
@@ -220,23 +238,29 @@ class CaseOut(ApiDocument):
         {"number", "name", "points", "max_points", "stdout", "stdout_range", "stderr_range"}
     )
 
-    number: int
+    number: int = Field(description="Starts at 1.")
     name: str
     verdict: str | None = Field(description="Null if the test case was not run.")
     points: float | None = Field(description="Null if the test cases belong to a problem.")
     max_points: float | None
     exit_code: int | None
-    signal: int | None
-    limit: str | None
-    wall_time: float | None
-    cpu_time: float | None
-    peak_memory: int | None
-    feedback: FeedbackOut | None
+    signal: int | None = Field(
+        description="The number of the signal that killed the program, if any."
+    )
+    limit: str | None = Field(description="The name of the limit that the program hit, if any.")
+    wall_time: float | None = Field(description="Elapsed time, in seconds.")
+    cpu_time: float | None = Field(description="In seconds, for all its processes.")
+    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    feedback: FeedbackOut | None = Field(
+        description="The first error that a check found in the output."
+    )
     stdout: str = Field(description="The first 1 KiB of the output.")
     stdout_range: tuple[int, int] = Field(
         description="The byte range of the output in the task's stdout file."
     )
-    stderr_range: tuple[int, int]
+    stderr_range: tuple[int, int] = Field(
+        description="The byte range of its error output in the task's stderr file."
+    )
 
 
 class TaskOut(ApiDocument):
@@ -281,11 +305,13 @@ class TaskOut(ApiDocument):
 
     id: str
     status: str
-    done: bool
-    reason: str | None
-    verdict: str | None
+    done: bool = Field(description="Whether it has ended, successfully or not.")
+    reason: str | None = Field(description="If the status is failed, why there is no result.")
+    verdict: str | None = Field(description="How the program ended. Null if there is no result.")
     exit_code: int | None
-    signal: int | None
+    signal: int | None = Field(
+        description="The number of the signal that killed the program, if any."
+    )
     stdout: str | None
     stderr: str | None
     compile_stdout: str | None
@@ -293,20 +319,26 @@ class TaskOut(ApiDocument):
     compile_cached: bool = Field(
         description="Whether the build and its output came from the cache."
     )
-    truncated: bool
+    truncated: bool = Field(
+        description="Whether any of the four output streams is incomplete in this response."
+    )
     stdout_truncated: bool
     stderr_truncated: bool
     compile_stdout_truncated: bool
     compile_stderr_truncated: bool
-    wall_time: float | None
-    cpu_time: float | None
-    peak_memory: int | None
-    bytes_written: int | None
-    limit: str | None
+    wall_time: float | None = Field(description="Elapsed time, in seconds.")
+    cpu_time: float | None = Field(description="In seconds, for all its processes.")
+    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    bytes_written: int | None = Field(
+        description="Bytes written to any destination; 0 if not measured."
+    )
+    limit: str | None = Field(description="The name of the limit that the program hit, if any.")
     error_class: str | None = Field(description="The category of the failure.")
     error_code: str | None = Field(description="The specific cause. The reference lists all codes.")
     exception: ExceptionOut | None
-    feedback: FeedbackOut | None
+    feedback: FeedbackOut | None = Field(
+        description="The first error that a check found in the output."
+    )
     score: float | None = Field(description="The points earned over all test cases.")
     max_score: float | None
     problem: str | None = Field(description="The problem to which it was submitted.")
@@ -318,34 +350,53 @@ class TaskOut(ApiDocument):
         description="The test case results. Above 100, only a selection with failed ones first."
     )
     case_count: int = Field(description="The total number of test cases.")
-    quorum: int
-    target_replicas: int
-    hr_class: str
-    disputed_by: str | None
-    need_validate: bool
-    comparison: ComparisonRunOut | None
+    quorum: int = Field(
+        description="The number of results that are compared. More than half must agree."
+    )
+    target_replicas: int = Field(
+        description="The number of replicas to run. Increases when results disagree."
+    )
+    hr_class: str = Field(
+        description="The homogeneous redundancy class: the platform that all replicas must run on. Empty if "
+        "there is none."
+    )
+    disputed_by: str | None = Field(description="The ID of the audit that contradicts its result.")
+    need_validate: bool = Field(description="Whether results are waiting to be validated.")
+    comparison: ComparisonRunOut | None = Field(
+        description="The run of the program that compares the replicas' results, if any."
+    )
     replicas: list[ReplicaOut]
-    outputs: list[FileOut]
-    outputs_dropped: list[str]
+    outputs: list[FileOut] = Field(description="The output files that were collected.")
+    outputs_dropped: list[str] = Field(
+        description="Output files that were not collected, because they exceeded a limit or were not "
+        "regular files."
+    )
     name: str
     user: str
     labels: dict[str, str]
-    priority: int
-    key: str | None
-    retry_of: str | None
-    retried_by: str | None
+    priority: int = Field(description="Higher priorities run first.")
+    key: str | None = Field(description="The idempotency key.")
+    retry_of: str | None = Field(description="The ID of the task that this one retries.")
+    retried_by: str | None = Field(
+        description="The ID of the task that replaced this one in its batch."
+    )
     replayed_by: str | None = Field(description="The id of the task that replays this one.")
-    batch: str | None
-    index: int | None
-    parameters: dict[str, Scalar]
-    reduces: str | None
-    add_time: Time
+    batch: str | None = Field(description="The ID of the batch that it belongs to.")
+    index: int | None = Field(description="Its position in the batch, starting at 0.")
+    parameters: dict[str, Scalar] = Field(
+        description="The values with which its batch's template was filled."
+    )
+    reduces: str | None = Field(description="For a reduce task, the ID of its batch.")
+    add_time: Time = Field(description="When it was submitted.")
     start_time: OptionalTime
     done_time: OptionalTime
     cancel_requested_at: OptionalTime
     language: str | None
-    spec: dict[str, Any]
-    links: dict[str, str]
+    spec: dict[str, Any] = Field(
+        description="What to run, as submitted. File contents are replaced by their size and SHA-256, and "
+        "secrets are masked."
+    )
+    links: dict[str, str] = Field(description="The URL paths of related resources.")
 
 
 _SHORT_FORM_EXCLUDED = frozenset({"spec", "replicas", "links"})
@@ -370,21 +421,23 @@ class SummaryOut(ApiDocument):
     user: str
     name: str
     labels: dict[str, str]
-    priority: int
+    priority: int = Field(description="Higher priorities run first.")
     status: str
-    reason: str | None
-    verdict: str | None
+    reason: str | None = Field(description="If the status is failed, why there is no result.")
+    verdict: str | None = Field(description="How the program ended. Null if there is no result.")
     language: str | None
-    add_time: Time
+    add_time: Time = Field(description="When it was submitted.")
     start_time: OptionalTime
     done_time: OptionalTime
-    wall_time: float | None
-    cpu_time: float | None
-    peak_memory: int | None
-    attempts: int
+    wall_time: float | None = Field(description="Elapsed time, in seconds.")
+    cpu_time: float | None = Field(description="In seconds, for all its processes.")
+    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    attempts: int = Field(description="The number of replicas that were sent to executors.")
     executor: str | None
-    batch: str | None
-    parameters: dict[str, Scalar]
+    batch: str | None = Field(description="The ID of the batch that it belongs to.")
+    parameters: dict[str, Scalar] = Field(
+        description="The values with which its batch's template was filled. Long strings are truncated."
+    )
     dead_letter_group: str | None = Field(description="For a dead letter, its group.")
     failure_message: str = Field(description="For a dead letter, why it failed.")
     problem: str | None = Field(description="The problem to which it was submitted.")
@@ -402,9 +455,9 @@ class PageOut(ApiDocument):
     SOURCES = (TaskPage,)
 
     items: list[SummaryOut]
-    total: int
-    total_is_lower_bound: bool
-    next: str | None
+    total: int = Field(description="The number of matching tasks, counted up to 10,000.")
+    total_is_lower_bound: bool = Field(description="Whether counting stopped at that limit.")
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
 
 
 class ReputationOut(ApiDocument):
@@ -425,14 +478,20 @@ class ReputationOut(ApiDocument):
         description="Mean seconds from sending a replica to receiving its result."
     )
     quota: int = Field(description="Replicas that it may start today.")
-    sent_today: int
+    sent_today: int = Field(description="Replicas sent to it today. They count toward the quota.")
     failures: int = Field(description="Infrastructure failures in a row.")
-    quarantined_until: OptionalTime
-    suspended_until: OptionalTime
+    quarantined_until: OptionalTime = Field(
+        description="If it is quarantined, when it gets its next trial task."
+    )
+    suspended_until: OptionalTime = Field(
+        description="The end of its suspension for a wrong result on an adaptive task."
+    )
     trusted: bool = Field(
         description="Whether adaptive tasks may accept its result without a second replica."
     )
-    credit: float
+    credit: float = Field(
+        description="The credit earned, in CPU seconds on a machine with benchmark 1."
+    )
     note: str = Field(description="Why it gets no work of this class, or only one task.")
 
 
@@ -452,7 +511,7 @@ class UserStorageOut(ApiDocument):
 
     user: str
     used: int = Field(description="The total.")
-    limit: int
+    limit: int = Field(description="The user's storage quota.")
     tasks: int = Field(description="Used by tasks and batches, including small inputs and results.")
     files: int = Field(
         description="Used by large inputs and results. Each counts once, however many tasks use it."
@@ -478,29 +537,35 @@ class ExecutorOut(ApiDocument):
     COMPUTED = frozenset({"isolation", "isolation_reason", "isolation_checks", "reliability"})
 
     name: str
-    state: str
+    state: str = Field(description="online, draining, quarantined or lost.")
     owner: str
     address: str
-    tags: list[str]
-    languages: dict[str, str]
+    tags: list[str] = Field(description="Capabilities that tasks can require, such as gpu.")
+    languages: dict[str, str] = Field(
+        description="The version of each installed toolchain, by language."
+    )
     os: str
     cpu: str
     cores: int
-    memory: int
-    slots: int
-    isolation: str
-    isolation_reason: str
-    isolation_checks: dict[str, str]
-    network: bool
+    memory: int = Field(description="In bytes.")
+    slots: int = Field(description="How many replicas it can run at once.")
+    isolation: str = Field(description="The isolation level of its sandboxes.")
+    isolation_reason: str = Field(description="Why the isolation level is not higher.")
+    isolation_checks: dict[str, str] = Field(
+        description="The result of each attack in the sandbox self-test: blocked, or why it was not run."
+    )
+    network: bool = Field(description="Whether it gives network access to tasks that request it.")
     public: bool = Field(
         description="Whether it is a volunteer's machine, which gets only public tasks."
     )
-    version: str
-    benchmark: float
-    credit: float
-    reliability: list[ReputationOut]
+    version: str = Field(description="Its version of Accord.")
+    benchmark: float = Field(description="The relative speed of one core. A typical core is 1.")
+    credit: float = Field(
+        description="The credit earned, in CPU seconds on a machine with benchmark 1."
+    )
+    reliability: list[ReputationOut] = Field(description="Its reputation for each task class.")
     registered: OptionalTime
-    last_report: OptionalTime
+    last_report: OptionalTime = Field(description="When it last reported to a judicator.")
 
 
 class JudicatorOut(ApiDocument):
@@ -510,9 +575,9 @@ class JudicatorOut(ApiDocument):
     COMPUTED = frozenset({"clock_offset", "disk_low"})
 
     name: str
-    version: str
+    version: str = Field(description="Its version of Accord.")
     leader: bool
-    now: OptionalTime
+    now: OptionalTime = Field(description="The current time by the store's clock.")
     address: str = Field(description="The address at which executors and gateways reach it.")
     term: int | None = Field(description="For the leader, the number of its term.")
     clock_offset: float = Field(
@@ -530,15 +595,17 @@ class JudicatorOut(ApiDocument):
 
 
 class StoreMemberOut(ApiDocument):
-    """A member of etcd, or of MongoDB's replica set."""
+    """An etcd or MongoDB member."""
 
     SOURCES = (ServerStatus,)
 
     kind: Literal["etcd", "mongodb"]
     name: str = Field(description="The name of its node.")
     address: str
-    state: str
-    healthy: bool
+    state: str = Field(
+        description="In etcd's or MongoDB's own terms, such as leader, primary or secondary."
+    )
+    healthy: bool = Field(description="Whether it responds and participates in the cluster.")
     voting: bool = Field(description="Whether it is a voting member.")
     leader: bool
     version: str
@@ -572,39 +639,55 @@ class BatchOut(ApiDocument):
     name: str
     user: str
     labels: dict[str, str]
-    source: BatchSource
+    source: BatchSource = Field(
+        description="How its tasks were submitted: list, stream or template."
+    )
     status: BatchStatus
-    done: bool
-    total: int
-    counts: dict[str, int]
-    to_generate: int
-    open: bool
-    cushion: int
+    done: bool = Field(description="Whether it has ended, successfully or not.")
+    total: int = Field(
+        description="The number of tasks that the template expands to, or that have been added so far."
+    )
+    counts: dict[str, int] = Field(description="The number of tasks, by status.")
+    to_generate: int = Field(
+        description="The number of tasks that have yet to be generated from the template."
+    )
+    open: bool = Field(description="Whether tasks can still be added.")
+    cushion: int = Field(description="How many unsent tasks are generated ahead from the template.")
     parameters: dict[str, dict[str, Any]] = Field(
         description="For each parameter: its list, its range, or the number of CSV rows."
     )
     """The values are typed Any because validating thousands of them for each listed batch is slow."""
-    template: dict[str, Any] | None
-    reduce: dict[str, Any] | None
-    reduce_task: str | None
-    reduce_status: str | None
-    omitted: int
-    interrupted: bool
-    rate: float
-    eta: float | None
-    explanation: str
+    template: dict[str, Any] | None = Field(
+        description="The task that is filled in with each combination of parameters."
+    )
+    reduce: dict[str, Any] | None = Field(
+        description="The task to run on the results once all tasks are done."
+    )
+    reduce_task: str | None = Field(description="The ID of the reduce task, once it is submitted.")
+    reduce_status: str | None = Field(description="The status of the reduce task. Null in lists.")
+    omitted: int = Field(
+        description="The number of results and files that did not fit in the reduce task's input."
+    )
+    interrupted: bool = Field(
+        description="Whether it was closed because its submission was interrupted."
+    )
+    rate: float = Field(description="Tasks finished per second, over the last minute.")
+    eta: float | None = Field(description="Estimated seconds until all tasks are done.")
+    explanation: str = Field(
+        description="A short explanation of the status and of what happens next."
+    )
     created: Time
-    closed: OptionalTime
+    closed: OptionalTime = Field(description="When it stopped accepting tasks.")
     done_time: OptionalTime
     cancel_requested_at: OptionalTime
-    links: dict[str, str]
+    links: dict[str, str] = Field(description="The URL paths of related resources.")
 
 
 class BatchPageOut(BaseModel):
     """One page of a list of batches."""
 
     items: list[BatchOut]
-    next: str | None
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
 
 
 # -- contents --------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ from accord.gateway.api.intake.task import SECRET_SAFE_FIELDS, TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
     idempotency_key_openapi,
-    pending_blobs,
+    new_pending_blobs,
     read_submission,
 )
 from accord.gateway.api.responses import (
@@ -208,7 +208,7 @@ def submit_deduplicated(caller: Caller, document: object) -> Task:
 
 def _task_parser(user: UserName) -> TaskParser:
     return TaskParser(
-        current_services().settings, pending_blobs(user), user, admin=current_caller().admin
+        current_services().settings, new_pending_blobs(user), user, admin=current_caller().admin
     )
 
 

@@ -375,7 +375,7 @@ def executor_action(name: str, action: str) -> PageResponse:
 
 @blueprint.get("/judicators")
 def judicators() -> PageResponse:
-    """Show the judicators, and in a cluster the members of MongoDB and etcd."""
+    """Show the judicators, and in a cluster the etcd and MongoDB members."""
     current_caller().require_machine_access()
     judicator = current_services().judicator
     servers = [StoreMemberOut.from_sources(node) for node in judicator.servers()]

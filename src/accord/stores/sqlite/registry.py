@@ -53,7 +53,7 @@ class StaticRegistry(Registry):
             self._term = term
             return term
 
-    def renew(self, name: str, term: int, ttl: float) -> bool:  # noqa: ARG002  # as above
+    def renew(self, name: str, term: int, ttl: float) -> bool:  # noqa: ARG002  # it never expires
         with self._lock:
             return name == self._leader_name and term == self._term
 

@@ -306,7 +306,7 @@ class PendingBlobs:
             self._sent.popitem(last=False)
 
 
-def pending_blobs(user: UserName) -> PendingBlobs:
+def new_pending_blobs(user: UserName) -> PendingBlobs:
     """Create the blob queue for tasks that the caller submits on behalf of ``user``."""
     services = current_services()
     return PendingBlobs(services.judicator, services.ids, user, admin=current_caller().admin)
