@@ -57,7 +57,7 @@ $(VENV)/.clients: $(GROUP)system
 	@! command -v npm >/dev/null || npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) piston-client@1.0.2
 	@touch $@
 
-run: $(RUN) ## Start the platform on this machine and run the examples on it
+run: $(RUN) ## Start a server on this machine and run the examples on it
 	@$(PY) examples/run.py
 
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox

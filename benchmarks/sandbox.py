@@ -35,11 +35,11 @@ def time_sandboxed_run(provider: LinuxSandboxProvider, user: str) -> list[float]
     output: list[bytes] = []
     command = Command(argv=ARGV, env={"PATH": "/usr/bin:/bin"}, limits=Limits())
     timestamps = [time.perf_counter()]
-    box = provider.open(0, DISK_BYTES, user=user)
+    sandbox = provider.open(0, DISK_BYTES, user=user)
     timestamps.append(time.perf_counter())
-    result = box.run(command, output.append, output.append, threading.Event())
+    result = sandbox.run(command, output.append, output.append, threading.Event())
     timestamps.append(time.perf_counter())
-    box.close()
+    sandbox.close()
     timestamps.append(time.perf_counter())
     assert (result.exit_code, output) == (0, [b"1\n"]), result
     return [after - before for before, after in itertools.pairwise(timestamps)]

@@ -1,4 +1,4 @@
-/* Makes processes until it is not allowed any more, then waits with them all: the platform must
+/* Makes processes until it is not allowed any more, then waits with them all: Accord must
    get rid of every one of them when the time is over. */
 #include <stdio.h>
 #include <unistd.h>

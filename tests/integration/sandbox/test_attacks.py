@@ -96,8 +96,8 @@ def _only_what_is_so(request):
 
 @pytest.fixture
 def sandbox(provider):
-    with open_sandbox(provider) as box:
-        yield box
+    with open_sandbox(provider) as sandbox:
+        yield sandbox
 
 
 # -- the self-test ---------------------------------------------------------------------------
@@ -177,8 +177,8 @@ def test_world_accessible_message_queue_is_unreachable(provider):
     try:
         control = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
         assert control.stdout == b"True\n"
-        with open_sandbox(provider) as box:
-            assert python(box, program).out == b"False\n"
+        with open_sandbox(provider) as sandbox:
+            assert python(sandbox, program).out == b"False\n"
     finally:
         libc.msgctl(queue, 0, None)
 
@@ -278,13 +278,13 @@ for _ in range(5):
 def test_files_with_extreme_timestamps_are_restored(provider):
     program = "import os; open('a', 'w'); os.utime('a', (0, 1 << 40)); os.utime('.', (0, -1 << 40))"
     with tempfile.TemporaryFile() as file:
-        with open_sandbox(provider) as box:
-            assert python(box, program).ran.exit_code == 0
-            file.writelines(box.save(10, MIB))
-        with open_sandbox(provider) as box:
+        with open_sandbox(provider) as sandbox:
+            assert python(sandbox, program).ran.exit_code == 0
+            file.writelines(sandbox.save(10, MIB))
+        with open_sandbox(provider) as sandbox:
             file.seek(0)
-            box.restore(file.fileno())
-            assert bash(box, "ls").out == b"a\n"
+            sandbox.restore(file.fileno())
+            assert bash(sandbox, "ls").out == b"a\n"
 
 
 # -- the host's files ------------------------------------------------------------------------
@@ -445,9 +445,9 @@ time.sleep(5)
 
 
 def test_dev_shm_files_count_as_memory(provider):
-    with open_sandbox(provider, 200 * MIB) as box:
+    with open_sandbox(provider, 200 * MIB) as sandbox:
         script = "head -c 150000000 /dev/zero > /dev/shm/x; sleep 5"
-        ran = bash(box, script, memory=64 * MIB, disk=200 * MIB, file=200 * MIB).ran
+        ran = bash(sandbox, script, memory=64 * MIB, disk=200 * MIB, file=200 * MIB).ran
     assert ran.limit == "memory", ran
 
 
@@ -504,11 +504,11 @@ def test_freshly_written_program_runs_during_concurrent_starts(provider):
     codes = []
 
     def work(slot):
-        box = provider.open(slot, MIB)
+        sandbox = provider.open(slot, MIB)
         for _ in range(10):
-            box.write("program", [program], 0o755)
-            codes.append(execute(box, "./program", disk=MIB).ran.exit_code)
-        box.close()
+            sandbox.write("program", [program], 0o755)
+            codes.append(execute(sandbox, "./program", disk=MIB).ran.exit_code)
+        sandbox.close()
 
     threads = [threading.Thread(target=work, args=(slot,)) for slot in (0, 1)]
     for thread in threads:

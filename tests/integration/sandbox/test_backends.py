@@ -155,13 +155,13 @@ for _ in range(1500): os.mkdir("d"); os.chdir("d")
 os.chdir(os.environ["HOME"]); os.mkdir("shut"); open("shut/x", "w"); os.chmod("shut", 0); os.chmod(".", 0)
 """
     try:
-        with open_sandbox(provider) as box:
-            python(box, deep)
-            bash(box, "setsid sleep 100 & echo")
+        with open_sandbox(provider) as sandbox:
+            python(sandbox, deep)
+            bash(sandbox, "setsid sleep 100 & echo")
         assert list(scratch.iterdir()) == []
-        box = provider.open(0, DISK_BYTES)
-        box.kill()
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES)
+        sandbox.kill()
+        sandbox.close()
         assert list(scratch.iterdir()) == []
     finally:
         provider.close()
@@ -219,9 +219,9 @@ def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
 def test_landlock_mount_cannot_have_a_different_target(tmp_path):
     provider = make_provider(backend="landlock")
     try:
-        box = provider.open(0, DISK_BYTES, [Mount(source="/var/lib")])
-        assert bash(box, "ls /var/lib | wc -l; ls /var/log").out not in (b"", b"0\n")
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES, [Mount(source="/var/lib")])
+        assert bash(sandbox, "ls /var/lib | wc -l; ls /var/log").out not in (b"", b"0\n")
+        sandbox.close()
         with pytest.raises(SandboxError, match="Leave its target empty"):
             provider.open(0, DISK_BYTES, [Mount(source="/var/lib", target="/opt/x")])
     finally:
@@ -240,8 +240,8 @@ mkdir d; python3 -c 'import os; os.rename("a", "d/a"); os.rename("d/a", os.envir
 chmod 600 out; chmod 755 $HOME/..; touch -d 2001-02-03 $HOME/.. ; chmod 1 nothing
 """
     try:
-        with open_sandbox(provider) as box:
-            ran = bash(box, script)
+        with open_sandbox(provider) as sandbox:
+            ran = bash(sandbox, script)
     finally:
         provider.close()
     assert ran.out == b"755 7\n"
@@ -262,8 +262,8 @@ print(oct(os.stat("a").st_mode))
 """
     provider = make_provider(backend="landlock")
     try:
-        with open_sandbox(provider) as box:
-            assert python(box, program).out.split() == [b"-1", b"14", b"0o100711"]
+        with open_sandbox(provider) as sandbox:
+            assert python(sandbox, program).out.split() == [b"-1", b"14", b"0o100711"]
     finally:
         provider.close()
 
@@ -285,8 +285,8 @@ for number in range(1000000): os.close(os.open(str(number), os.O_CREAT))
 """
     provider = make_provider(backend=backend)
     try:
-        with open_sandbox(provider, 4 * MIB) as box:
-            ran = python(box, program, disk=4 * MIB).ran
+        with open_sandbox(provider, 4 * MIB) as sandbox:
+            ran = python(sandbox, program, disk=4 * MIB).ran
             assert ran.limit == "disk", ran
     finally:
         provider.close()

@@ -47,7 +47,7 @@ def provider():
     provider.close()
 
 
-def run_main(box, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
+def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
     """Run ``python3 main.py``; return its result, stdout and stderr, with memory addresses masked."""
     out, err = bytearray(), bytearray()
     with _readable(stdin) as fd:
@@ -58,7 +58,7 @@ def run_main(box, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
             stdin=fd,
             **more,
         )
-        ran = box.run(command, out.extend, err.extend, threading.Event())
+        ran = sandbox.run(command, out.extend, err.extend, threading.Event())
     streams = [re.sub(r"0x[0-9a-f]+", "0x", text.decode("latin-1")) for text in (out, err)]
     return ran, *streams
 
@@ -101,10 +101,10 @@ def test_forked_program_behaves_the_same_with_a_preloaded_module(what, provider)
     """The module imports threading and random, like numpy, which may not be installed."""
     outcomes = []
     for own in (True, False):
-        box = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
-        box.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[what]}".encode()])
-        ran, *output = run_main(box, fresh_interpreter=own)
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
+        sandbox.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[what]}".encode()])
+        ran, *output = run_main(sandbox, fresh_interpreter=own)
+        sandbox.close()
         outcomes.append((ran.exit_code, ran.signal, *output))
     assert outcomes[1] == outcomes[0]
 
@@ -167,39 +167,39 @@ for fd in range(3, 50):
     try: os.write(fd, said)
     except OSError: pass
 """
-    box = provider.open(0, DISK_BYTES, user="ann")
-    box.write("main.py", [program.encode()])
+    sandbox = provider.open(0, DISK_BYTES, user="ann")
+    sandbox.write("main.py", [program.encode()])
     uid = provider._uid_for_slot(0)  # only this uid may change the limit
-    argv = ["/usr/bin/prlimit", f"--pid={box.init_pid}", "--nproc=1:1"]
+    argv = ["/usr/bin/prlimit", f"--pid={sandbox.init_pid}", "--nproc=1:1"]
     subprocess.run(
         argv, check=True, user=uid, group=uid, extra_groups=[] if os.geteuid() == 0 else None
     )
     with pytest.raises(SandboxError, match="init exited"):
-        run_main(box)
-    box.close()
+        run_main(sandbox)
+    sandbox.close()
 
 
 def test_normal_exit_skips_copy_on_write_teardown(provider):
     def faults(program):
-        box = provider.open(0, DISK_BYTES, user="ann")
-        box.write("main.py", [program])
-        counts = Path(f"/proc/{box.init_pid}/stat")
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
+        sandbox.write("main.py", [program])
+        counts = Path(f"/proc/{sandbox.init_pid}/stat")
         before = int(counts.read_text().split()[10])  # of its children
-        run_main(box)
+        run_main(sandbox)
         after = int(counts.read_text().split()[10])
-        box.close()
+        sandbox.close()
         return after - before
 
     assert faults(b"pass") < 0.9 * faults(b"raise SystemExit")
 
 
 def test_a_file_is_written_without_a_fork(provider):
-    box = provider.open(0, DISK_BYTES, user="ann")
-    box.write("main.py", [b"import os; print(os.getpid())"])
-    before = int(run_main(box)[1])
-    box.write("other", [b"x" * 200_000])
-    assert int(run_main(box)[1]) == before + 1
-    box.close()
+    sandbox = provider.open(0, DISK_BYTES, user="ann")
+    sandbox.write("main.py", [b"import os; print(os.getpid())"])
+    before = int(run_main(sandbox)[1])
+    sandbox.write("other", [b"x" * 200_000])
+    assert int(run_main(sandbox)[1]) == before + 1
+    sandbox.close()
 
 
 def test_arguments_can_be_long(provider):
@@ -213,11 +213,11 @@ def test_no_task_data_remains_in_the_next_tasks_memory(provider):
     secret = "hidden" * 20
     program = f"import os; print(len('{secret}'), os.environ['SECRET'])"
     for own in (True, False):
-        box = provider.open(0, DISK_BYTES, user="ann")
-        box.write("main.py", [program.encode()])
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
+        sandbox.write("main.py", [program.encode()])
         for env in ({"SECRET": secret}, {"SECRET": secret, "LANG": "C"}):
-            assert secret in run_main(box, env=env, fresh_interpreter=own)[1]
-        box.close()
+            assert secret in run_main(sandbox, env=env, fresh_interpreter=own)[1]
+        sandbox.close()
     scanner = """
 import re
 found = reading = 0
@@ -231,10 +231,10 @@ with open("/proc/self/mem", "rb", 0) as memory:
             reading += data.count(b"usercustomize")
 print(found, reading > 0)
 """
-    box = provider.open(0, DISK_BYTES, user="ann")
-    box.write("main.py", [scanner.encode()])
-    _, out, err = run_main(box)
-    box.close()
+    sandbox = provider.open(0, DISK_BYTES, user="ann")
+    sandbox.write("main.py", [scanner.encode()])
+    _, out, err = run_main(sandbox)
+    sandbox.close()
     assert provider._pool.reuse_count
     assert (out, err) == ("0 True\n", "")
 
@@ -243,10 +243,10 @@ def test_module_can_be_preloaded(provider):
     program = "import sys; print('decimal' in sys.modules); import random; print(random.random())"
     outcomes = []
     for preloads in ("decimal", "", "no_such_module"):
-        box = provider.open(0, DISK_BYTES, user="ann", preload_module=preloads)
-        box.write("main.py", [program.encode()])
-        outcomes += [run_main(box)[1].split() for _ in range(2)]
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module=preloads)
+        sandbox.write("main.py", [program.encode()])
+        outcomes += [run_main(sandbox)[1].split() for _ in range(2)]
+        sandbox.close()
     assert [preloaded for preloaded, _ in outcomes] == ["True"] * 2 + ["False"] * 4
     assert len({number for _, number in outcomes}) == 6  # random numbers do not repeat
 
@@ -254,19 +254,19 @@ def test_module_can_be_preloaded(provider):
 def test_inherited_memory_of_a_fork_is_counted(provider):
     peaks = []
     for own in (True, False):
-        box = provider.open(0, DISK_BYTES, user="ann", preload_module="asyncio")
-        box.write("main.py", [b"import asyncio"])
-        peaks.append(run_main(box, fresh_interpreter=own)[0].peak_memory)
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="asyncio")
+        sandbox.write("main.py", [b"import asyncio"])
+        peaks.append(run_main(sandbox, fresh_interpreter=own)[0].peak_memory)
+        sandbox.close()
     assert peaks[0] * 0.7 < peaks[1] < peaks[0] * 1.7
 
 
 def test_fresh_interpreter_has_its_own_hash_seed(provider):
-    box = provider.open(0, DISK_BYTES, user="ann")
-    box.write("main.py", [b"print(hash('a'))"])
-    forks = {run_main(box)[1] for _ in range(2)}
-    others = {run_main(box, fresh_interpreter=True)[1] for _ in range(2)}
-    box.close()
+    sandbox = provider.open(0, DISK_BYTES, user="ann")
+    sandbox.write("main.py", [b"print(hash('a'))"])
+    forks = {run_main(sandbox)[1] for _ in range(2)}
+    others = {run_main(sandbox, fresh_interpreter=True)[1] for _ in range(2)}
+    sandbox.close()
     assert (len(forks), len(others)) == (1, 2)
 
 
@@ -278,14 +278,14 @@ def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
     where = "assert 'ACCORD_LINE' in open('/proc/self/environ').read()\n"
     source = test._source.replace(first, first + where).encode()
 
-    def as_fork(box, command, *more):
-        box.write("main.py", [source])
+    def as_fork(sandbox, command, *more):
+        sandbox.write("main.py", [source])
         argv = ("python3", "main.py", *command.argv[4:])
-        return usual(box, msgspec.structs.replace(command, argv=argv, env=sandbox_env()), *more)
+        return usual(sandbox, msgspec.structs.replace(command, argv=argv, env=sandbox_env()), *more)
 
     monkeypatch.setattr(LinuxSandbox, "run", as_fork)
-    with open_sandbox(provider) as box:
-        checks = test.run(box)
+    with open_sandbox(provider) as sandbox:
+        checks = test.run(sandbox)
     allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
     assert {name for name, result in checks.items() if result == "blocked"} >= allowed, checks
 

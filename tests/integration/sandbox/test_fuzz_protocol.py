@@ -135,15 +135,15 @@ def serve_fuzzed_responses(seed: int, liar: FakeInit, fds: tuple[int, ...]) -> N
         return
 
 
-def sandbox_operations(box: Sandbox) -> Iterator[Callable[[], Any]]:
+def sandbox_operations(sandbox: Sandbox) -> Iterator[Callable[[], Any]]:
     """Yield the operations that an executor performs on a sandbox."""
     command = Command(argv=("true",), env={}, limits=Limits(wall=0.3))
-    yield lambda: box.write("a", [b"x" * 100])
-    yield lambda: box.unpack([make_zip({"a": b"x"})])
-    yield lambda: box.run(command, lambda _: None, lambda _: None, threading.Event())
+    yield lambda: sandbox.write("a", [b"x" * 100])
+    yield lambda: sandbox.unpack([make_zip({"a": b"x"})])
+    yield lambda: sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
     yield lambda: [
         b"".join(item.chunks) if isinstance(item, OutputFile) else item
-        for item in box.collect(["**"], 10, 1000)
+        for item in sandbox.collect(["**"], 10, 1000)
     ]
 
 
@@ -329,10 +329,10 @@ sys.stdout.write(f"{reached} {len(os.listdir('/proc/self/fd')) - 1}")
 
 
 def test_program_can_reach_only_its_standard_streams(provider):
-    with open_sandbox(provider) as box:
-        outcome = python(box, DESCRIPTOR_HUNT)
+    with open_sandbox(provider) as sandbox:
+        outcome = python(sandbox, DESCRIPTOR_HUNT)
         assert outcome.out == b"0 3", outcome.err
-        assert bash(box, "echo well; exit 3").ran.exit_code == 3
+        assert bash(sandbox, "echo well; exit 3").ran.exit_code == 3
 
 
 STREAM_ABUSES = {
@@ -350,10 +350,10 @@ STREAM_ABUSES = {
 
 @pytest.mark.parametrize("what", STREAM_ABUSES)
 def test_abusing_standard_streams_does_not_break_the_sandbox(what, provider):
-    with open_sandbox(provider) as box:
-        ran = bash(box, STREAM_ABUSES[what], stdin=b"input\n" * 1000).ran
+    with open_sandbox(provider) as sandbox:
+        ran = bash(sandbox, STREAM_ABUSES[what], stdin=b"input\n" * 1000).ran
         assert (ran.exit_code, ran.limit) == (0, None)
-        assert bash(box, "echo well").out == b"well\n"
+        assert bash(sandbox, "echo well").out == b"well\n"
 
 
 # -- the two ways in which an init starts programs -------------------------------------------
@@ -394,7 +394,7 @@ def test_native_and_fork_launchers_start_commands_identically(provider, by_fork)
     with open_sandbox(provider) as one, open_sandbox(by_fork) as other:
         for _ in range(50):
             argv, env = a_command(rng)
-            first, second = (execute(box, *argv, env=env) for box in (one, other))
+            first, second = (execute(sandbox, *argv, env=env) for sandbox in (one, other))
             assert first.out == second.out, (argv, env)
             assert (first.ran.exit_code, first.err) == (second.ran.exit_code, second.err), argv
 

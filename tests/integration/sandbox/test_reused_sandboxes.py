@@ -143,16 +143,16 @@ libc = ctypes.CDLL('librt.so.1')
 """
 
 
-def probe_state(box):
-    outcome = python(box, STATE_PROBE)
+def probe_state(sandbox):
+    outcome = python(sandbox, STATE_PROBE)
     assert outcome.ran.exit_code == 0 or outcome.err, outcome
     return outcome.out or outcome.err
 
 
 @pytest.fixture(scope="module")
 def as_new(provider):
-    with open_sandbox(provider) as box:
-        return probe_state(box)
+    with open_sandbox(provider) as sandbox:
+        return probe_state(sandbox)
 
 
 @pytest.mark.parametrize("what", LEFTOVERS)
@@ -161,19 +161,19 @@ def test_leftover_is_visible_without_the_wipe(what, provider, as_new):
         pytest.skip(
             "without cgroups the seccomp filter refuses to create it, so nothing can be left"
         )
-    with open_sandbox(provider) as box:
-        ran = python(box, PREFIX + LEFTOVERS[what])
+    with open_sandbox(provider) as sandbox:
+        ran = python(sandbox, PREFIX + LEFTOVERS[what])
         assert ran.ran.exit_code == 0, ran.err
-        assert probe_state(box) != as_new
+        assert probe_state(sandbox) != as_new
 
 
 @pytest.mark.parametrize("what", LEFTOVERS)
 def test_leftover_is_invisible_to_the_next_task(what, provider, as_new):
     reused = SingleUserProvider(provider)
-    with open_sandbox(reused) as box:
-        python(box, PREFIX + LEFTOVERS[what], last=True)
-    with open_sandbox(reused) as box:
-        assert probe_state(box) == as_new
+    with open_sandbox(reused) as sandbox:
+        python(sandbox, PREFIX + LEFTOVERS[what], last=True)
+    with open_sandbox(reused) as sandbox:
+        assert probe_state(sandbox) == as_new
 
 
 PROCESSES = {
@@ -196,10 +196,10 @@ PROCESSES = {
 def test_no_process_or_process_state_survives(what, provider, as_new):
     program = PREFIX + "import signal, threading, time\n" + PROCESSES[what]
     reused = SingleUserProvider(provider)
-    with open_sandbox(reused) as box:
-        python(box, program, last=True)
-    with open_sandbox(reused) as box:
-        assert probe_state(box) == as_new
+    with open_sandbox(reused) as sandbox:
+        python(sandbox, program, last=True)
+    with open_sandbox(reused) as sandbox:
+        assert probe_state(sandbox) == as_new
 
 
 def test_program_cannot_alter_limits_or_devices_of_the_next(provider, as_new):
@@ -220,13 +220,16 @@ for path in ("oom_score_adj", "autogroup", "timerslack_ns", "coredump_filter", "
     except OSError: pass
 """
     reused = SingleUserProvider(provider)
-    with open_sandbox(reused) as box:
-        python(box, program)
-    with open_sandbox(reused) as box:
-        assert probe_state(box) == as_new
-        assert bash(box, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out == b"ok\n"
+    with open_sandbox(reused) as sandbox:
+        python(sandbox, program)
+    with open_sandbox(reused) as sandbox:
+        assert probe_state(sandbox) == as_new
+        assert (
+            bash(sandbox, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out
+            == b"ok\n"
+        )
         terminal = "import os, pty; print(pty.spawn(['echo', 'hello']))"
-        assert python(box, terminal).out == b"hello\r\n0\n"
+        assert python(sandbox, terminal).out == b"hello\r\n0\n"
 
 
 # -- files reused for the next test case -----------------------------------------------------
@@ -282,24 +285,24 @@ def any_kind(provider):
 @pytest.mark.parametrize("what", CHANGES)
 def test_next_case_sees_unmodified_files(what, any_kind, tmp_path):
     saved = tmp_path / "saved"
-    with open_sandbox(any_kind) as box:
-        bash(box, "mkdir lib; echo -n text > main; echo -n part > lib/part; ln -s main link")
-        saved.write_bytes(b"".join(box.save(10, MIB)))
+    with open_sandbox(any_kind) as sandbox:
+        bash(sandbox, "mkdir lib; echo -n text > main; echo -n part > lib/part; ln -s main link")
+        saved.write_bytes(b"".join(sandbox.save(10, MIB)))
     outputs = []
     for program in ("", PREFIX + "import mmap\n" + CHANGES[what], ""):
         with saved.open("rb") as file:
-            box = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
-        outputs.append(python(box, FILES + program, last=True).out)
-        box.close()
+            sandbox = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+        outputs.append(python(sandbox, FILES + program, last=True).out)
+        sandbox.close()
     assert outputs[0].count(b"\n") >= 8, outputs
     assert outputs[0] == outputs[2]
 
 
 def test_directory_offsets_do_not_leak_files_of_another_case(provider, tmp_path):
     saved = tmp_path / "saved"
-    with open_sandbox(provider) as box:
-        bash(box, "mkdir lib; touch lib/a")
-        saved.write_bytes(b"".join(box.save(10, MIB)))
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "mkdir lib; touch lib/a")
+        saved.write_bytes(b"".join(sandbox.save(10, MIB)))
     probe = """
 import ctypes, os
 libc = ctypes.CDLL(None)
@@ -314,17 +317,17 @@ while libc.readdir(folder):
     outputs = []
     for program in (probe, f"import os; {makes}", probe):
         with saved.open("rb") as file:
-            box = provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
-        outputs.append(python(box, program, last=True).out)
-        box.close()
+            sandbox = provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+        outputs.append(python(sandbox, program, last=True).out)
+        sandbox.close()
     assert outputs[0] == outputs[2] != b""
 
 
 def test_untouched_files_are_not_copied_again(any_kind, tmp_path, monkeypatch):
     saved = tmp_path / "saved"
-    with open_sandbox(any_kind) as box:
-        bash(box, "echo text > main")
-        saved.write_bytes(b"".join(box.save(10, MIB)))
+    with open_sandbox(any_kind) as sandbox:
+        bash(sandbox, "echo text > main")
+        saved.write_bytes(b"".join(sandbox.save(10, MIB)))
     copies: list[None] = []
     restore = LinuxSandbox.restore
     monkeypatch.setattr(LinuxSandbox, "restore", lambda *a: copies.append(restore(*a)))
@@ -336,12 +339,12 @@ def test_untouched_files_are_not_copied_again(any_kind, tmp_path, monkeypatch):
         ("", 2),
     ):
         with saved.open("rb") as file:
-            box = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
-        bash(box, script, last=True)
-        box.close()
+            sandbox = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+        bash(sandbox, script, last=True)
+        sandbox.close()
         assert len(copies) == copied
-    with open_sandbox(SingleUserProvider(any_kind)) as box:
-        assert bash(box, "ls").out == b""
+    with open_sandbox(SingleUserProvider(any_kind)) as sandbox:
+        assert bash(sandbox, "ls").out == b""
 
 
 # -- when a sandbox is not reused ------------------------------------------------------------
@@ -368,9 +371,9 @@ def test_last_program_without_directories_needs_no_separate_wipe(own, monkeypatc
     if shutil.which("cc") is None:
         skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     monkeypatch.setattr(RunningSandbox, "_request_wipe", lambda _: False)
-    first, second = consecutive_init_pids(own, lambda box: execute(box, "echo", last=True))
+    first, second = consecutive_init_pids(own, lambda sandbox: execute(sandbox, "echo", last=True))
     assert first == second
-    first, second = consecutive_init_pids(own, lambda box: bash(box, "mkdir x", last=True))
+    first, second = consecutive_init_pids(own, lambda sandbox: bash(sandbox, "mkdir x", last=True))
     assert first != second
 
 
@@ -393,9 +396,9 @@ def test_sandbox_is_not_reused_with_different_options(other, own):
 def test_sandbox_without_user_is_not_reused(own):
     pids = []
     for _ in range(2):
-        box = own.open(0, DISK_BYTES)
-        pids.append(box._started.pid)
-        box.close()
+        sandbox = own.open(0, DISK_BYTES)
+        pids.append(sandbox._started.pid)
+        sandbox.close()
     assert pids[0] != pids[1]
 
 
@@ -408,14 +411,14 @@ def test_replaced_mount_prevents_reuse(own, tmp_path):
         folder.mkdir()
         tmp_path.chmod(0o755)
         (folder / "text").write_text(text)
-        box = own.open(0, DISK_BYTES, [Mount(source=str(folder), target="/opt/t")], user=USER)
-        outputs.append(bash(box, "cat /opt/t/text").out)
-        box.close()
+        sandbox = own.open(0, DISK_BYTES, [Mount(source=str(folder), target="/opt/t")], user=USER)
+        outputs.append(bash(sandbox, "cat /opt/t/text").out)
+        sandbox.close()
     assert outputs == [b"before", b"after"]
 
 
 def test_killed_sandbox_is_not_reused(own):
-    first, second = consecutive_init_pids(own, lambda box: box.kill())
+    first, second = consecutive_init_pids(own, lambda sandbox: sandbox.kill())
     assert first != second
 
 
@@ -423,17 +426,17 @@ def test_sandbox_whose_output_sink_failed_is_not_reused(own):
     def fail(data):
         raise ValueError(data)
 
-    def run(box):
+    def run(sandbox):
         with pytest.raises(ValueError, match="x"):
-            execute_into(box, fail)
+            execute_into(sandbox, fail)
 
     first, second = consecutive_init_pids(own, run)
     assert first != second
 
 
-def execute_into(box, sink):
+def execute_into(sandbox, sink):
     command = Command(argv=("echo", "x"), env={"PATH": PATH}, limits=LIMITS)
-    return box.run(command, sink, sink, threading.Event())
+    return sandbox.run(command, sink, sink, threading.Event())
 
 
 @pytest.mark.parametrize("what", sorted(FORCES_DISCARD - {"very many files"}))
@@ -442,16 +445,22 @@ def test_sandbox_that_cannot_be_wiped_is_discarded(what, own):
         pytest.skip(
             "without cgroups the seccomp filter refuses to create it, so nothing can be left"
         )
-    first, second = consecutive_init_pids(own, lambda box: python(box, PREFIX + LEFTOVERS[what]))
+    first, second = consecutive_init_pids(
+        own, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[what])
+    )
     assert first != second
 
 
 def test_sandbox_with_slow_wipe_is_discarded():
     provider = make_provider(wipe_timeout=0)
     try:
-        first, second = consecutive_init_pids(provider, lambda box: bash(box, "touch {1..50}"))
+        first, second = consecutive_init_pids(
+            provider, lambda sandbox: bash(sandbox, "touch {1..50}")
+        )
         assert first == second  # too few to trigger a deadline check
-        first, second = consecutive_init_pids(provider, lambda box: bash(box, "touch {1..500}"))
+        first, second = consecutive_init_pids(
+            provider, lambda sandbox: bash(sandbox, "touch {1..500}")
+        )
         assert first != second
     finally:
         provider.close()
@@ -460,32 +469,32 @@ def test_sandbox_with_slow_wipe_is_discarded():
 @pytest.mark.parametrize("what", [what for what in LEFTOVERS if what not in FORCES_DISCARD])
 def test_wipeable_sandbox_is_reused(what, provider):
     first, second = consecutive_init_pids(
-        provider, lambda box: python(box, PREFIX + LEFTOVERS[what])
+        provider, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[what])
     )
     assert first == second
 
 
 def test_deleted_but_open_file_prevents_reuse(own):
-    box = own.open(0, DISK_BYTES, user=USER)
-    bash(box, "echo secret > hidden")
-    files = box.collect(["hidden"], 1, 100)
+    sandbox = own.open(0, DISK_BYTES, user=USER)
+    bash(sandbox, "echo secret > hidden")
+    files = sandbox.collect(["hidden"], 1, 100)
     next(files)  # whose descriptor keeps the file
-    pid = box._started.pid
-    box.close()
+    pid = sandbox._started.pid
+    sandbox.close()
     files.close()
-    box = own.open(0, DISK_BYTES, user=USER)
-    assert box._started.pid != pid
-    box.close()
+    sandbox = own.open(0, DISK_BYTES, user=USER)
+    assert sandbox._started.pid != pid
+    sandbox.close()
 
 
 def test_init_claim_of_a_clean_sandbox_is_verified(own, monkeypatch):
-    box = own.open(0, DISK_BYTES, user=USER)
-    monkeypatch.setattr(box._running, "_empty_usage", [(0, 0)] * 3)
-    pid = box._started.pid
-    box.close()
-    box = own.open(0, DISK_BYTES, user=USER)
-    assert box._started.pid != pid
-    box.close()
+    sandbox = own.open(0, DISK_BYTES, user=USER)
+    monkeypatch.setattr(sandbox._running, "_empty_usage", [(0, 0)] * 3)
+    pid = sandbox._started.pid
+    sandbox.close()
+    sandbox = own.open(0, DISK_BYTES, user=USER)
+    assert sandbox._started.pid != pid
+    sandbox.close()
 
 
 def test_killing_a_closed_sandbox_does_not_affect_the_next_task(own):
@@ -499,7 +508,7 @@ def test_killing_a_closed_sandbox_does_not_affect_the_next_task(own):
 
 
 def test_sandbox_is_reused_after_a_timeout(own):
-    first, second = consecutive_init_pids(own, lambda box: bash(box, "sleep 60", wall=0.1))
+    first, second = consecutive_init_pids(own, lambda sandbox: bash(sandbox, "sleep 60", wall=0.1))
     assert first == second
 
 
@@ -517,10 +526,10 @@ def wait_for_spare(sandbox, slot=0):
 def test_a_spare_is_made_for_the_next_user(own):
     own.open(0, DISK_BYTES, user=USER).close()
     spare = wait_for_spare(own)
-    box = own.open(0, DISK_BYTES, user="bob")
-    assert box._running is spare
-    assert probe_state(box)
-    box.close()
+    sandbox = own.open(0, DISK_BYTES, user="bob")
+    assert sandbox._running is spare
+    assert probe_state(sandbox)
+    sandbox.close()
     assert wait_for_spare(own) is not spare
 
 
@@ -528,10 +537,10 @@ def test_idle_sandboxes_are_closed():
     provider = make_provider()
     provider._pool._idle_ttl = 0.2
     try:
-        box = provider.open(0, DISK_BYTES, user=USER)
-        pidfd = os.dup(box._started.pidfd)
+        sandbox = provider.open(0, DISK_BYTES, user=USER)
+        pidfd = os.dup(sandbox._started.pidfd)
         spare = os.dup(wait_for_spare(provider).started.pidfd)
-        box.close()
+        sandbox.close()
         assert wait_for_exit(pidfd, 10.0)
         assert wait_for_exit(spare, 10.0)
         os.close(pidfd)
@@ -544,15 +553,15 @@ def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     provider = make_provider()
     try:
-        with open_sandbox(SingleUserProvider(provider, USER)) as box:
-            bash(box, "sleep 0.1")  # long enough for a sample, which opens its files
+        with open_sandbox(SingleUserProvider(provider, USER)) as sandbox:
+            bash(sandbox, "sleep 0.1")  # long enough for a sample, which opens its files
         wait_for_spare(provider)
         before = leakable_resources(provider)
         for number in range(40):
-            box = provider.open(0, DISK_BYTES, user=USER)
-            box.write("a", [b"x"])
-            bash(box, "setsid sleep 60 & echo up > b" if number % 2 else "true")
-            box.close()
+            sandbox = provider.open(0, DISK_BYTES, user=USER)
+            sandbox.write("a", [b"x"])
+            bash(sandbox, "setsid sleep 60 & echo up > b" if number % 2 else "true")
+            sandbox.close()
         # A fork of the init may be about to end.
         poll_until(lambda: leakable_resources(provider) == before)
     finally:
@@ -588,9 +597,9 @@ def test_failure_to_create_a_spare_does_not_fail_the_task(own, monkeypatch):
     monkeypatch.setattr(own._backends.launcher, "start", fail)
     own.open(0, DISK_BYTES, user="bob").close()
     assert failed.wait(10.0)
-    box = own.open(0, DISK_BYTES, user="eve")
-    assert execute(box, "echo", "runs").out == b"runs\n"
-    box.close()
+    sandbox = own.open(0, DISK_BYTES, user="eve")
+    assert execute(sandbox, "echo", "runs").out == b"runs\n"
+    sandbox.close()
     assert own._pool._worker.is_alive()
 
 
@@ -609,8 +618,8 @@ def test_program_waits_until_attached_to_its_meter(own, monkeypatch):
     monkeypatch.setattr(procfs._ProcMeter, "attach", attach)
     try:
         for _ in range(2):
-            with open_sandbox(SingleUserProvider(provider)) as box:
-                assert execute(box, "echo", "runs").out == b"runs\n"
+            with open_sandbox(SingleUserProvider(provider)) as sandbox:
+                assert execute(sandbox, "echo", "runs").out == b"runs\n"
     finally:
         provider.close()
     assert attached[-2:] == [True, True]
@@ -636,8 +645,8 @@ def test_native_library_is_read_only():
 
 def test_exception_recorder_is_precompiled(provider):
     env = {"PATH": "/usr/bin:/bin", "PYTHONPATH": provider.recorder_dir}
-    with open_sandbox(provider) as box:
-        ran = execute(box, "python3", "-v", "-c", "1 / 0", env=env, recorded=True)
+    with open_sandbox(provider) as sandbox:
+        ran = execute(sandbox, "python3", "-v", "-c", "1 / 0", env=env, recorded=True)
     for name in ("usercustomize", "accord_exception"):
         assert f"code object from '{provider.recorder_dir}/__pycache__/{name}".encode() in ran.err
 
@@ -648,19 +657,19 @@ import os
 print(len(os.listdir("/proc/self/fd")))
 print(os.getsid(0) == os.getpid(), os.getppid())
 """
-    with open_sandbox(SingleUserProvider(provider)) as box:
-        out = execute(box, "python3", "-c", program).out.decode().splitlines()
-        lists = execute(box, "grep", "Sig[IB]", "/proc/self/status").out
+    with open_sandbox(SingleUserProvider(provider)) as sandbox:
+        out = execute(sandbox, "python3", "-c", program).out.decode().splitlines()
+        lists = execute(sandbox, "grep", "Sig[IB]", "/proc/self/status").out
     assert out == ["4", "True 1"]
     assert lists == b"SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n"
 
 
 def test_oversized_arguments_are_reported(provider):
-    with open_sandbox(SingleUserProvider(provider)) as box:
-        ran = execute(box, "echo", "x" * (1 << 18))
+    with open_sandbox(SingleUserProvider(provider)) as sandbox:
+        ran = execute(sandbox, "echo", "x" * (1 << 18))
         assert ran.ran.exit_code == 126
         assert b"Argument list too long" in ran.err
-        assert execute(box, "echo", "usable").out == b"usable\n"
+        assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
 def test_oom_killed_init_is_a_memory_limit(own, monkeypatch):
@@ -668,10 +677,10 @@ def test_oom_killed_init_is_a_memory_limit(own, monkeypatch):
     total = UsageTotal(
         cpu=0.1, peak_memory=MIB, processes=1, out_of_memory=True, hit_process_limit=False
     )
-    box = own.open(0, DISK_BYTES, user=USER)
-    meter = type(box._running.account.create_meter(LIMITS))
+    sandbox = own.open(0, DISK_BYTES, user=USER)
+    meter = type(sandbox._running.account.create_meter(LIMITS))
     monkeypatch.setattr(meter, "finish", lambda _: total)
     command = Command(argv=("bash", "-c", "echo; sleep 60"), env={"PATH": PATH}, limits=LIMITS)
-    ran = box.run(command, lambda _: box._running.kill(), lambda _: None, threading.Event())
+    ran = sandbox.run(command, lambda _: sandbox._running.kill(), lambda _: None, threading.Event())
     assert (ran.limit, ran.signal, ran.killed) == ("memory", 9, False)
-    box.close()
+    sandbox.close()

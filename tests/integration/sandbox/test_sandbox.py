@@ -87,9 +87,9 @@ def test_bubblewrap_may_be_in_a_private_directory(private_directory):
         subprocess.run(["chmod", "-R", "go=", str(private_directory)], check=True)
     provider = make_provider(bwrap=str(program))
     try:
-        with open_sandbox(provider) as box:
-            assert execute(box, "echo", "runs").out == b"runs\n"
-            assert execute(box, "ls", str(private_directory)).ran.exit_code != 0
+        with open_sandbox(provider) as sandbox:
+            assert execute(sandbox, "echo", "runs").out == b"runs\n"
+            assert execute(sandbox, "ls", str(private_directory)).ran.exit_code != 0
     finally:
         provider.close()
 
@@ -100,11 +100,11 @@ def test_the_umask_of_the_executor_does_not_matter(private_directory):
     try:
         provider = make_provider()
         try:
-            box = provider.open(0, MIB, [Mount(source=str(private_directory / "tools"))])
+            sandbox = provider.open(0, MIB, [Mount(source=str(private_directory / "tools"))])
             assert bash(
-                box, f"touch x; ls {private_directory}; umask; stat -c %a x", disk=MIB
+                sandbox, f"touch x; ls {private_directory}; umask; stat -c %a x", disk=MIB
             ).out == (b"tools\n0022\n644\n")
-            box.close()
+            sandbox.close()
         finally:
             provider.close()
     finally:
@@ -120,14 +120,16 @@ def test_mount_source_may_be_in_a_private_directory(private_directory, any_sandb
         Mount(source=str(private_directory / "tools")),
         Mount(source=str(private_directory / "tools" / "hello"), target="/opt/hello"),
     ]
-    box = any_sandbox.open(0, MIB, mounts)
+    sandbox = any_sandbox.open(0, MIB, mounts)
     try:
-        assert execute(box, str(private_directory / "tools" / "hello"), disk=MIB).out == b"hello\n"
-        assert execute(box, "/opt/hello", disk=MIB).out == b"hello\n"
-        assert bash(box, f"ls {private_directory}", disk=MIB).out == b"tools\n"
-        assert bash(box, f"echo x > {private_directory}/tools/new", disk=MIB).ran.exit_code != 0
+        assert (
+            execute(sandbox, str(private_directory / "tools" / "hello"), disk=MIB).out == b"hello\n"
+        )
+        assert execute(sandbox, "/opt/hello", disk=MIB).out == b"hello\n"
+        assert bash(sandbox, f"ls {private_directory}", disk=MIB).out == b"tools\n"
+        assert bash(sandbox, f"echo x > {private_directory}/tools/new", disk=MIB).ran.exit_code != 0
     finally:
-        box.close()
+        sandbox.close()
 
 
 def test_replaced_mount_shows_its_new_contents(private_directory, any_sandbox):
@@ -136,11 +138,11 @@ def test_replaced_mount_shows_its_new_contents(private_directory, any_sandbox):
         shutil.rmtree(tools, ignore_errors=True)
         tools.mkdir(mode=0o755)
         (tools / "text").write_text(text)
-        box = any_sandbox.open(0, MIB, [Mount(source=str(tools), target="/opt/tools")])
+        sandbox = any_sandbox.open(0, MIB, [Mount(source=str(tools), target="/opt/tools")])
         try:
-            assert bash(box, "cat /opt/tools/text", disk=MIB).out == text.encode()
+            assert bash(sandbox, "cat /opt/tools/text", disk=MIB).out == text.encode()
         finally:
-            box.close()
+            sandbox.close()
 
 
 @pytest.mark.parametrize(
@@ -162,8 +164,8 @@ def test_own_python_is_mounted_without_a_system_python(monkeypatch):
     monkeypatch.setattr(bwrap, "SYSTEM_PYTHON", "/no/such/python")
     provider = make_provider()
     try:
-        with open_sandbox(provider) as box:
-            assert execute(box, "echo", "runs").out == b"runs\n"
+        with open_sandbox(provider) as sandbox:
+            assert execute(sandbox, "echo", "runs").out == b"runs\n"
     finally:
         provider.close()
 
@@ -175,8 +177,10 @@ def test_ignored_sighup_is_not_inherited():
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         provider = make_provider()
-        with open_sandbox(provider) as box:
-            assert execute(box, "grep", "SigIgn", "/proc/self/status").out.split()[1] == b"0" * 16
+        with open_sandbox(provider) as sandbox:
+            assert (
+                execute(sandbox, "grep", "SigIgn", "/proc/self/status").out.split()[1] == b"0" * 16
+            )
         provider.close()
     finally:
         signal.signal(signal.SIGHUP, before)
@@ -199,22 +203,22 @@ def test_the_spawner_is_started_again_when_it_has_died():
         with open_sandbox(provider):
             provider._spawner._process.kill()
             provider._spawner._process.wait()
-        with open_sandbox(provider) as box:
-            assert execute(box, "echo", "runs").out == b"runs\n"
+        with open_sandbox(provider) as sandbox:
+            assert execute(sandbox, "echo", "runs").out == b"runs\n"
     finally:
         provider.close()
 
 
 def test_provider_close_kills_sandboxes_and_is_idempotent():
     provider = make_provider()
-    box = provider.open(0, MIB)
+    sandbox = provider.open(0, MIB)
     provider.close()
     with tempfile.TemporaryFile() as file:  # reuses one of the provider's descriptor numbers
         provider.close()
         file.write(b"x")
         file.flush()
-    assert wait_for_exit(box._started.pidfd, 10.0)
-    box.close()
+    assert wait_for_exit(sandbox._started.pidfd, 10.0)
+    sandbox.close()
 
 
 def mounts(pid):
@@ -246,21 +250,21 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     provider = make_provider(cgroup=kind)
     try:
-        with open_sandbox(provider) as box:
-            execute(box, "true")
+        with open_sandbox(provider) as sandbox:
+            execute(sandbox, "true")
         before = leakable_resources(provider)
         for number in range(24):
-            box = provider.open(number % 3, MIB)
-            box.write("a", [b"x"])
+            sandbox = provider.open(number % 3, MIB)
+            sandbox.write("a", [b"x"])
             command = Command(
                 argv=("bash", "-c", "setsid sleep 60 & echo up; wait" if number % 2 else "true"),
                 env={"PATH": PATH},
                 limits=msgspec.structs.replace(LIMITS, disk=MIB),
             )
             stop = threading.Event()
-            end = box.kill if number % 4 == 1 else stop.set
-            box.run(command, lambda _, end=end: end(), lambda _: None, stop)
-            box.close()
+            end = sandbox.kill if number % 4 == 1 else stop.set
+            sandbox.run(command, lambda _, end=end: end(), lambda _: None, stop)
+            sandbox.close()
         assert leakable_resources(provider) == before
     finally:
         provider.close()
@@ -378,9 +382,12 @@ def test_network_option_shares_the_host_network(any_sandbox):
         argv = ("python3", "-c", CONNECT, str(listener.getsockname()[1]))
         outputs = {}
         for network in (True, False):
-            box = any_sandbox.open(0, MIB, network=network)
-            outputs[network] = execute(box, *argv).out, bash(box, "cat /etc/resolv.conf").out
-            box.close()
+            sandbox = any_sandbox.open(0, MIB, network=network)
+            outputs[network] = (
+                execute(sandbox, *argv).out,
+                bash(sandbox, "cat /etc/resolv.conf").out,
+            )
+            sandbox.close()
     assert outputs[True] == (b"reached\n", Path("/etc/resolv.conf").read_bytes())
     assert outputs[False] == (b"refused\n", b"")
 

@@ -34,8 +34,8 @@ def sandbox(provider, request):
         provider = SingleUserProvider(provider)
         with open_sandbox(provider) as before:
             bash(before, "echo x > x")
-    with open_sandbox(provider) as box:
-        yield box
+    with open_sandbox(provider) as sandbox:
+        yield sandbox
 
 
 @pytest.fixture(scope="module")

@@ -106,9 +106,9 @@ for path in ("own", {str(protected)!r}):
 """
     provider = make_provider(backend="landlock")
     try:
-        box = provider.open(0, DISK_BYTES, [Mount(source=str(scratch))])
-        lines = python(box, program).out.decode().split("\n")
-        box.close()
+        sandbox = provider.open(0, DISK_BYTES, [Mount(source=str(scratch))])
+        lines = python(sandbox, program).out.decode().split("\n")
+        sandbox.close()
     finally:
         provider.close()
         stat = protected.stat()
@@ -173,9 +173,9 @@ def test_command_runs_in_a_real_cgroup_v2(real_version2, monkeypatch):
 
     monkeypatch.setattr(cgroup._V2Meter, "attach", attached)
     try:
-        with open_sandbox(provider) as box:
-            result = python(box, "import os; os.fork()\nwhile True: pass", cpu=0.4).ran
-            assert bash(box, "echo few", open_files=8).out == b"few\n"
+        with open_sandbox(provider) as sandbox:
+            result = python(sandbox, "import os; os.fork()\nwhile True: pass", cpu=0.4).ran
+            assert bash(sandbox, "echo few", open_files=8).out == b"few\n"
         assert (result.limit, provider.isolation().level) == ("cpu", "bwrap+cgv2")
         assert 0.4 <= result.cpu_time < 4.0
         assert len(groups) == 3  # the self-test's, and these two

@@ -37,9 +37,9 @@ def _cpu_time_ratio(provider, *programs):
     used = {}
 
     def spin(slot, program):
-        box = provider.open(slot, DISK_BYTES)
-        used[slot] = execute(box, "python3", "-c", program, wall=8.0, cpu=100.0).ran.cpu_time
-        box.close()
+        sandbox = provider.open(slot, DISK_BYTES)
+        used[slot] = execute(sandbox, "python3", "-c", program, wall=8.0, cpu=100.0).ran.cpu_time
+        sandbox.close()
 
     tasks = [threading.Thread(target=spin, args=task) for task in enumerate(programs)]
     for task in tasks:

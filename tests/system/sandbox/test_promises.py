@@ -114,6 +114,6 @@ def reused(request):
 
 @pytest.mark.parametrize("promise", PROMISES)
 def test_contract_holds_in_a_reused_sandbox(promise, reused):
-    with open_sandbox(reused) as box:
-        bash(box, "echo x > x; echo y > /tmp/y; sleep 60 & echo z > /dev/shm/z")
+    with open_sandbox(reused) as sandbox:
+        bash(sandbox, "echo x > x; echo y > /tmp/y; sleep 60 & echo z > /dev/shm/z")
     PROMISES[promise](reused)

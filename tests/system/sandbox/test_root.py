@@ -29,11 +29,13 @@ def any_sandbox():
 @pytest.mark.skipif(os.geteuid() != 0, reason="without root the sandbox has the user's uid")
 def test_writable_mount_is_written_with_the_sandbox_uid(tmp_path, any_sandbox):
     tmp_path.chmod(0o777)
-    box = any_sandbox.open(0, MIB, [Mount(source=str(tmp_path), target="/opt/x", writable=True)])
+    sandbox = any_sandbox.open(
+        0, MIB, [Mount(source=str(tmp_path), target="/opt/x", writable=True)]
+    )
     try:
-        assert bash(box, "echo x > /opt/x/new", disk=MIB).ran.exit_code == 0
+        assert bash(sandbox, "echo x > /opt/x/new", disk=MIB).ran.exit_code == 0
     finally:
-        box.close()
+        sandbox.close()
     assert (tmp_path / "new").stat().st_uid == FIRST_UID
 
 
@@ -41,8 +43,8 @@ def test_writable_mount_is_written_with_the_sandbox_uid(tmp_path, any_sandbox):
 def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
     sandboxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
     try:
-        for slot, box in enumerate(sandboxes):
-            status = Path(f"/proc/{box._started.pid}/status").read_text()
+        for slot, sandbox in enumerate(sandboxes):
+            status = Path(f"/proc/{sandbox._started.pid}/status").read_text()
             uid = str(FIRST_UID + slot)
             assert f"Uid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
             assert f"Gid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
@@ -51,8 +53,8 @@ def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
             assert "NoNewPrivs:\t1\n" in status
             assert "Seccomp:\t2\n" in status
     finally:
-        for box in sandboxes:
-            box.close()
+        for sandbox in sandboxes:
+            sandbox.close()
 
 
 GROUPS = """

@@ -89,7 +89,7 @@ def slots(tmp_path: Path) -> Iterator[Slots]:
     instance.jobs.close()
     for thread in instance.threads:
         thread.join(30)
-    assert all(box.closed for box in instance.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in instance.sandbox.boxes)
 
 
 def result(finished: FinishedReplica) -> Result:
@@ -125,7 +125,7 @@ def test_each_case_gets_the_files_and_a_single_small_file_is_not_snapshotted(
     source = Source(files=dict.fromkeys(names, inline_content(b"x")))
     slots.cases({name: ScriptedProgram(until=ready) for name in (b"1", b"2", b"3")}, source=source)
     slots.running("cat", "cat", "cat")
-    assert [box.files for box in slots.sandbox.boxes] == [dict.fromkeys(names, b"x")] * 3
+    assert [sandbox.files for sandbox in slots.sandbox.boxes] == [dict.fromkeys(names, b"x")] * 3
     assert any(tmp_path.rglob("prepared")) == saved
     ready.set()
     slots.end()
@@ -193,7 +193,7 @@ def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:
     slots.running("cat", "cat", "cat")
     slots.jobs.cancel([(a_task_id(1), 0)], S1)
     assert slots.end().killed
-    assert all(box.closed for box in slots.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in slots.sandbox.boxes)
 
 
 def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
@@ -207,7 +207,7 @@ def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
     end = slots.end().end
     assert isinstance(end, Failure)
     assert end.message == "The box broke."
-    assert all(box.closed for box in slots.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in slots.sandbox.boxes)
 
 
 @pytest.mark.parametrize(

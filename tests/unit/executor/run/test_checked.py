@@ -80,7 +80,7 @@ def test_small_outputs_are_compared_without_a_second_sandbox(bench):
         expected="bye",
         actual="hello",
     )
-    assert [box.slot for box in bench.sandbox.boxes] == [0, 0]
+    assert [sandbox.slot for sandbox in bench.sandbox.boxes] == [0, 0]
 
 
 def test_regex_check_runs_in_a_separate_sandbox(bench):
@@ -93,7 +93,7 @@ def test_regex_check_runs_in_a_separate_sandbox(bench):
     requested = msgspec.json.decode(checker.files[checks.CHECKER_INPUT_PATH])
     assert [check["type"] for check in requested] == ["regex", "lines"]
     assert checker.files[requested[1]["expected"]] == b"hello"
-    assert all(box.closed for box in bench.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in bench.sandbox.boxes)
     assert [*bench.job.streams] == ["stdout", "stderr"]  # the checker's streams are not exposed
 
 
@@ -223,7 +223,7 @@ def test_cases_get_separate_sandboxes_and_compile_once(bench):
     expected = [("ok", None), ("wrong_answer", "2"), ("ok", None)]
     assert run_cases(bench, compile=a_compile_step()) == expected
     assert [argv[0] for argv in bench.sandbox.runs] == ["gcc", "cat", "cat", "cat"]
-    assert [box.modes["main"] for box in bench.sandbox.boxes] == [0o755] * 3
+    assert [sandbox.modes["main"] for sandbox in bench.sandbox.boxes] == [0o755] * 3
 
 
 def test_cases_never_share_a_sandbox(bench, monkeypatch):
@@ -247,9 +247,9 @@ def test_case_outputs_are_concatenated_and_files_are_per_case(bench):
 def test_checker_is_unpacked_once_for_all_cases(bench, monkeypatch):
     unpacked, unpack = [], ScriptedSandbox.unpack
 
-    def counted(box: ScriptedSandbox, archive: Iterable[bytes], **more: Any) -> None:
-        unpacked.append(box)
-        unpack(box, archive, **more)
+    def counted(sandbox: ScriptedSandbox, archive: Iterable[bytes], **more: Any) -> None:
+        unpacked.append(sandbox)
+        unpack(sandbox, archive, **more)
 
     monkeypatch.setattr(ScriptedSandbox, "unpack", counted)
     bench.sandbox.acts["./judge"] = ScriptedProgram()
@@ -257,8 +257,10 @@ def test_checker_is_unpacked_once_for_all_cases(bench, monkeypatch):
     checker = CustomChecker(source=source, execute=a_step(command=("./judge",)))
     outcome = run_cases(bench, expected=checker)
     assert [verdict for verdict, _ in outcome] == ["ok"] * 3
-    checker_sandboxes = [box for box in bench.sandbox.boxes if box.slot == FIRST_CHECKER_SLOT]
-    assert [box.files["more"] for box in checker_sandboxes] == [b"1"] * 3
+    checker_sandboxes = [
+        sandbox for sandbox in bench.sandbox.boxes if sandbox.slot == FIRST_CHECKER_SLOT
+    ]
+    assert [sandbox.files["more"] for sandbox in checker_sandboxes] == [b"1"] * 3
     assert unpacked == checker_sandboxes[:1]
 
 
