@@ -38,17 +38,10 @@ from accord.cli.user.run import (
     submission_fields,
 )
 from accord.client import Case, Client, Replica, Task
+from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.units import format_seconds, format_size
 
 _DIGEST_PREFIX_CHARS = 12
-_VALIDITY_LABELS = {
-    "init": "not compared yet",
-    "valid": "agrees",
-    "invalid": "differs",
-    "inconclusive": "not decided",
-    "no_check": "not checked",
-    "too_late": "too late",
-}
 
 
 @with_task_options()
@@ -314,5 +307,5 @@ def replica_row(replica: Replica) -> tuple[object, ...]:
 def _validity_label(replica: Replica) -> str:
     if replica.outcome == "validate_error":
         return "unreadable"
-    label = _VALIDITY_LABELS.get(replica.validity, replica.validity)
+    label = VALIDITY_LABELS.get(replica.validity, replica.validity)
     return label if replica.outcome == "success" else ""

@@ -49,6 +49,17 @@ class Validity(enum.StrEnum):
     TOO_LATE = "too_late"
 
 
+VALIDITY_LABELS = {
+    "init": "not compared yet",
+    "valid": "agrees",
+    "invalid": "differs",
+    "inconclusive": "inconclusive",
+    "no_check": "not checked",
+    "too_late": "too late",
+}
+"""How the CLI and the website show each ``Validity``, by its value."""
+
+
 class Stage(enum.StrEnum):
     """The progress of assimilation, or of the deletion of files."""
 

@@ -11,6 +11,7 @@ from markupsafe import Markup
 from accord.clock import format_timestamp
 from accord.core.grading.cases import format_points as points
 from accord.core.model.parameters import format_value
+from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.units import format_age, format_duration, format_seconds, format_size
 
 _COLOR_BY_STATUS = {
@@ -99,16 +100,6 @@ def signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-_VALIDITY_LABELS = {
-    "init": "not compared yet",
-    "valid": "agrees",
-    "invalid": "differs",
-    "inconclusive": "too few agree",
-    "no_check": "not checked",
-    "too_late": "too late",
-}
-
-
 def describe_agreement(replica: Any) -> str:
     """Describe whether a replica's result agrees with the others.
 
@@ -120,7 +111,7 @@ def describe_agreement(replica: Any) -> str:
     """
     if replica.outcome == "validate_error":
         return "unreadable"
-    return _VALIDITY_LABELS[replica.validity] if replica.outcome == "success" else _PLACEHOLDER
+    return VALIDITY_LABELS[replica.validity] if replica.outcome == "success" else _PLACEHOLDER
 
 
 def describe_comparator(comparator: Mapping[str, Any]) -> str:
