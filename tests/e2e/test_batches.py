@@ -372,7 +372,8 @@ def test_map_halts_at_the_first_failure(server, client, way):
     script = "test {} = 2 && exit 1; test {} = 1 && exit 0; sleep 1; echo {}"
     result = accord(server, "map", "-q", "-j", "3", "--halt", way, script, *map(str, range(1, 99)))
     assert result.returncode == 1
-    batch = newest_batch(client)
+    # The judicator ends the batch after map has closed it.
+    batch = client.wait_batch(newest_batch(client).id, 60)
     assert batch.total < 20
     assert batch.status == ("cancelled" if way == "now" else "done")
     assert batch.counts.get("success", 0) == 1 + result.stdout.count(b"\n")

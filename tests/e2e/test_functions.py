@@ -134,7 +134,7 @@ def test_cancelled_call_is_cancelled_on_the_server(server: RunningServer) -> Non
             assert future.cancelled() or isinstance(future.exception(), TaskFailed)
         with pytest.raises(RuntimeError, match="after shutdown"):
             executor.submit(halve, 2)
-    assert client.batch(batch.id).done
+    assert client.wait_batch(batch.id, TIMEOUT_SECONDS).done
 
 
 def test_large_arguments_and_results_round_trip(executor: Executor) -> None:

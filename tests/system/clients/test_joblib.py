@@ -47,7 +47,7 @@ def test_parallel_runs_in_sandboxes_and_keeps_the_order(sci: RunningServer) -> N
     assert results == [(n, True) for n in range(20)]
     with Client(sci.url) as client:
         (batch,) = client.batches(search="joblib", limit=1)
-    assert batch.done
+        assert client.wait_batch(batch.id, 60).done
 
 
 def test_single_job_runs_locally(sci: RunningServer) -> None:

@@ -10,13 +10,12 @@ import threading
 from pathlib import Path
 from typing import Any, Self
 
-import msgspec
 import psutil
 
 from accord.boot import etcd
 from accord.boot.child_server import ServerProcess
 from accord.cli.admin.launcher import find_free_ports
-from accord.config import Settings, load
+from accord.config import Settings, dump, load
 from accord.core.model.errors import Unavailable
 from tests.support.etcd_server import find_etcd
 from tests.support.waiting import poll_until
@@ -51,7 +50,7 @@ class Node:
     def start(self) -> None:
         """Start it, also again on its data."""
         config = self.folder / "settings.json"
-        config.write_bytes(msgspec.json.encode(self.settings))
+        config.write_text(dump(self.settings), encoding="utf-8")
         self._server = ServerProcess(
             [sys.executable, _MAIN, config, self._names], self._record_line
         )
