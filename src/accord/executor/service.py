@@ -442,7 +442,7 @@ class ExecutorService:
             except Exception:  # noqa: BLE001 - top-level handler of the executor's threads
                 _log.exception(
                     "An executor thread failed and will be restarted",
-                    extra={"action": "thread_failed", "thread": name},
+                    extra={"action": "thread_failed", "loop": name},
                 )
                 self._clock.wait_event(self._jobs.closed_event, _THREAD_RESTART_DELAY_SECONDS)
             else:

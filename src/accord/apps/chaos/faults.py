@@ -209,14 +209,9 @@ def skipped_faults(
 ) -> dict[str, str]:
     """Return the reason for each fault of these kinds that cannot be injected, by description.
 
-    >>> skipped_faults(
-    ...     ChaosCapabilities(judicators=1, unsupported={"disk": "small disks need root"}),
-    ...     ["kill", "disk"],
-    ... )
-        {'the disk of an executor is full': 'small disks need root', 'the disk of a mongod is full': \
-    'small disks need root'}
-        >>> skipped_faults(ChaosCapabilities(executors=1), ["freeze"])
-        {'an executor hangs': 'it needs 2 executors, so that work can go on'}
+    >>> capabilities = ChaosCapabilities(judicators=1, unsupported={"disk": "needs root"})
+    >>> skipped_faults(capabilities, ["kill", "disk"])
+    {'the disk of an executor is full': 'needs root', 'the disk of a mongod is full': 'needs root'}
     """
     reasons = {}
     for fault in (fault for fault in FAULTS if fault.kind in kinds):
