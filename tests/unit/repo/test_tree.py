@@ -1,5 +1,6 @@
 """Source tree hygiene: no swallowed exceptions or unfinished code, plain pins, a documented client API."""
 
+import logging
 import re
 
 import pytest
@@ -36,3 +37,11 @@ def test_every_public_client_name_is_documented():
     )
     for name in accord.client.__all__:
         assert name in page, f"docs/howto/development/python-client.md does not name {name}"
+
+
+@pytest.mark.parametrize("module", SOURCES, ids=lambda p: str(p.relative_to(ROOT / "src")))
+def test_log_fields_do_not_shadow_record_attributes(module):
+    """``logging`` raises KeyError for such a field, usually on an error path that few tests reach."""
+    reserved = {*vars(logging.makeLogRecord({})), "message", "asctime"}
+    for fields in re.findall(r'\{\s*"action":[^}]*\}', module.read_text(encoding="utf-8")):
+        assert not reserved & set(re.findall(r'"(\w+)":', fields))

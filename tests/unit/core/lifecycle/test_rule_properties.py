@@ -100,7 +100,7 @@ def a_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
     if code in ("CS", "D"):
         facts = {"file_delete_state": facts["file_delete_state"]}
     if code == "H":
-        facts["returns"] = sampler.choose((0, 0, 1, 2, 5, 1500))
+        facts["handbacks"] = sampler.choose((0, 0, 1, 2, 5, 1500))
     if code == "E" and sampler.choose((True, False)):
         facts |= sampler.choose_each(BAD_INPUT)
     return a_coded_replica(number, code, **facts)

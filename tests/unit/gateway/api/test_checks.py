@@ -191,7 +191,7 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     assert (worst["number"], worst["name"], worst["points"]) == (121, "t120", 0)
     assert worst["feedback"]["location"] == "word 1"
     assert "right in 249 of 250 cases" in (site.get(links["explain"]).json or {})["explanation"]
-    assert "100 of 250 cases" in site.get(links["page"]).text
+    assert "100 of 250 test cases" in site.get(links["page"]).text
 
     pages = [site.get(f"{links['self']}/cases?after={after}").json or {} for after in (0, 100, 200)]
     assert [page["next"] for page in pages] == [100, 200, None]
