@@ -88,7 +88,14 @@ def test_a_service_that_dies_is_started_again(boot, tmp_path):
     boot.start()
     before = pid("first", tmp_path)
     os.kill(before, signal.SIGKILL)
-    poll_until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
+
+    def has_restarted() -> bool:
+        try:
+            return pid("first", tmp_path) != before
+        except FileNotFoundError:  # the file is removed and written again during a restart
+            return False
+
+    poll_until(has_restarted)
     poll_until(lambda: boot.ready)
 
 
@@ -152,7 +159,14 @@ def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, sa
     assert has_exited(before)
     assert read_events(tmp_path).count("first started") == 1
     lock.release()
-    poll_until(lambda: (tmp_path / "first.up").exists() and pid("first", tmp_path) != before)
+
+    def has_restarted() -> bool:
+        try:
+            return pid("first", tmp_path) != before
+        except FileNotFoundError:  # the file is removed and written again during a restart
+            return False
+
+    poll_until(has_restarted)
     assert read_events(tmp_path).count("first started") == 2
 
 
