@@ -61,7 +61,7 @@ def render_settings() -> str:
 def render_error_codes() -> str:
     """Every error with what it means."""
     rows = [
-        [f"`{code}`", "yes" if cls.retry else "no", " ".join((cls.__doc__ or "").split())]
+        [f"`{code}`", "yes" if cls.retryable else "no", " ".join((cls.__doc__ or "").split())]
         for code, cls in sorted(errors.errors_by_code().items())
     ]
     return markdown_table(["code", "retryable", "meaning"], rows)

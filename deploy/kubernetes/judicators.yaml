@@ -1,4 +1,4 @@
-# Three judicators, each with a volume of its own and a member of etcd and of MongoDB.
+# Three judicators, each with its own volume, etcd member and MongoDB member.
 apiVersion: v1
 kind: Service
 metadata:

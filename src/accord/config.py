@@ -106,7 +106,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The address to listen on for metrics. Other machines need a token."""
 
 
-class LanguageSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ToolchainSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An additional toolchain for a language."""
 
     name: str
@@ -144,7 +144,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes on disk for the cache of inputs and compiled programs. 0: no cache."""
     environment_bytes: int = 4 << 30
     """Disk space for task environments, in bytes. The least recently used are evicted first."""
-    languages: tuple[LanguageSettings, ...] = ()
+    languages: tuple[ToolchainSettings, ...] = ()
     """Additional toolchains; see docs/howto/administration/toolchains.md."""
     benchmark: float = 0.0
     """The relative speed of one core, used for credit. A typical core is 1. 0: measure it at startup."""
@@ -295,7 +295,7 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
     client_port: int = 2379
     """The client port. On gateways, it accepts local connections only."""
     peer_port: int = 2380
-    """The port for other members of etcd."""
+    """The port for traffic between etcd members."""
     members: tuple[str, ...] = ()
     """The initial judicators, as ``name=host:peer_port``. The list must be the same on each of them."""
     join: tuple[str, ...] = ()
@@ -315,9 +315,9 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     program: str = ""
     """The path of mongod. Empty: search PATH, then use the extra ``cluster-test``."""
     port: int = 27017
-    """The port of MongoDB."""
+    """The port that MongoDB listens on."""
     cache: float = 0.25
-    """Memory for the cache of MongoDB, in GiB."""
+    """The size of MongoDB's cache, in GiB."""
     key: str = ""
     """A file with the key that all members share. Empty: the first member creates a key."""
     bootstrap_timeout: float = 20.0
@@ -399,9 +399,9 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     for source, layer in layers:
         _check_layer(source, layer)
         _merge(values, layer)
-    if "caps" in values:  # unset caps must default to CAPS, not to the defaults of Limits
+    if "caps" in values:  # unset caps must default to DEFAULT_MAX_LIMITS, not to those of Limits
         values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
-    if "policy" in values:  # likewise
+    if "policy" in values:  # an unset jitter must default to DEFAULT_POLICY's
         values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
     settings = msgspec.convert(values, Settings, strict=False)
     if settings.judicator.min_isolation not in ISOLATION_LEVELS:
@@ -427,7 +427,7 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     _check_trust(settings)
     _check_node(settings.node)
     _check_etcd(settings.etcd)
-    _check_languages(settings.executor.languages)
+    _check_toolchains(settings.executor.languages)
     _check_pools(settings)
     return settings
 
@@ -492,8 +492,8 @@ _ORCHESTRATOR_SCALERS = ("kubernetes", "swarm")
 """The scalers that take a ``target``."""
 
 
-def _check_languages(languages: Sequence[LanguageSettings]) -> None:
-    names = [language.name for language in languages]
+def _check_toolchains(toolchains: Sequence[ToolchainSettings]) -> None:
+    names = [language.name for language in toolchains]
     for name in names:
         if not _TOOLCHAIN_NAME_PATTERN.fullmatch(name) or toolchain_language(name) not in PRESETS:
             raise config_error(

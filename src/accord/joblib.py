@@ -79,10 +79,10 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         return future
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
-        """Return the results of some calls, or raise their exception."""
+        """Return the results of a batch of calls, or raise their exception."""
         return out.result()
 
-    def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002  # joblib's
+    def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002  # joblib's signature
         """Cancel all calls, including running ones."""
         if self._executor is not None:
             self._executor.abort()

@@ -215,6 +215,6 @@ class NodePlacement:
     def host_for(self, name: str, role: str) -> str:  # noqa: ARG002  # used by subclasses
         return LOOPBACK_HOST
 
-    def wrap_command(self, node: LocalNode, argv: list[str]) -> list[str]:  # noqa: ARG002  # see above
+    def wrap_command(self, node: LocalNode, argv: list[str]) -> list[str]:  # noqa: ARG002  # used by subclasses
         """Return a command that runs ``argv`` in the node's environment."""
         return argv

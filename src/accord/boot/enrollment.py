@@ -317,7 +317,7 @@ def _fetch_ca_certificates(addresses: Sequence[str], expected_fingerprint: bytes
     if ca_fingerprint(certificates) != expected_fingerprint:
         raise Forbidden(
             f"The join token is for another cluster than the one at {', '.join(addresses)}. Check the "
-            "addresses. If they are right, somebody may intercept the connection."
+            "addresses. If they are right, the connection may have been intercepted."
         )
     return certificates
 

@@ -46,7 +46,7 @@ class ProgressState(msgspec.Struct, frozen=True, kw_only=True):
 def batch_progress(batch: Batch) -> ProgressState:
     return ProgressState(
         total=batch.total,
-        finished=batch.ended,
+        finished=batch.finished_count,
         failed=batch.failed,
         rate=batch.rate,
         eta=batch.eta,

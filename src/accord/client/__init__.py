@@ -11,7 +11,7 @@ All API and connection errors are subclasses of ``AccordClientError``.
 from typing import TYPE_CHECKING, Any
 
 from accord.client.api import DEFAULT_URL, Client
-from accord.client.case_folders import load_cases
+from accord.client.case_directories import load_cases
 from accord.client.errors import (
     AccordClientError,
     Conflict,

@@ -1,4 +1,4 @@
-"""Exceptions for the API's error responses. ``retry`` says whether an unchanged retry can succeed."""
+"""Exceptions for the API's error responses. ``retryable`` says whether an unchanged retry can succeed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 class AccordClientError(Exception):
     """Base class of all errors that the client raises."""
 
-    retry: ClassVar[bool] = False
+    retryable: ClassVar[bool] = False
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class AccordClientError(Exception):
 class Unreachable(AccordClientError):
     """The gateway does not respond at this URL."""
 
-    retry = True
+    retryable = True
 
 
 class Unavailable(AccordClientError):
     """The gateway responds, but currently cannot reach a judicator."""
 
-    retry = True
+    retryable = True
 
 
 class Invalid(AccordClientError):

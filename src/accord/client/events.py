@@ -70,5 +70,5 @@ def _output_event(event_id: str, document: Mapping[str, Any]) -> Event:
         stream=str(document.get("stream", "")),
         offset=int(document.get("offset", 0)),
         data=text.encode() if text is not None else base64.b64decode(document.get("base64", "")),
-        attempt=int(document.get("replica", 0)),
+        replica=int(document.get("replica", 0)),
     )

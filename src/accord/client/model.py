@@ -78,7 +78,7 @@ class Feedback(_ApiModel):
     """The type of the check, such as ``json`` or ``tokens``."""
     message: str = ""
     location: str = ""
-    """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
+    """A line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
     actual: str | None = None
 
@@ -127,7 +127,7 @@ def _parse_feedback(document: Mapping[str, Any]) -> Feedback | None:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Task(_ApiModel):
-    """A task. ``wall_time`` and ``cpu_time`` are in seconds, ``peak_memory`` and ``written`` in bytes."""
+    """A task. ``wall_time`` and ``cpu_time`` are in seconds, ``peak_memory`` in bytes."""
 
     id: str
     status: str = ""
@@ -178,7 +178,7 @@ class Task(_ApiModel):
     peak_memory: int | None = None
     bytes_written: int | None = None
     add_time: str = ""
-    """ISO 8601 in UTC, as are the two below."""
+    """When it was submitted. ISO 8601 in UTC, as are ``start_time`` and ``done_time``."""
     start_time: str = ""
     done_time: str = ""
     retry_of: str = ""
@@ -266,12 +266,13 @@ class Batch(_ApiModel):
     eta: float | None = None
     """Estimated seconds remaining at that rate."""
     created: str = ""
-    """ISO 8601 in UTC, as are the two below."""
+    """ISO 8601 in UTC, as are ``closed`` and ``done_time``."""
     closed: str = ""
     done_time: str = ""
 
     @property
-    def ended(self) -> int:
+    def finished_count(self) -> int:
+        """The number of finished tasks, successful or not."""
         return sum(n for status, n in self.counts.items() if status not in UNFINISHED_STATUSES)
 
     @property
@@ -281,7 +282,7 @@ class Batch(_ApiModel):
     @property
     def failed(self) -> int:
         """The number of finished tasks that did not succeed."""
-        return self.ended - self.succeeded
+        return self.finished_count - self.succeeded
 
     @property
     def ok(self) -> bool:
@@ -407,5 +408,5 @@ class Event:
     """stdout, stderr, compile_stdout or compile_stderr."""
     offset: int = 0
     data: bytes = b""
-    attempt: int = 0
+    replica: int = 0
     """The number of the replica that wrote the output. Each replica starts at offset 0."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
-from accord.config import LanguageSettings
+from accord.config import ToolchainSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import JAVA_STARTUP_FLAGS, PRESETS, Preset
 from accord.core.model.limits import MIB, Limits
@@ -145,7 +145,7 @@ class Toolchains:
 
 
 def merge_presets(
-    languages: Sequence[LanguageSettings], presets: Mapping[str, Preset] = PRESETS
+    languages: Sequence[ToolchainSettings], presets: Mapping[str, Preset] = PRESETS
 ) -> dict[str, Preset]:
     """Return the presets plus the toolchains that the operator has configured."""
     merged = dict(presets)

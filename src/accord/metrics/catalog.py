@@ -132,14 +132,14 @@ JUDICATOR_DISK_SIZE = _gateway_metric(
     "accord_judicator_disk_size_bytes", "The size of the judicator's data disk.", "judicator"
 )
 MEMBER_UP = _gateway_metric(
-    "accord_member_up", "1 if the member of etcd or MongoDB works, else 0.", "kind", "member"
+    "accord_member_up", "1 if the etcd or MongoDB member is healthy, else 0.", "kind", "member"
 )
 MONGODB_LAG = _gateway_metric(
-    "accord_mongodb_lag_seconds", "How far the member of MongoDB is behind the primary.", "member"
+    "accord_mongodb_lag_seconds", "How far the MongoDB member is behind the primary.", "member"
 )
 ETCD_LAG = _gateway_metric(
     "accord_etcd_lag_entries",
-    "How many log entries the member of etcd is behind the newest one.",
+    "How many log entries the etcd member is behind the newest one.",
     "member",
 )
 

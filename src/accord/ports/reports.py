@@ -36,6 +36,7 @@ class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId
     number: int
+    """The replica's number within the task."""
     registration: RegistrationId
     """The registration under which it was assigned."""
     end: Result | Failure | None = None
@@ -51,6 +52,7 @@ class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId
     number: int
+    """The replica's number within the task."""
     registration: RegistrationId
     phase: Phase | None = None
 
@@ -84,6 +86,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
 
     task: Task
     number: int
+    """The replica's number within the task."""
     registration: RegistrationId
 
 

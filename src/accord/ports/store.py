@@ -36,6 +36,7 @@ class ReplicaProgress(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId
     number: int
+    """The replica's number within the task."""
     registration: RegistrationId
     phase: Phase
     since: float = 0.0
@@ -46,6 +47,7 @@ class Chunk(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId
     number: int
+    """The replica's number within the task."""
     stream: str
     offset: int
     data: bytes

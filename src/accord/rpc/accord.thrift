@@ -53,9 +53,9 @@ enum ExecutorState { ONLINE = 1, DRAINING = 2, QUARANTINED = 3, LOST = 4 }
 enum Role { ADMIN = 1, SUBMITTER = 2, READER = 3, TEACHER = 4 }
 
 /** The value of one error field. At most one member is set. */
-struct Fact {
+struct FieldValue {
   1: optional string text
-  2: optional i64 whole
+  2: optional i64 integer
   3: optional double real
 }
 
@@ -65,7 +65,7 @@ exception Fault {
   1: required string code
   /** A human-readable message: what went wrong and what to do next. */
   2: required string message
-  3: optional map<string, Fact> fields
+  3: optional map<string, FieldValue> fields
 }
 
 /** A judicator's health and identity. */
@@ -99,7 +99,7 @@ struct ClusterStats {
   4: optional i64 slots
 }
 
-/** A member of etcd or MongoDB. */
+/** An etcd or MongoDB member. */
 struct ServerStatus {
   /** etcd or mongodb. */
   1: required string kind
@@ -143,7 +143,7 @@ struct NodeCredentials {
   2: required binary ca_certificates
   /** The CA's private keys; sent only to judicators. */
   3: optional binary ca_keys
-  /** host:port of etcd's members, for a judicator or gateway. */
+  /** host:port of the etcd members, for a judicator or gateway. */
   4: optional list<string> etcd
 }
 
@@ -436,12 +436,12 @@ service Judicator {
   /** Atomically add up to 100 tasks, each a NewTask document of at most 1 MiB. */
   list<binary> add(1: list<binary> tasks) throws (1: Fault fault)
 
-  TaskView cancel(1: string id) throws (1: Fault fault)
+  TaskView cancel(1: string task_id) throws (1: Fault fault)
 
   /** Resubmit a task as a new one. */
-  binary retry_task(1: string id) throws (1: Fault fault)
+  binary retry_task(1: string task_id) throws (1: Fault fault)
 
-  void purge(1: string id) throws (1: Fault fault)
+  void purge(1: string task_id) throws (1: Fault fault)
 
   /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
@@ -461,30 +461,30 @@ service Judicator {
   binary create_batch(1: binary batch) throws (1: Fault fault)
 
   /**
-   * Atomically add up to 100 tasks (NewTask documents of at most 1 MiB) to a batch, starting at index
-   * `at` (-1: append), then close the batch if `close` is set. Returns a Batch document.
+   * Atomically add up to 100 tasks (NewTask documents of at most 1 MiB) to a batch, starting at
+   * `start_index` (-1: append), then close the batch if `close` is set. Returns a Batch document.
    */
-  binary extend_batch(1: string id, 2: i64 at, 3: list<binary> tasks, 4: bool close) throws (1: Fault fault)
+  binary extend_batch(1: string batch_id, 2: i64 start_index, 3: list<binary> tasks, 4: bool close) throws (1: Fault fault)
 
   /** A BatchView document. Waits up to `wait` seconds for the batch to finish. */
-  binary batch(1: string id, 2: double wait) throws (1: Fault fault)
+  binary batch(1: string batch_id, 2: double wait) throws (1: Fault fault)
 
   /** A BatchPage document for a BatchQuery document. */
   binary batches(1: binary query) throws (1: Fault fault)
 
   /** A BatchView document. */
-  binary cancel_batch(1: string id) throws (1: Fault fault)
+  binary cancel_batch(1: string batch_id) throws (1: Fault fault)
 
   /** A BatchView document. */
-  binary retry_batch(1: string id) throws (1: Fault fault)
+  binary retry_batch(1: string batch_id) throws (1: Fault fault)
 
   /** Replace each task named in a NewTask document's `retry_of`. Returns a BatchView document. */
-  binary replace_tasks(1: string id, 2: list<binary> tasks) throws (1: Fault fault)
+  binary replace_tasks(1: string batch_id, 2: list<binary> tasks) throws (1: Fault fault)
 
-  void purge_batch(1: string id) throws (1: Fault fault)
+  void purge_batch(1: string batch_id) throws (1: Fault fault)
 
   /** Up to `limit` lines (at most 100), starting at the cursor ("": the beginning). */
-  ResultsPage results(1: string id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
+  ResultsPage results(1: string batch_id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
 
   map<Status, i64> counts() throws (1: Fault fault)
 
@@ -492,23 +492,23 @@ service Judicator {
   binary storage(1: string user) throws (1: Fault fault)
 
   /** Waits up to `wait` seconds for the task to finish. */
-  TaskView get(1: string id, 2: double wait) throws (1: Fault fault)
+  TaskView get(1: string task_id, 2: double wait) throws (1: Fault fault)
 
   /** An attestation of the task's result: a DSSE envelope in JSON, at most 1 MiB. */
-  binary attestation(1: string id) throws (1: Fault fault)
+  binary attestation(1: string task_id) throws (1: Fault fault)
 
   /** The PEM-encoded Ed25519 public key that verifies attestations. */
   binary public_key() throws (1: Fault fault)
 
-  string explain(1: string id) throws (1: Fault fault)
+  string explain(1: string task_id) throws (1: Fault fault)
 
-  TaskUpdates follow(1: string id, 2: string cursor, 3: double wait) throws (1: Fault fault)
+  TaskUpdates follow(1: string task_id, 2: string cursor, 3: double wait) throws (1: Fault fault)
 
   /** Write input to a running program at `offset` (-1: append). Returns the total bytes received. */
-  i64 write_input(1: string id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)
+  i64 write_input(1: string task_id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)
 
   /** A task's live input from `offset`. Waits up to `wait` seconds for more. */
-  LiveInput read_input(1: string id, 2: i64 offset, 3: double wait) throws (1: Fault fault)
+  LiveInput read_input(1: string task_id, 2: i64 offset, 3: double wait) throws (1: Fault fault)
 
   ReportResponse report(1: Report report) throws (1: Fault fault)
 
@@ -534,25 +534,25 @@ service Judicator {
 
   ClusterStats cluster_stats() throws (1: Fault fault)
 
-  /** An Activity document of the last minute's runs; `everywhere`: merged from all judicators. */
-  binary activity(1: bool everywhere) throws (1: Fault fault)
+  /** An Activity document of the last minute's runs; `cluster_wide`: merged from all judicators. */
+  binary activity(1: bool cluster_wide) throws (1: Fault fault)
 
   /** A Backlog document: the pending tasks, by user and reason. */
   binary backlog() throws (1: Fault fault)
 
-  /** An Accounts document: the first `limit` users whose names contain `text`. */
-  binary accounts(1: string text, 2: i64 limit) throws (1: Fault fault)
+  /** An Accounts document: the first `limit` users whose names contain `substring`. */
+  binary accounts(1: string substring, 2: i64 limit) throws (1: Fault fault)
 
   /** Set a user's weight and storage quota from a User document. */
   void set_quotas(1: binary user) throws (1: Fault fault)
 
-  void revoke_token(1: string id) throws (1: Fault fault)
+  void revoke_token(1: string token_id) throws (1: Fault fault)
 
   /** The etcd and MongoDB members; empty on a single-machine server. */
   list<ServerStatus> servers() throws (1: Fault fault)
 
   /** The token with this hash, unless it has expired or been revoked. */
-  MaybeToken authenticate(1: string hash) throws (1: Fault fault)
+  MaybeToken authenticate(1: string token_hash) throws (1: Fault fault)
 
   void put_token(1: Token token) throws (1: Fault fault)
 
@@ -578,9 +578,9 @@ service Judicator {
 }
 
 /** A response with timing information. */
-struct Observed {
+struct ObservedResponse {
   /** The encoded response to the observed call. */
-  1: required binary answer
+  1: required binary response
   /** Seconds spent in the judicator, excluding the network. */
   2: required double seconds
   /** After a failure, the judicator's traceback, one line per frame. */
@@ -590,5 +590,5 @@ struct Observed {
 /** A debugging service, served beside Judicator. */
 service Observer {
   /** Run an encoded call of another service and time it. */
-  Observed observe(1: binary call) throws (1: Fault fault)
+  ObservedResponse observe(1: binary call) throws (1: Fault fault)
 }

@@ -324,7 +324,7 @@ def _finished_to_fields(finished: FinishedReplica) -> tuple[Any, ...]:
     )
 
 
-def _fact_from_fields(
+def _field_value_from_union(
     text: str | None, integer: int | None, real: float | None
 ) -> str | int | float | None:
     return next((value for value in (text, integer, real) if value is not None), None)
@@ -334,7 +334,7 @@ def _pair(first: Any, second: Any) -> tuple[Any, Any]:
     return first, second
 
 
-def _fact_to_fields(value: object) -> tuple[str | None, int | None, float | None]:
+def _field_value_to_union(value: object) -> tuple[str | None, int | None, float | None]:
     if value is None or isinstance(value, float):
         return None, None, value
     if isinstance(value, int) and value in _INT64_RANGE:
@@ -391,15 +391,15 @@ _codecs[FinishedReplica] = record_codec(
 )
 _codecs[tuple[TaskId, int]] = record_codec(THRIFT_MODULE.ReplicaRef, (TaskId, int), _pair)
 _codecs[tuple[Digest, int]] = record_codec(THRIFT_MODULE.Blob, (Digest, int), _pair)
-_FACT_CODEC = record_codec(
-    THRIFT_MODULE.Fact,
+_FIELD_VALUE_CODEC = record_codec(
+    THRIFT_MODULE.FieldValue,
     (str, int, binary.number_codec(TType.DOUBLE)),
-    _fact_from_fields,
-    _fact_to_fields,
+    _field_value_from_union,
+    _field_value_to_union,
 )
 FAULT_CODEC = record_codec(
     THRIFT_MODULE.Fault,
-    (str, str, binary.map_codec(_codecs[str], _FACT_CODEC)),
+    (str, str, binary.map_codec(_codecs[str], _FIELD_VALUE_CODEC)),
     _fault_from_fields,
     _fault_to_fields,
 )

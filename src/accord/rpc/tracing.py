@@ -23,7 +23,7 @@ _ARGS_CODEC = codec.record_codec(
     THRIFT_MODULE.Observer.observe_args, (FRAME_SIZED_BINARY_CODEC,), all_required=True
 )
 _OBSERVED_CODEC = codec.record_codec(
-    THRIFT_MODULE.Observed, (FRAME_SIZED_BINARY_CODEC, float, FRAME_SIZED_BINARY_CODEC)
+    THRIFT_MODULE.ObservedResponse, (FRAME_SIZED_BINARY_CODEC, float, FRAME_SIZED_BINARY_CODEC)
 )
 _RESULT_CODEC = codec.record_codec(
     THRIFT_MODULE.Observer.observe_result, (_OBSERVED_CODEC, codec.FAULT_CODEC)

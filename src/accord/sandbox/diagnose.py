@@ -119,11 +119,11 @@ def _bwrap_version(bwrap: str) -> str:
 
 def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosis:
     sampled = not accounting.counts_all_memory
-    how = "sampled, not measured exactly" if sampled else "measured exactly by the kernel"
+    precision = "sampled, not measured exactly" if sampled else "measured exactly by the kernel"
     return Diagnosis(
         topic="accounting",
         ok=True,
-        detail=f"memory and CPU time are {how}"
+        detail=f"memory and CPU time are {precision}"
         + (f" ({accounting.fallback_reason})" if accounting.fallback_reason else ""),
         remedy=accounting_advice(machine) if sampled else "",
     )

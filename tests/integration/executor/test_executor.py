@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.config import LanguageSettings, SandboxSettings
+from accord.config import SandboxSettings, ToolchainSettings
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
@@ -42,7 +42,7 @@ def cluster(tmp_path_factory) -> Iterator[VirtualCluster]:
     other.parent.mkdir(parents=True)
     other.write_text(OTHER_PYTHON)
     other.chmod(0o755)
-    more = (LanguageSettings(name="python@9", mounts=(str(root / "python9"),)),)
+    more = (ToolchainSettings(name="python@9", mounts=(str(root / "python9"),)),)
     cluster.executor(sandbox, slots=2, presets=presets, languages=more)
     yield cluster
     cluster.close()

@@ -62,8 +62,8 @@ def test_observed_result_and_error_match_a_plain_call():
 
 def test_nested_observe_is_rejected():
     once = wrap_observed(METHODS["ping"].encode_request(7, []))
-    assert METHODS["ping"].decode_response(dispatch(once).success.answer, 7) == PING_RESPONSE
-    header, error = read(dispatch(wrap_observed(once)).success.answer, TApplicationException())
+    assert METHODS["ping"].decode_response(dispatch(once).success.response, 7) == PING_RESPONSE
+    header, error = read(dispatch(wrap_observed(once)).success.response, TApplicationException())
     assert (header[1], error.type) == (EXCEPTION, UNKNOWN_METHOD)
 
 

@@ -579,7 +579,7 @@ def test_every_call_may_raise_the_declared_error(
     examples = Examples(client, made.types, authority)
     fault = examples.fault(getattr(examples, name))
     assert (fault.code, fault.message) == ("name_taken", "Take another.")
-    facts = {key: (fact.text, fact.whole, fact.real) for key, fact in fault.fields.items()}
+    facts = {key: (fact.text, fact.integer, fact.real) for key, fact in fault.fields.items()}
     assert facts == {"executor": ("e1", None, None), "whole": (None, 3, None),
                      "real": (None, None, 0.5)}  # fmt: skip
     monkeypatch.setattr(service, "refused", "")

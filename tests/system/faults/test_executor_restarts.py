@@ -96,9 +96,9 @@ def test_stored_output_survives_the_executor_and_next_attempt_starts_at_zero(own
         by_run: dict[int, bytes] = {}
         for event in client.events(task.id):
             if event.kind == "output":
-                received = by_run.setdefault(event.attempt, b"")
+                received = by_run.setdefault(event.replica, b"")
                 assert event.offset == len(received)
-                by_run[event.attempt] = received + event.data
+                by_run[event.replica] = received + event.data
                 if by_run == {0: b"lost \xff\n"}:
                     own.kill("executor")
         assert list(by_run.values()) == [b"lost \xff\n", b"second \xff\n"]

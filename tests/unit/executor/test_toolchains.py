@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from accord.config import LanguageSettings
+from accord.config import ToolchainSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import Preset
 from accord.core.model.limits import MIB, Limits
@@ -114,7 +114,7 @@ def test_probe_gets_the_task_environment(at_home):
 @pytest.fixture
 def side_by_side(tmp_path):
     (tmp_path / "opt" / "bin").mkdir(parents=True)
-    extra = LanguageSettings(
+    extra = ToolchainSettings(
         name="good@2", mounts=(f"{tmp_path}/opt",), env={"NEW": "1"}, probe=("good2", "-v")
     )
     presets = merge_presets([extra], {"good": PRESETS["good"]})
@@ -140,7 +140,7 @@ def test_toolchains_of_a_language_stand_side_by_side(side_by_side, tmp_path):
 
 
 def test_language_falls_back_to_its_only_working_toolchain(tmp_path):
-    extra = LanguageSettings(name="absent@2", probe=("good2", "-v"))
+    extra = ToolchainSettings(name="absent@2", probe=("good2", "-v"))
     toolchains = Toolchains((), tmp_path, merge_presets([extra], {"absent": PRESETS["absent"]}))
     toolchains.probe(ScriptedSandboxProvider({**ACTS, "good2": ScriptedProgram(stdout=b"2.0")}), 1)
     assert toolchains.versions == {"absent@2": "2.0"}

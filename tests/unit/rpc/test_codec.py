@@ -331,18 +331,19 @@ def test_a_bad_value_is_refused_by_its_path(report, field):
 
 
 def test_an_argument_that_is_left_out_is_named():
-    error = error_for_payload(THRIFT_MODULE.Judicator.get_args(id=ID), "get")
+    error = error_for_payload(THRIFT_MODULE.Judicator.get_args(task_id=ID), "get")
     assert isinstance(error, Invalid)
     assert error.fields["field"] == "wait"
 
 
 def test_malformed_id_is_not_found():
     assert isinstance(
-        error_for_payload(THRIFT_MODULE.Judicator.batch_args(id="../etc", wait=0.0), "batch"),
+        error_for_payload(THRIFT_MODULE.Judicator.batch_args(batch_id="../etc", wait=0.0), "batch"),
         NotFound,
     )
     assert isinstance(
-        error_for_payload(THRIFT_MODULE.Judicator.explain_args(id="../etc"), "explain"), NotFound
+        error_for_payload(THRIFT_MODULE.Judicator.explain_args(task_id="../etc"), "explain"),
+        NotFound,
     )
 
 
@@ -364,7 +365,7 @@ def test_a_value_of_another_type_is_refused_by_its_field():
     wrong = bytes(message[:at]) + b"\x0a\x00\x01" + b"\0" * 8 + b"\0"  # an i64 as the id
     error = error_for_message(wrong)
     assert isinstance(error, Invalid)
-    assert error.fields["field"] == "id"
+    assert error.fields["field"] == "task_id"
 
 
 def test_unknown_field_is_skipped():
@@ -430,7 +431,9 @@ def test_oversized_blob_chunk_error_names_the_limit():
 
 
 def test_oversized_string_error_names_the_limit():
-    error = error_for_payload(THRIFT_MODULE.Judicator.explain_args(id="0" * 100_000), "explain")
+    error = error_for_payload(
+        THRIFT_MODULE.Judicator.explain_args(task_id="0" * 100_000), "explain"
+    )
     assert isinstance(error, TooLarge)
     assert error.fields["limit"] == 1 << 16
 

@@ -38,7 +38,7 @@ from accord.judicator.daemons.periodic import FailureBackoff, UptimeTracker
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 
 MIN_PENDING_SECONDS = 0.5
-"""Younger tasks are not demand, since an executor with free capacity would claim them in this time."""
+"""Younger tasks do not count as demand: an executor with free capacity may be about to claim them."""
 MAX_COUNTED_QUEUES = 500
 """Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task."""
 MAX_COUNT_PER_QUEUE = 1000
@@ -59,15 +59,15 @@ class AutoscaleJob:
     def __init__(
         self,
         context: JudicatorContext,
-        control: ExecutorAdminHandler,
-        records: PoolHandler,
+        executor_admin: ExecutorAdminHandler,
+        pool_handler: PoolHandler,
         pools: Sequence[PoolSettings],
         scalers: Mapping[str, Scaler],
     ) -> None:
         self._store = context.store
         self._executors = context.executors
-        self._control = control
-        self._records = records
+        self._executor_admin = executor_admin
+        self._pool_handler = pool_handler
         self._pools = pools
         self._scalers = scalers
         self._min_isolation = context.settings.min_isolation
@@ -81,14 +81,14 @@ class AutoscaleJob:
         """Run one pass over all pools. Always returns 0, since no work is left for an immediate rerun."""
         if self._uptime.record_pass(now) == now:  # another judicator may have led meanwhile
             self._timers = {}
-        stored = self._records.list_pools()
+        stored = self._pool_handler.list_pools()
         pending = self._count_pending(now)
         for pool in self._pools:
             previous = stored.get(pool.name)
             record = previous or PoolRecord(pool=pool)
             names: list[ExecutorName] = []
             if not self._try_step(
-                pool, "look", partial(self._collect_machines, pool, record, names)
+                pool, "list_machines", partial(self._collect_machines, pool, record, names)
             ):
                 continue
             if previous is None:
@@ -146,7 +146,8 @@ class AutoscaleJob:
         self._executors.refresh_if_stale()
         now = self._store.now()  # read again: earlier pools may have taken long
         machines = [
-            PoolMachine(name, self._executors.get(name), self._running_on(name)) for name in names
+            PoolMachine(name, self._executors.get(name), self._running_requirements(name))
+            for name in names
         ]
         snapshot = PoolSnapshot(
             now=now,
@@ -160,24 +161,29 @@ class AutoscaleJob:
         )
         return plan_pool(pool, record, self._timers.get(pool.name, ScalingTimers()), snapshot)
 
-    def _running_on(self, name: ExecutorName) -> tuple[RequirementClass, ...]:
+    def _running_requirements(self, name: ExecutorName) -> tuple[RequirementClass, ...]:
         tasks = self._store.tasks_held_by(name) if name else []
-        return tuple(needs for task in tasks for needs in _runs_on_executor(task, name))
+        return tuple(needs for task in tasks for needs in _requirements_running_on(task, name))
 
     def _save_record(self, before: PoolRecord | None, after: PoolRecord) -> bool:
         """Store the record. Return False if it changed concurrently; the next pass then plans again."""
         if after == before:
             return True
-        if not self._records.replace_if_unchanged(after, before):
+        if not self._pool_handler.replace_if_unchanged(after, before):
             return False
         if after.decisions != (before.decisions if before else ()):
-            last = after.decisions[-1]
-            about = {
+            decision = after.decisions[-1]
+            sizes = {
                 "pool": after.pool.name,
-                "previous_size": last.previous_size,
-                "desired_size": last.desired_size,
+                "previous_size": decision.previous_size,
+                "desired_size": decision.desired_size,
             }
-            extra = {"action": "scaled", **about, "reason": last.reason, "dry_run": last.dry_run}
+            extra = {
+                "action": "scaled",
+                **sizes,
+                "reason": decision.reason,
+                "dry_run": decision.dry_run,
+            }
             _log.info("Scaling decision recorded", extra=extra)
         return True
 
@@ -206,15 +212,15 @@ class AutoscaleJob:
 
     def _update_executors(self, plan: ScalingPlan) -> None:
         for name in plan.resume:
-            self._control.resume(name)
+            self._executor_admin.resume(name)
         for name in plan.drain:
-            self._control.drain_executor(name)
+            self._executor_admin.drain_executor(name)
         for name in plan.forget:
-            self._control.forget_executor(name)
+            self._executor_admin.forget_executor(name)
 
     def _report_failure(self, pool: PoolSettings, error: Exception, pause: float) -> None:
         message = error.message if isinstance(error, AccordError) else type(error).__name__
-        record = self._records.list_pools().get(pool.name)
+        record = self._pool_handler.list_pools().get(pool.name)
         if record is None or record.error != message:
             extra = {"action": "scaling_failed", "pool": pool.name, "retry_delay": pause}
             _log.warning("Scaling a pool failed; will retry", extra=extra, exc_info=error)
@@ -222,18 +228,22 @@ class AutoscaleJob:
 
     def _save_error(self, pool: PoolSettings, message: str) -> None:
         """Store the pool's error message. A lost race is harmless: the next failure or success stores it."""
-        record = self._records.list_pools().get(pool.name)
+        record = self._pool_handler.list_pools().get(pool.name)
         self._save_record(record, _replace(record or PoolRecord(pool=pool), error=message))
 
 
-def _runs_on_executor(task: Task, name: ExecutorName) -> list[RequirementClass]:
+def _requirements_running_on(task: Task, name: ExecutorName) -> list[RequirementClass]:
     """Return the requirements of each of the task's runs that is in progress on the executor."""
-    runs = [
+    requirements = [
         requirement_class(task)
         for r in task.replicas
         if r.executor == name and r.state is ReplicaState.IN_PROGRESS
     ]
-    run = task.comparison
-    if run is not None and run.executor == name and run.state is ComparisonState.IN_PROGRESS:
-        runs.append(comparison_class(task))
-    return runs
+    comparison = task.comparison
+    if (
+        comparison is not None
+        and comparison.executor == name
+        and comparison.state is ComparisonState.IN_PROGRESS
+    ):
+        requirements.append(comparison_class(task))
+    return requirements

@@ -60,6 +60,7 @@ class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
     resume: tuple[ExecutorName, ...] = ()
     """Draining executors to resume."""
     drain: tuple[ExecutorName, ...] = ()
+    """Executors that should finish their tasks and take no more."""
     remove: tuple[ExecutorName, ...] = ()
     """Drained, empty executors to stop."""
     pending: Mapping[str, int] = {}

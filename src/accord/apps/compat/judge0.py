@@ -25,7 +25,7 @@ from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.core.model.user import Role
-from accord.gateway.api.responses import format_timestamp, raw_json_response
+from accord.gateway.api.responses import format_timestamp, plain_json_response
 from accord.gateway.api.tasks import get_task, get_task_for_update, purge_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.ports.judicator import TaskView
@@ -100,13 +100,13 @@ blueprint.before_request(require_authentication)
 def about() -> Response:
     """Return the Judge0 version, from which clients derive language IDs."""
     info = {"version": "1.14.0", "homepage": "", "source_code": "", "maintainer": "Accord"}
-    return raw_json_response(info)
+    return plain_json_response(info)
 
 
 @blueprint.get("/statuses")
 def statuses() -> Response:
     """List the statuses of submissions."""
-    return raw_json_response(
+    return plain_json_response(
         [_status_object(number) for number in range(1, len(_STATUS_DESCRIPTIONS) + 1)]
     )
 
@@ -125,15 +125,15 @@ def languages() -> Response:
         for language_id, name in _LANGUAGE_BY_ID.items()
         if name in available
     ]
-    return raw_json_response([*entries, {"id": _MULTI_FILE_ID, "name": "Multi-file program"}])
+    return plain_json_response([*entries, {"id": _MULTI_FILE_ID, "name": "Multi-file program"}])
 
 
 @blueprint.get("/languages/<int:id_>")
 def language(id_: int) -> Response:
     """Return one language."""
     if id_ not in _LANGUAGE_BY_ID:
-        return raw_json_response({"error": "There is no such language."}, 404)
-    return raw_json_response(
+        return plain_json_response({"error": "There is no such language."}, 404)
+    return plain_json_response(
         {"id": id_, "name": PRESETS[_LANGUAGE_BY_ID[id_]].title, "is_archived": False}
     )
 
@@ -155,7 +155,7 @@ def config_info() -> Response:
         "callbacks_max_tries callbacks_timeout cpu_extra_time max_cpu_extra_time "
         "submission_cache_duration"
     )
-    return raw_json_response(
+    return plain_json_response(
         {
             **dict.fromkeys(disabled.split(), False),
             **dict.fromkeys(enabled.split(), True),
@@ -191,9 +191,9 @@ def submit() -> Response:
     """Submit a program. With wait=true, respond when it has finished."""
     task = _create_task(request.get_json(force=True))
     if request.args.get("wait") != "true":
-        return raw_json_response({"token": task.id}, 201)
+        return plain_json_response({"token": task.id}, 201)
     task = wait_for_result(task, _WAIT_TIMEOUT_SECONDS)
-    return raw_json_response(_render_submission(TaskView(task=task, status=status_of(task))), 201)
+    return plain_json_response(_render_submission(TaskView(task=task, status=status_of(task))), 201)
 
 
 @blueprint.post("/submissions/batch")
@@ -201,8 +201,10 @@ def submit_batch() -> Response:
     """Run several programs."""
     submissions = _require_object(request.get_json(force=True)).get("submissions")
     if not isinstance(submissions, list) or not 1 <= len(submissions) <= _MAX_BATCH_SIZE:
-        return raw_json_response({"error": f"A batch has 1 to {_MAX_BATCH_SIZE} submissions."}, 400)
-    return raw_json_response(
+        return plain_json_response(
+            {"error": f"A batch has 1 to {_MAX_BATCH_SIZE} submissions."}, 400
+        )
+    return plain_json_response(
         [{"token": _create_task(submission).id} for submission in submissions], 201
     )
 
@@ -211,7 +213,7 @@ def submit_batch() -> Response:
 def get_batch() -> Response:
     """Return several submissions, in the order of their tokens."""
     tokens = [token for token in request.args.get("tokens", "").split(",") if token]
-    return raw_json_response(
+    return plain_json_response(
         {"submissions": [_render_submission(get_task(token)) for token in tokens[:_MAX_BATCH_SIZE]]}
     )
 
@@ -219,7 +221,7 @@ def get_batch() -> Response:
 @blueprint.get("/submissions/<token>")
 def get(token: str) -> Response:
     """Return a submission."""
-    return raw_json_response(_render_submission(get_task(token)))
+    return plain_json_response(_render_submission(get_task(token)))
 
 
 @blueprint.delete("/submissions/<token>")
@@ -231,7 +233,7 @@ def delete(token: str) -> Response:
         purge_task(view.task)
     else:
         current_services().judicator.cancel(view.task.id)
-    return raw_json_response(body)
+    return plain_json_response(body)
 
 
 def _require_object(body: object) -> dict[str, Any]:

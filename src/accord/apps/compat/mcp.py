@@ -22,7 +22,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
-from accord.gateway.api.responses import format_timestamp, raw_json_response, short_form, task_out
+from accord.gateway.api.responses import format_timestamp, plain_json_response, short_form, task_out
 from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
 from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
 from accord.ports.judicator import TaskView
@@ -129,13 +129,13 @@ def handle_message() -> Response:
         return Response(status=202)
     envelope = {"jsonrpc": "2.0", "id": message["id"]}
     try:
-        return raw_json_response(
+        return plain_json_response(
             {**envelope, "result": _dispatch(message["method"], message.get("params"))}
         )
     except _JsonRpcError as rpc_error:
         # The stdio bridge sends no version header and cannot relay an HTTP status.
         status = rpc_error.status if "MCP-Protocol-Version" in request.headers else 200
-        return raw_json_response({**envelope, "error": rpc_error.error}, status)
+        return plain_json_response({**envelope, "error": rpc_error.error}, status)
 
 
 def _dispatch(method: str, raw_params: object) -> dict[str, Any]:

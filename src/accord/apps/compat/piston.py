@@ -21,7 +21,7 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, get_preset
 from accord.core.model.result import StepResult, Verdict
-from accord.gateway.api.responses import raw_json_response
+from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.auth import current_services
 
 _WAIT_TIMEOUT_SECONDS = 300.0
@@ -36,7 +36,7 @@ blueprint.before_request(require_authentication)
 
 @blueprint.errorhandler(Invalid)
 def _handle_invalid(error: Invalid) -> Response:
-    return raw_json_response({"message": error.message}, 400)
+    return plain_json_response({"message": error.message}, 400)
 
 
 class SourceFile(BaseModel):
@@ -65,7 +65,7 @@ class ExecuteRequest(BaseModel):
 @blueprint.get("/piston/runtimes")
 def runtimes() -> Response:
     """List the languages that some executor has, each with its versions."""
-    return raw_json_response(
+    return plain_json_response(
         [
             {"language": name, "version": version, "aliases": list(PRESETS[name].aliases)}
             for name, version in _available_runtimes()
@@ -115,11 +115,11 @@ def execute() -> Response:
     task = wait_for_result(submit_compat_task("piston", document), _WAIT_TIMEOUT_SECONDS)
     result = result_of(task)
     if result is None:
-        return raw_json_response({"message": explain_missing_result(task)}, 500)
+        return plain_json_response({"message": explain_missing_result(task)}, 500)
     response: dict[str, Any] = {"language": language.name, "version": version}
     if result.compile:
         response["compile"] = _stage_result(result.compile, result.verdict)
-    return raw_json_response(
+    return plain_json_response(
         {**response, "run": _stage_result(result.execute or StepResult(), result.verdict)}
     )
 

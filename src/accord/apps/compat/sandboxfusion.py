@@ -32,7 +32,7 @@ from accord.core.model.result import CaseResult, Result, StepResult, Verdict
 from accord.core.model.spec import MAX_CASES
 from accord.core.model.task import Task
 from accord.gateway.api.cases import case_results
-from accord.gateway.api.responses import raw_json_response
+from accord.gateway.api.responses import plain_json_response
 from accord.gateway.proxy import client_timeout
 
 _LANGUAGES = [
@@ -111,7 +111,7 @@ def run_code() -> Response:
     task = wait_for_result(
         submit_compat_task("sandboxfusion", document), client_timeout(request.get_data())
     )
-    return raw_json_response(_run_code_response(task, body.fetch_files))
+    return plain_json_response(_run_code_response(task, body.fetch_files))
 
 
 def _check_language(name: str) -> str:
@@ -224,7 +224,7 @@ def evaluate() -> Response:
     task = wait_for_result(
         submit_compat_task("sandboxfusion", document), client_timeout(request.get_data())
     )
-    return raw_json_response(
+    return plain_json_response(
         {"id": 0, "extracted_code": code, **_evaluation_response(task, document["cases"])}
     )
 

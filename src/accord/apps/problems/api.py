@@ -213,7 +213,7 @@ class ScoresOut(BaseModel):
     items: list[ScoreOut]
 
 
-class UseIn(BaseModel):
+class ActivateVersionIn(BaseModel):
     """The version to activate."""
 
     version: int = Field(ge=1)
@@ -345,7 +345,7 @@ def _resolve_owner(name: str, who: Caller) -> UserName:
 
 
 @api.patch("/<problem>", responses={200: ProblemOut}, operation_id="activate_problem_version")
-def activate_version(path: ProblemPath, query: NoQuery, body: UseIn) -> Response:  # noqa: ARG001  # as above
+def activate_version(path: ProblemPath, query: NoQuery, body: ActivateVersionIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Activate another version, for new submissions and for scoring."""
     get_editable_problem(path.problem)
     problem_client().activate_version(path.problem, body.version)
@@ -353,7 +353,7 @@ def activate_version(path: ProblemPath, query: NoQuery, body: UseIn) -> Response
 
 
 @api.delete("/<problem>", responses={204: None}, operation_id="delete_problem")
-def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
+def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Delete a problem. Its submissions are kept."""
     get_editable_problem(path.problem)
     problem_client().delete_problem(path.problem)
@@ -390,7 +390,7 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
     openapi_extensions=_SUBMIT_OPENAPI,
     operation_id="submit_to_problem",
 )
-def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
+def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch."""
     factory = submission_factory(path.problem)
     if request.mimetype == NDJSON_TYPE:
@@ -521,7 +521,7 @@ def scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
 
 
 @api.post("/<problem>/rejudge", responses={201: BatchOut}, operation_id="rejudge_problem")
-def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # as above
+def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Rejudge the submissions that the active version has not judged yet.
 
     The new tasks form a batch. The old tasks and their scores are kept.

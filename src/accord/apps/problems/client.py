@@ -12,7 +12,7 @@ from accord.apps.problems.model import (
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
-    Scores,
+    ScoreList,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
@@ -50,7 +50,7 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def delete_problem(self, name: str) -> None:
         self._channel.call(ProblemCalls.delete_problem, name)
 
-    def scores(self, query: ScoresQuery) -> Scores:
+    def scores(self, query: ScoresQuery) -> ScoreList:
         return self._channel.call(ProblemCalls.scores, query)
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:

@@ -161,7 +161,7 @@ def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query paramete
 
 
 @api.get("/<course>", responses={200: CourseOut}, operation_id="get_course")
-def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
+def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Read a course."""
     return json_response(course_out(get_visible_course(path.course)))
 
@@ -170,7 +170,7 @@ def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as abo
 
 
 @api.put("/<course>", responses={200: CourseOut}, operation_id="put_course")
-def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # as above
+def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Create or update a course. Omitted fields are unchanged."""
     return json_response(course_out(save_course(path.course, CourseChange(**_change_fields(body)))))
 
@@ -241,14 +241,14 @@ def _find_editable_course(name: str) -> Course | None:
 
 
 @api.delete("/<course>", responses={204: None}, operation_id="delete_course")
-def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # as above
+def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Delete a course. Its members' submissions are kept."""
     problem_client().delete_course(get_editable_course(path.course).name)
     return Response(status=204)
 
 
 @api.post("/<course>/students", responses={201: StudentsOut}, operation_id="enroll_in_course")
-def add_students(path: CoursePath, query: NoQuery, body: StudentsIn) -> Response:  # noqa: ARG001  # as above
+def add_students(path: CoursePath, query: NoQuery, body: StudentsIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Add members to a course, creating it if needed. New users each get a token."""
     return json_response(enroll_users(path.course, body.students, reissue=body.reissue), 201)
 

@@ -25,7 +25,7 @@ from accord.apps.problems.model import (
     ProblemVersion,
     RejudgeProgress,
     Score,
-    Scores,
+    ScoreList,
     apply_problem,
     build_entry,
     compute_scores,
@@ -196,7 +196,7 @@ class ProblemHandler(ProblemCalls):
 
     # -- scores --------------------------------------------------------------------------
 
-    def scores(self, query: ScoresQuery) -> Scores:
+    def scores(self, query: ScoresQuery) -> ScoreList:
         marks = self._store.attempt_fingerprints(query.problems)
         scores = [
             score
@@ -204,7 +204,7 @@ class ProblemHandler(ProblemCalls):
             if name in marks
             for score in self._problem_scores(replace(query, problems=(name,)), marks[name])
         ]
-        return Scores(items=tuple(sorted(scores, key=_by_user)))
+        return ScoreList(items=tuple(sorted(scores, key=_by_user)))
 
     def _problem_scores(self, query: ScoresQuery, mark: object) -> list[Score]:
         """Return the scores for one problem, recomputing them only if its attempts or entry changed."""

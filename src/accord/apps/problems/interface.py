@@ -13,7 +13,7 @@ from accord.apps.problems.model import (
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
-    Scores,
+    ScoreList,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
@@ -44,7 +44,7 @@ SERVICE = ThriftService(
         ProblemEntry,
         ProblemPage,
         RejudgeProgress,
-        Scores,
+        ScoreList,
         Verdicts,
     ),
 )
@@ -85,7 +85,7 @@ class ProblemCalls(Protocol):
         """Delete a problem but keep its submissions. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def scores(self, query: ScoresQuery) -> Scores:
+    def scores(self, query: ScoresQuery) -> ScoreList:
         """Return the effective scores, sorted by user. Does not load task results."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

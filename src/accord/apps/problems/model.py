@@ -310,7 +310,7 @@ class Score(msgspec.Struct, frozen=True, kw_only=True):
     """The score under each problem version, if requested."""
 
 
-class Scores(msgspec.Struct, frozen=True, kw_only=True):
+class ScoreList(msgspec.Struct, frozen=True, kw_only=True):
     """Scores sorted by user, then in the order of the queried problems."""
 
     items: tuple[Score, ...] = ()

@@ -19,7 +19,7 @@ service Problems {
 
   void delete_problem(1: string name) throws (1: accord.Fault fault)
 
-  /** A Scores document for a ScoresQuery document. */
+  /** A ScoreList document for a ScoresQuery document. */
   binary scores(1: binary query) throws (1: accord.Fault fault)
 
   /** A Verdicts document: the test case verdicts of at most 100 submissions. */

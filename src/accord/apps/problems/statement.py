@@ -54,7 +54,7 @@ def render_statement(text: str) -> Markup:
         _FORMULA_PATTERN.sub(extract_formula, text), options=0
     )
     html = _PLACEHOLDER_PATTERN.sub(restore_formula, _HEADING_PATTERN.sub(_demote_heading, html))
-    return Markup(html)  # noqa: S704  # see above
+    return Markup(html)  # noqa: S704  # cmark-gfm has dropped raw HTML
 
 
 def _demote_heading(match: re.Match[str]) -> str:

@@ -129,7 +129,7 @@ def _fetch_members(location: EtcdLocation) -> Sequence[EtcdMember]:
         with suppress(Unavailable):
             return etcd.members()
     if saved:
-        raise Unavailable("No member of the etcd cluster responds. Start them.")
+        raise Unavailable("No etcd member responds. Start them.")
     return ()
 
 
@@ -191,7 +191,7 @@ def _remove_with_retries(
 
 def _remove_once(location: EtcdLocation, member: EtcdMember, others: Sequence[EtcdMember]) -> None:
     """Remove the member through the first other member that responds."""
-    failure = Unavailable("None of the other members of etcd responds.")
+    failure = Unavailable("No other etcd member responds.")
     for etcd in location.connect_each(voter_addresses(others)):
         try:
             return etcd.remove_member(member.id)

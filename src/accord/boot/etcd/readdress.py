@@ -85,7 +85,7 @@ class MemberProxy:
         with self._lock:
             if self._clock.monotonic() - self._refreshed_at >= ADDRESS_CACHE_TTL_SECONDS:
                 addresses = [address_of(peer) for peer in self._peers.peer_urls()]
-                with ThreadPoolExecutor(max(1, len(addresses)), "look") as threads:
+                with ThreadPoolExecutor(max(1, len(addresses)), "identify-peer") as threads:
                     identified = zip(
                         addresses, threads.map(self._node_name_at, addresses), strict=True
                     )

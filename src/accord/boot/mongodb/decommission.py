@@ -93,7 +93,7 @@ def force_single_member(settings: Settings) -> None:
                 etcd.delete(ETCD_MEMBERS_PREFIX + name)
         own_entries = [m for m in mongod.members() if m.name == location.name]
         if not own_entries:
-            raise Invalid(f"{location.name} is not a member of MongoDB's replica set.")
+            raise Invalid(f"{location.name} is not a member of the MongoDB replica set.")
         sole_member = msgspec.structs.replace(own_entries[0], address=location.address, votes=True)
         mongod.reconfigure([sole_member], force=True)
 
@@ -122,9 +122,9 @@ def _check_remaining_majority(mongod: MongodClient, address: str) -> None:
     if reason is None:
         return
     if len(members) == 1:
-        raise Invalid(f"This member of MongoDB cannot leave. {reason}. Stop the node instead.")
+        raise Invalid(f"This MongoDB member cannot leave. {reason}. Stop the node instead.")
     raise Unavailable(
-        f"This member of MongoDB cannot leave now. {reason}. Start them, or remove them."
+        f"This MongoDB member cannot leave now. {reason}. Start them, or remove them."
     )
 
 

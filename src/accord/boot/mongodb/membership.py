@@ -279,7 +279,7 @@ class MembershipReconciler:
             without_primary
         ):
             extra = {"action": "rejoin", "members": {m.name: m.address for m in updated}}
-            _log.warning("Most members of MongoDB have new addresses", extra=extra)
+            _log.warning("Most MongoDB members have new addresses", extra=extra)
             self._mongod.reconfigure(updated, force=True)
 
     def _lacks_primary(self, member: ReplicaSetMember) -> bool:
@@ -313,7 +313,7 @@ class MembershipReconciler:
         if change is None:
             return status.voter_count == sum(member.votes for member in members)
         _log.info(
-            "The members of MongoDB change",
+            "Reconfiguring the MongoDB replica set",
             extra={"action": "members", "change": type(change).__name__, "details": change},
         )
         if isinstance(change, StepDown):
@@ -360,4 +360,4 @@ def _log_failure(error: Exception, failures: int) -> None:
     log: Callable[..., None] = _log.warning if failures > 3 else _log.info  # elections end by then
     reason = f"{type(error).__name__}: {str(error)[:300]}"
     fields = {"action": "retry", "failures": failures, "reason": reason}
-    log("Cannot check the members of MongoDB. Trying again", extra=fields)
+    log("Cannot check the MongoDB members; will retry", extra=fields)

@@ -223,7 +223,7 @@ class CertificateReloader:
             mongod.reload_certificates()
         except PyMongoError as error:
             extra = {"action": "renewal_failed", "reason": str(error)[:300]}
-            _log.warning("mongod did not load the new certificates. Trying again", extra=extra)
+            _log.warning("mongod did not load the new certificates; will retry", extra=extra)
             return
         self._loaded = current
         _log.info("mongod uses new certificates", extra={"action": "renewed"})

@@ -106,7 +106,7 @@ def up(
     gateways: Annotated[
         int | None, Option(min=0, max=_MAX_NODES_PER_ROLE, help="The number of gateways.")
     ] = None,
-    folder: ClusterDirectory = None,
+    directory: ClusterDirectory = None,
     port: Annotated[
         int | None,
         Option(min=0, max=65535, help="The port of the first gateway. 0 takes a free port."),
@@ -131,7 +131,7 @@ def up(
 
       accord cluster up --judicators 3 --executors 2 --gateways 1 --dir ./cluster --port 7100
     """
-    cluster = _open_cluster(folder)
+    cluster = _open_cluster(directory)
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
     is_new_directory = not cluster.directory.exists()
     with cluster.lock():
@@ -209,9 +209,9 @@ def _print_location(cluster: LocalCluster, *, json: bool) -> None:
 
 
 @app.command()
-def status(folder: ClusterDirectory = None, json: Json = False) -> None:
+def status(directory: ClusterDirectory = None, json: Json = False) -> None:
     """Show the state of all nodes, and which of them are leaders."""
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     leaders = cluster.leaders()
     summaries = [_node_summary(node, leaders) for node in cluster.nodes()]
     columns = ("name", "role", "state", "pid", "leads")
@@ -241,9 +241,9 @@ def _node_summary(node: LocalNode, leaders: Mapping[str, str]) -> dict[str, Any]
 
 
 @app.command()
-def down(folder: ClusterDirectory = None) -> None:
+def down(directory: ClusterDirectory = None) -> None:
     """Stop all nodes. They keep their data. Start them again with: accord cluster up"""
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     with cluster.lock():
         cluster.stop(cluster.nodes())
     print(f"Stopped. Everything is in {cluster.directory}")
@@ -258,7 +258,7 @@ def kill(
         str | None,
         Option(metavar="NAME", help="Kill only this service of the node. Boot starts it again."),
     ] = None,
-    folder: ClusterDirectory = None,
+    directory: ClusterDirectory = None,
 ) -> None:
     """Kill a node suddenly, as in a power failure (SIGKILL to all its processes).
 
@@ -267,7 +267,7 @@ def kill(
 
       accord cluster kill mongodb-primary --service mongodb
     """
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     target = _resolve_node(cluster, node)
     if target.boot_process is None:
         raise CliError(
@@ -292,9 +292,9 @@ def _resolve_node(cluster: LocalCluster, name: str) -> LocalNode:
 
 
 @app.command()
-def start(node: NodeName, folder: ClusterDirectory = None) -> None:
+def start(node: NodeName, directory: ClusterDirectory = None) -> None:
     """Start a killed or stopped node, and wait until it is ready."""
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     with cluster.lock():
         target = cluster.node(node)
         if target.boot_process is not None:
@@ -303,9 +303,9 @@ def start(node: NodeName, folder: ClusterDirectory = None) -> None:
 
 
 @app.command()
-def stop(node: NodeName, folder: ClusterDirectory = None) -> None:
+def stop(node: NodeName, directory: ClusterDirectory = None) -> None:
     """Stop a node gracefully. It stays in the cluster and can be started again."""
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     with cluster.lock():
         cluster.stop([cluster.node(node)])
     print(f"Stopped {node}")
@@ -317,11 +317,11 @@ def add(
     port: Annotated[
         int, Option(min=0, max=65535, help="The port of a gateway. 0 takes a free port.")
     ] = 0,
-    folder: ClusterDirectory = None,
+    directory: ClusterDirectory = None,
     config: Config = None,
 ) -> None:
     """Add a node to the cluster, and wait until it is ready."""
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     with cluster.lock():
         node = cluster.add(role, port, config)
         cluster.start([node])
@@ -330,12 +330,12 @@ def add(
 
 
 @app.command()
-def remove(node: NodeName, folder: ClusterDirectory = None) -> None:
+def remove(node: NodeName, directory: ClusterDirectory = None) -> None:
     """Remove a node from the cluster, and delete its directory. The node may be running or dead.
 
     A judicator can be removed only if a majority of the other judicators is healthy.
     """
-    cluster = _open_existing_cluster(folder)
+    cluster = _open_existing_cluster(directory)
     with cluster.lock():
         target = cluster.node(node)
         cluster.remove(target)

@@ -79,7 +79,7 @@ def _executor_row(executor: Executor) -> tuple[object, ...]:
 def judicators(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the judicators, and show which one is the leader.
 
-    In a cluster, the members of etcd and MongoDB are listed too.
+    In a cluster, the etcd and MongoDB members are listed too.
     """
     with connect(url, token) as client:
         statuses, servers = client.judicators(), client.servers()

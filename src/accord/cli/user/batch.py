@@ -360,7 +360,7 @@ def _batch_row(batch: Batch) -> tuple[object, ...]:
         batch.id,
         batch.name,
         batch.status,
-        f"{batch.ended}/{batch.total}",
+        f"{batch.finished_count}/{batch.total}",
         batch.failed or "",
         batch.created[:19].replace("T", " "),
     )

@@ -439,7 +439,7 @@ class InFlightJobs:
             batch = self._client.wait_batch(batch.id, CANCEL_TIMEOUT_SECONDS)
         except (AccordClientError, TimeoutError) as error:
             return f"jobs may still run: {error}"
-        already_finished = batch.ended - batch.counts.get("cancelled", 0)
+        already_finished = batch.finished_count - batch.counts.get("cancelled", 0)
         return f"cancelled batch {batch.id}; jobs that had ended before: {already_finished}"
 
 
@@ -653,7 +653,7 @@ def run_or_cancel(
 
 def _cancel_after_error(in_flight: InFlightJobs, error: Exception) -> str:
     """Cancel any submitted jobs and describe the outcome. Return an empty string if there can be none."""
-    refused = isinstance(error, AccordClientError) and not error.retry
+    refused = isinstance(error, AccordClientError) and not error.retryable
     if not in_flight.submitted and (refused or isinstance(error, CliError)):
         return ""
     return f" Submitted jobs: {in_flight.cancel().rstrip('.')}."

@@ -300,10 +300,10 @@ class OutputStreamer:
     def _handle_event(self, event: Event) -> None:
         if event.stream not in self._bytes_written:
             return
-        if self._attempt not in (None, event.attempt):
+        if self._attempt not in (None, event.replica):
             print_error("the machine was lost, so the program starts again")
             self._bytes_written = dict.fromkeys(self._bytes_written, 0)
-        self._attempt = event.attempt
+        self._attempt = event.replica
         written = self._bytes_written[event.stream]
         new_data = event.data[max(0, written - event.offset) :]
         if event.offset <= written and new_data:

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from accord.client.case_folders import CaseGroups, load_yaml, parse_number, parse_words
+from accord.client.case_directories import CaseGroups, load_yaml, parse_number, parse_words
 
 _TEST_DIRECTORIES = ("data", "tests")
 """If none of these exists, the test cases are in the problem's own directory."""
@@ -101,7 +101,7 @@ def read_package(directory: str | Path) -> ProblemPackage:
     """
     root = Path(directory)
     if not root.is_dir():
-        raise ValueError(f"{root} is not a folder. Name the folder of the problem.")
+        raise ValueError(f"{root} is not a directory. Pass the problem's directory.")
     meta, overrides = load_yaml(root / "problem.yaml"), load_yaml(root / "accord.yaml")
     if meta.get("constants"):
         root = _substitute_constants(root.resolve(), meta["constants"])
@@ -174,7 +174,7 @@ def _substitute_constants(root: Path, constants: Mapping[str, Any]) -> Path:
 def _ignored_feature_notes(root: Path) -> Iterator[str]:
     for name, advice in (
         ("attachments", "Link to these files in the statement."),
-        ("submissions/submissions.yaml", "The names of the folders say how programs must end."),
+        ("submissions/submissions.yaml", "The directory names give the expected verdicts."),
     ):
         if (root / name).exists():
             yield f"{name} has no effect. {advice}"
@@ -305,7 +305,7 @@ def load_checker(
     if any(b'"testlib.h"' in file.read_bytes() for file in source_files.values()):
         testlib = files.setdefault("testlib.h", path.with_name("testlib.h"))
         if not testlib.is_file():
-            raise ValueError(f"{path} needs testlib.h. Put it into the same folder.")
+            raise ValueError(f"{path} needs testlib.h. Put it in the same directory.")
         if not _KATTIS_TESTLIB_PATTERN.search(testlib.read_bytes()):
             program["protocol"] = "testlib"
     execute: dict[str, Any] = {"args": list(arguments)} if arguments else {}

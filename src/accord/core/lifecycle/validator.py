@@ -344,7 +344,7 @@ def _defer_validation(task: Task, now: float) -> Task:
     return replace(task, need_validate=False, transition_time=next_time)
 
 
-def _with_validity(replica: Replica, agrees: bool | None) -> Replica:  # noqa: FBT001  # as above
+def _with_validity(replica: Replica, agrees: bool | None) -> Replica:  # noqa: FBT001  # a comparison's outcome, not a flag
     """Set the replica's validity. An undecided comparison penalizes no executor."""
     return replace(replica, validity=_VALIDITY_BY_AGREEMENT[agrees])
 

@@ -1,6 +1,6 @@
 """The error hierarchy. A class's docstring is its default message, and its ``code`` is stable.
 
-``retry`` says whether the same call may succeed later. ``fields`` holds machine-readable details.
+``retryable`` says whether the same call may succeed later. ``fields`` holds machine-readable details.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ class AccordError(Exception):
     """Accord has an internal error. The server logs have the details."""
 
     code: ClassVar[str] = "internal"
-    retry: ClassVar[bool] = False
+    retryable: ClassVar[bool] = False
 
     def __init__(self, message: str | None = None, **fields: str | int | float | None) -> None:
         self.message = message or (type(self).__doc__ or "").strip()
@@ -96,7 +96,7 @@ class NotRegistered(AccordError):
     """The judicator does not know this executor's registration. The executor registers again."""
 
     code = "not_registered"
-    retry = True
+    retryable = True
 
 
 class Superseded(AccordError):
@@ -109,7 +109,7 @@ class Unavailable(AccordError):
     """The server is temporarily unavailable. Try again in a moment."""
 
     code = "unavailable"
-    retry = True
+    retryable = True
 
 
 class Corrupt(AccordError):
@@ -122,7 +122,7 @@ class SandboxError(AccordError):
     """The sandbox could not run the program. ``accord doctor`` shows what is missing on the machine."""
 
     code = "sandbox"
-    retry = True
+    retryable = True
 
 
 class CheckerFailed(SandboxError):

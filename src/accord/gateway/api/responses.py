@@ -1026,7 +1026,7 @@ def judicator_out(status: JudicatorStatus) -> JudicatorOut:
     )
 
 
-def raw_json_response(value: object, status: int = 200) -> Response:
+def plain_json_response(value: object, status: int = 200) -> Response:
     """Return a JSON response for plain Python data, as opposed to a model."""
     return Response(json.dumps(value, ensure_ascii=False), status, content_type="application/json")
 

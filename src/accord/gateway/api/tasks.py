@@ -34,7 +34,7 @@ from accord.gateway.api.responses import (
     PageOut,
     TaskOut,
     json_response,
-    raw_json_response,
+    plain_json_response,
     short_form,
     task_out,
 )
@@ -252,7 +252,7 @@ def wait_until_done(view: TaskView, wait: float) -> TaskView:
 def task_response(view: TaskView, status: int = 200, *, short: bool = False) -> Response:
     """Return a task as a JSON response, redacted for the caller."""
     body = task_out(current_caller().redact(view), current_services().judicator)
-    return raw_json_response(short_form(body), status) if short else json_response(body, status)
+    return plain_json_response(short_form(body), status) if short else json_response(body, status)
 
 
 @api.get("", responses={200: PageOut}, operation_id="list_tasks")

@@ -51,8 +51,9 @@ def proxied_client_host(fd: int) -> str:
 
 
 def _host_from_peer_name(peer: object) -> str:
-    is_proxied = isinstance(peer, bytes) and peer.startswith(PROXY_PEER_PREFIX)
-    return peer.removeprefix(PROXY_PEER_PREFIX).split(b"/")[0].decode() if is_proxied else ""  # type: ignore[attr-defined]  # see above
+    if not (isinstance(peer, bytes) and peer.startswith(PROXY_PEER_PREFIX)):
+        return ""
+    return peer.removeprefix(PROXY_PEER_PREFIX).split(b"/")[0].decode()
 
 
 def listening_sockets() -> list[socket.socket]:

@@ -228,7 +228,7 @@ class AdvanceBatches:
             self._storage.release_blobs(purgeable)
             return self._store.purge([task.id for task in purgeable])
         files = dict.fromkeys(batch_blobs(batch), batch.created)
-        self._blobs.release(files, batch.user, self._storage.release_timestamp(now))
+        self._blobs.release(files, batch.user, self._storage.backdated_release_time(now))
         return int(self._store.purge_batch(batch.id))
 
     def _uncounted_tasks(self, batch: Batch) -> list[Task]:

@@ -165,7 +165,7 @@ class PollRegistry:
             while count > 0 and self._promise(queue_key, declined_by):
                 count -= 1
 
-    def offer_all(self) -> None:
+    def wake_polls_with_capacity(self) -> None:
         """Wake every poll that has capacity, because any queue may have work."""
         with self._lock:
             for poll in self._polls.values():
@@ -386,4 +386,4 @@ class ChangeFeedListener:
         self._watchers.wake_all()
         self._on_missed_changes()
         self._polls.request_reconcile_all()
-        self._polls.offer_all()
+        self._polls.wake_polls_with_capacity()

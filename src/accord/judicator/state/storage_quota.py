@@ -250,7 +250,7 @@ class StorageQuota(StorageCalls):
             self._counted_blobs.add((user, digest))
             self._file_bytes.add(user, max(size, MIN_CHARGED_FILE_BYTES))
 
-    def release_timestamp(self, now: float) -> float:
+    def backdated_release_time(self, now: float) -> float:
         """Return the timestamp to pass to ``Blobs.release``, so that the grace period ends shortly.
 
         It must not end at once, because a sweep in progress may have missed a new task.
@@ -260,7 +260,7 @@ class StorageQuota(StorageCalls):
     def release_blobs(self, tasks: Sequence[Task]) -> None:
         """Release the blobs of tasks that are about to be purged. Blobs that are still referenced stay."""
         now = self._store.now()
-        timestamp = self.release_timestamp(now)
+        timestamp = self.backdated_release_time(now)
         for task in tasks:
             inputs = {content.digest for content in task.spec.contents}
             blob_times: dict[Digest, float] = {

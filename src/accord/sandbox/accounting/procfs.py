@@ -143,9 +143,9 @@ def pause_descendants(init_pid: int) -> Iterator[None]:
             for pid in running:
                 paused[pid] = None
                 _send_signal(pid, signal.SIGSTOP)
-            if time.monotonic() > deadline:  # noqa: TID251 - as above
+            if time.monotonic() > deadline:  # noqa: TID251 - waits for the kernel
                 break
-            time.sleep(_PAUSE_POLL_SECONDS)  # noqa: TID251 - as above
+            time.sleep(_PAUSE_POLL_SECONDS)  # noqa: TID251 - waits for the kernel
         yield
     finally:
         for pid in reversed(paused):

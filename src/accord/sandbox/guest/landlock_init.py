@@ -39,7 +39,7 @@ _ACCESS_FS_FILE = 0b1100_0000_0000_0111
 """The rights that apply to a file, as opposed to a directory: execute, write, read, truncate, ioctl."""
 ACCESS_BY_RULE = {
     "read": 0b1101,  # execute, read, list
-    "look": 0b1100,  # read, list
+    "noexec": 0b1100,  # read, list
     "device": 0b1000_0000_0000_0110,  # write, read, ioctl
     "write": _ACCESS_FS_ALL & ~(1 << 6 | 1 << 11),  # everything except creating device nodes
 }
@@ -172,7 +172,7 @@ class LandlockConfinement(Confinement):
             self._syscalls.allow(ruleset, path_fd, rights)
             os.close(path_fd)  # before the program's RLIMIT_NOFILE applies
         proc_self_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY)
-        self._syscalls.allow(ruleset, proc_self_fd, ACCESS_BY_RULE["look"])
+        self._syscalls.allow(ruleset, proc_self_fd, ACCESS_BY_RULE["noexec"])
         self._syscalls.restrict_self(ruleset)
         self._syscalls.install_filter(self._filter)
 
@@ -197,7 +197,7 @@ def _count_user_threads(uid: int) -> int:
                 continue
             if int(status[b"Uid"].split()[0]) == uid:
                 count += int(status[b"Threads"])
-    sees_all_processes = os.readlink("/proc/self/ns/pid") == _INITIAL_PID_NAMESPACE  # noqa: PTH115 - as above
+    sees_all_processes = os.readlink("/proc/self/ns/pid") == _INITIAL_PID_NAMESPACE  # noqa: PTH115 - pathlib is slow to import
     return count if sees_all_processes else _probe_user_threads(count)
 
 

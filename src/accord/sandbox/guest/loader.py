@@ -8,5 +8,5 @@ if __name__ == "__main__":
         modules = marshal.load(file)  # noqa: S302 - the executor compiled it
     for name, code in modules:
         module = sys.modules[name] = type(sys)(name)
-        exec(code, module.__dict__)  # noqa: S102 - as above
+        exec(code, module.__dict__)  # noqa: S102 - the executor compiled it
     module.main(int(sys.argv[2]), *[item.encode() for item in sys.argv[3:]])

@@ -60,8 +60,8 @@ class Wiper:
                 raise WipeFailed("a message queue is left")
             for path, mode in _PTY_MODES.items():
                 # Without a user namespace they are root's, and neither we nor programs can change them.
-                if stat.S_IMODE(os.stat(path).st_mode) != mode:  # noqa: PTH116 - as above
-                    os.chmod(path, mode)  # noqa: PTH101 - as above
+                if stat.S_IMODE(os.stat(path).st_mode) != mode:  # noqa: PTH116 - pathlib is slow to import
+                    os.chmod(path, mode)  # noqa: PTH101 - pathlib is slow to import
         if self._read_tables() != self._clean_tables:
             raise WipeFailed("a System V object or a socket remains, or the network was used")
 
@@ -110,7 +110,7 @@ class _TreeRemover:
         self._entries_seen += 1
         if (
             self._entries_seen % _ENTRIES_PER_DEADLINE_CHECK == 0
-            and time.monotonic() > self._deadline  # noqa: TID251 - as above
+            and time.monotonic() > self._deadline  # noqa: TID251 - no Clock in the sandbox
         ):
             raise WipeFailed("there are too many files")
 

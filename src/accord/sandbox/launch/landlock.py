@@ -232,7 +232,7 @@ def _access_rules(
         if Path("/etc/resolv.conf").exists():
             yield "read:/etc/resolv.conf"
     yield from (f"device:/dev/{name}" for name in _ALLOWED_DEVICES)
-    yield from (f"look:/proc/{name}" for name in _ALLOWED_PROC_ENTRIES)
+    yield from (f"noexec:/proc/{name}" for name in _ALLOWED_PROC_ENTRIES)
     for mount in mounts:
         validate_mount(mount)
         if mount.target not in ("", mount.source):

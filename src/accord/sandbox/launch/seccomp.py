@@ -179,24 +179,24 @@ def build_filter(
     if arch.has_x32_abi:
         asm.jump(_BPF_JGE, _X32_SYSCALL_BIT, "kill")
     for number in arch.denied_calls:
-        asm.jump_if_equal(number, "refuse")
+        asm.jump_if_equal(number, "eperm")
     if not has_namespaces:
         for number in arch.ipc_calls:
-            asm.jump_if_equal(number, "missing")
+            asm.jump_if_equal(number, "enosys")
         for number in arch.metadata_calls:
-            asm.jump_if_equal(number, "refuse")
-        asm.jump_if_equal(arch.fsetxattr, "unsupported")
+            asm.jump_if_equal(number, "eperm")
+        asm.jump_if_equal(arch.fsetxattr, "einval")
     # On ENOSYS, glibc falls back from clone3 to clone, whose flags can be checked.
     unavailable = (_SYS_CLONE3, *arch.inotify_calls)  # BPF cannot read clone3's flags
     for number in (
         unavailable if allow_unmapped_memory else (*unavailable, *arch.unmapped_memory_calls)
     ):
-        asm.jump_if_equal(number, "missing")
+        asm.jump_if_equal(number, "enosys")
     asm.jump_if_equal(arch.clone, "clone")
     asm.jump_if_equal(arch.prlimit64, "prlimit")
     asm.jump_if_equal(arch.sched_setscheduler, "scheduler")
     asm.jump_if_equal(arch.socket, "socket")
-    asm.jump_if_equal(arch.socketpair, "socket" if has_namespaces else "pair")
+    asm.jump_if_equal(arch.socketpair, "socket" if has_namespaces else "socketpair")
     asm.jump_if_equal(arch.ioctl, "ioctl")
     asm.jump_if_equal(arch.fcntl, "fcntl")
     asm.ret(_RET_ALLOW)
@@ -215,45 +215,45 @@ def _allowed_socket_families(*, has_namespaces: bool, network: bool) -> tuple[in
 def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.label("clone")
     asm.load(_OFFSET_ARG0)
-    asm.jump(_BPF_JSET, _CLONE_NAMESPACE_FLAGS, "refuse")
+    asm.jump(_BPF_JSET, _CLONE_NAMESPACE_FLAGS, "eperm")
     asm.ret(_RET_ALLOW)
-    asm.label("prlimit")  # only on the caller: changing the init's would affect later commands
+    asm.label("prlimit")  # only on the caller: changing init's limits would affect later commands
     asm.load(_OFFSET_ARG0)
-    asm.jump_unless_equal(0, "refuse")
+    asm.jump_unless_equal(0, "eperm")
     asm.ret(_RET_ALLOW)
     asm.label("scheduler")  # Mono sets the default policy, and prints a warning if that fails
     asm.load(_OFFSET_ARG1)
-    asm.jump_unless_equal(0, "refuse")
+    asm.jump_unless_equal(0, "eperm")
     asm.ret(_RET_ALLOW)
     # Connection-oriented Unix pairs only: a datagram socket can send to any address.
-    asm.label("pair")
+    asm.label("socketpair")
     asm.load(_OFFSET_ARG0)
-    asm.jump_unless_equal(_AF_UNIX, "family")
+    asm.jump_unless_equal(_AF_UNIX, "eafnosupport")
     asm.load(_OFFSET_ARG1)
-    asm.jump(_BPF_JSET, _SOCK_DGRAM_BIT, "family")
+    asm.jump(_BPF_JSET, _SOCK_DGRAM_BIT, "eafnosupport")
     asm.ret(_RET_ALLOW)
     asm.label("socket")
     asm.load(_OFFSET_ARG0)
     for family in families:
         asm.jump_if_equal(family, "allow")
-    asm.label("family")
+    asm.label("eafnosupport")
     asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
     asm.label("ioctl")
     asm.load(_OFFSET_ARG1)
     for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS):
-        asm.jump_if_equal(request, "refuse")
+        asm.jump_if_equal(request, "eperm")
     asm.ret(_RET_ALLOW)
     asm.label("fcntl")
     asm.load(_OFFSET_ARG1)
     for command in _DENIED_FCNTLS:
-        asm.jump_if_equal(command, "unsupported")
+        asm.jump_if_equal(command, "einval")
     asm.label("allow")
     asm.ret(_RET_ALLOW)
-    asm.label("refuse")
+    asm.label("eperm")
     asm.ret(_RET_ERRNO | errno.EPERM)
-    asm.label("unsupported")  # as if the file system or kernel lacked the feature
+    asm.label("einval")  # as if the file system or kernel lacked the feature
     asm.ret(_RET_ERRNO | errno.EINVAL)
-    asm.label("missing")
+    asm.label("enosys")
     asm.ret(_RET_ERRNO | errno.ENOSYS)
     asm.label("kill")
     asm.ret(_RET_KILL_PROCESS)

@@ -192,7 +192,7 @@ def member_statuses(
         config = admin.command("replSetGetConfig", read_preference=preference)["config"]
         status = admin.command("replSetGetStatus", read_preference=preference)["members"]
     except PyMongoError as error:
-        raise Unavailable("No member of MongoDB responds.") from error
+        raise Unavailable("No MongoDB member responds.") from error
     states = {entry["name"]: entry for entry in status}
     configured = config["members"]
     primaries = [m["host"] for m in configured if states.get(m["host"], {}).get("state") == 1]

@@ -131,7 +131,7 @@ def migrate_schema(
         database.write(lambda version=version: steps[version](database), MIGRATION_TIMEOUT_SECONDS)  # type: ignore[misc]  # binds the loop variable
         change = {"$max": {"version": version, "min_version": MIN_COMPATIBLE_VERSION}}
         database.write(
-            lambda change=change: database[SCHEMA].update_one(  # type: ignore[misc]  # as above
+            lambda change=change: database[SCHEMA].update_one(  # type: ignore[misc]  # binds the loop variable
                 {"_id": SCHEMA}, change, upsert=True
             )
         )

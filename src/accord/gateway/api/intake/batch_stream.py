@@ -97,7 +97,7 @@ def _handle_rejection(error: AccordError, writer: BatchWriter) -> AccordError:
 
 def _discard_unless_retryable(error: AccordError, writer: BatchWriter) -> None:
     """Delete an empty batch, unless a retry of the request may still fill it."""
-    if not error.retry:
+    if not error.retryable:
         writer.purge_if_empty()
 
 
@@ -261,7 +261,7 @@ class BatchWriter:
         """Set the error's field ``position`` to the position of the rejected task, if that is known."""
         index = error.fields.pop("index", None)
         # Not caused by any one task.
-        is_batch_error = error.retry or isinstance(error, (AlreadyDone, StorageFull))
+        is_batch_error = error.retryable or isinstance(error, (AlreadyDone, StorageFull))
         if index is None and len(self._buffer) == 1 and not is_batch_error:
             index = 0
         if isinstance(index, int) and index < len(self._buffer):

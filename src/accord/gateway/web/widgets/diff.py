@@ -138,7 +138,7 @@ def _common_prefix_length(left: str, right: str) -> int:
     return next(mismatches, min(len(left), len(right)))
 
 
-def _unsplit_line(text: str, differs: bool) -> LineParts:  # noqa: FBT001  # as above
+def _unsplit_line(text: str, differs: bool) -> LineParts:  # noqa: FBT001  # data, not a flag
     truncated = text[:_MAX_LINE_CHARS]
     return ("", truncated, "") if differs else (truncated, "", "")
 

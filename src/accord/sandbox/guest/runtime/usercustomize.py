@@ -105,12 +105,12 @@ def _start_fork_server() -> None:
     """Run as the sandbox's init. Returns only in a fork that is to run main.py."""
     preloaded_bytes = _preload(os.environ["ACCORD_PRELOADS"])
     startup_modules = frozenset(sys.modules)
-    with open(int(os.environ["ACCORD_CODE"]), "rb") as file:  # noqa: PTH123 - as above
+    with open(int(os.environ["ACCORD_CODE"]), "rb") as file:  # noqa: PTH123 - pathlib is slow to import
         modules = marshal.load(file)  # noqa: S302 - the executor compiled it
     for name, code in modules:
         module: Any = type(sys)(name)
         sys.modules[name] = module
-        exec(code, vars(module))  # noqa: S102 - as above
+        exec(code, vars(module))  # noqa: S102 - the executor compiled it
     socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
     module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
     if os.environ.get("PYTHONPATH") != _RUNTIME_DIR:
