@@ -395,7 +395,9 @@ def test_a_document_of_many_small_values_is_refused():
     )
 
 
-@pytest.mark.parametrize(("name", "about"), [("add", {}), ("extend_batch", {"id": ID, "at": 0})])
+@pytest.mark.parametrize(
+    ("name", "about"), [("add", {}), ("extend_batch", {"batch_id": ID, "start_index": 0})]
+)
 def test_many_tasks_are_refused_on_both_sides(name, about):
     arguments = [*about.values(), [a_new_task()] * 101, *([True] if about else [])]
     with pytest.raises(Invalid) as raised:
