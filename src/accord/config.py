@@ -80,8 +80,6 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without a report after which an executor is considered lost."""
     reconnect: float = 3.0
     """Seconds without a connection after which an executor is considered lost."""
-    max_reduce_input_bytes: int = 256 << 20
-    """The maximum size of the results passed to a reduce task, in bytes."""
     blob_grace: float = 86400.0
     """Seconds after which an uploaded blob is deleted if no task uses it."""
     upload_space: int = 16 << 30

@@ -110,7 +110,7 @@ def test_internal_field_is_not_a_setting(file, group, name):
 
 
 def test_dumped_settings_load_unchanged(tmp_path):
-    settings = load(None, {"ACCORD_POLICY_MAX_RETRY_DELAY": "9"}, {})
+    settings = load(None, {"ACCORD_POLICY_INITIAL_RETRY_DELAY": "9"}, {})
     path = tmp_path / "settings.json"
     path.write_text(dump(settings))
     assert load(path, {}, {}) == settings

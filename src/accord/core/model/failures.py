@@ -28,6 +28,9 @@ from accord.core.model.result import (
 from accord.core.model.spec import SECRET_MASK, RetryRule, Spec
 from accord.core.model.task import NEVER, ErrorMask, Task
 
+MAX_RETRY_DELAY_SECONDS = 60.0
+"""Caps the backoff between attempts, unless a task's retry rule sets ``max_delay``."""
+
 FailureClass = ErrorClass | Verdict
 
 
@@ -543,7 +546,7 @@ def latest_failed_attempt(task: Task) -> Replica | None:
 
 def _retry_delay(task: Task, rule: RetryRule, count: int, policy: Policy) -> float:
     initial = policy.initial_retry_delay if rule.delay is None else rule.delay
-    maximum = max(policy.max_retry_delay, initial) if rule.max_delay is None else rule.max_delay
+    maximum = max(MAX_RETRY_DELAY_SECONDS, initial) if rule.max_delay is None else rule.max_delay
     return _add_jitter(task, count, exponential_delay(count, initial, maximum), policy)
 
 
@@ -603,7 +606,7 @@ def exponential_delay(count: int, initial: float, maximum: float) -> float:
 
 def delay_after_failures(count: int, policy: Policy) -> float:
     """Return the delay in seconds after ``count`` failed attempts."""
-    return exponential_delay(count, policy.initial_retry_delay, policy.max_retry_delay)
+    return exponential_delay(count, policy.initial_retry_delay, MAX_RETRY_DELAY_SECONDS)
 
 
 def delay_after_handbacks(count: int, policy: Policy) -> float:

@@ -9,9 +9,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """The administrator's settings for all tasks. Times are in seconds."""
 
     initial_retry_delay: float = 1.0
-    """The delay before the first retry after an infrastructure failure. It doubles with each retry."""
-    max_retry_delay: float = 60.0
-    """The maximum delay between two attempts."""
+    """The delay before the first retry after an infrastructure failure. It doubles with each retry, up
+    to 60 seconds.
+    """
     retry_jitter: float = 0.0
     """The maximum random fraction added to each delay, so that failed tasks do not all retry at once."""
     grace: float = 60.0

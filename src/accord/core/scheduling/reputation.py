@@ -30,6 +30,10 @@ replace = msgspec.structs.replace
 
 MAX_PROBATION_DOUBLINGS = 6
 """Caps the probation, so that an executor can always regain trust."""
+INITIAL_QUARANTINE_SECONDS = 60.0
+"""The time until a quarantined executor gets one task as a probe. Doubles after each failed probe."""
+MAX_QUARANTINE_SECONDS = 3600.0
+"""Caps the interval between probes, so that a repaired executor returns within an hour."""
 
 
 class TrustPolicy(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,10 +43,6 @@ class TrustPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """How many replicas a new executor may start per day, slot and task class."""
     quarantine_after: int = 5
     """The number of consecutive failures after which an executor is quarantined."""
-    initial_quarantine: float = 60.0
-    """Seconds in quarantine before an executor gets one task as a probe. Doubles after each failed probe."""
-    max_quarantine: float = 3600.0
-    """The maximum interval between probes, in seconds."""
     probation: int = 50
     """How many results of a new executor must be verified before it is trusted. Doubles after each wrong
     result.
@@ -319,7 +319,7 @@ def _next_probe_time(failures: int, policy: TrustPolicy, now: float) -> float:
     excess = failures - policy.quarantine_after
     if excess < 0:
         return 0.0
-    return now + min(policy.max_quarantine, policy.initial_quarantine * 2.0 ** min(excess, 64))
+    return now + min(MAX_QUARANTINE_SECONDS, INITIAL_QUARANTINE_SECONDS * 2.0 ** min(excess, 64))
 
 
 # -- trust: accepting a result without replication ---------------------------------------

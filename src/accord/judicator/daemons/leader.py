@@ -63,7 +63,7 @@ class LeaderJobs:
         """The jobs that keep individual tasks moving."""
         self.slow_jobs = self._make_runner(
             AssimilateTasks(store, blobs, context.task_updater, assimilators),
-            FinalizeBatches(context, task_factory, settings.max_reduce_input_bytes, assimilators),
+            FinalizeBatches(context, task_factory, assimilators),
             RecountBatches(store),
             PurgeOldTasks(store, context.policy),
             PruneDepartedExecutors(context),

@@ -52,6 +52,8 @@ MAX_TASKS_PER_STEP = 500
 """Limited so that no batch delays the others."""
 BATCH_PAGE_SIZE = 200
 STALE_CHECK_INTERVAL_SECONDS = 60.0
+MAX_REDUCE_INPUT_BYTES = 256 << 20
+"""The limit for the results passed to a reduce task, whose working directory is in memory."""
 
 _CANCELLABLE_STATUSES = tuple(
     s for s in Status if s in OPEN_STATUSES and s is not Status.CANCELLING
@@ -312,7 +314,8 @@ class FinalizeBatches:
 
     When all tasks of a batch are done, their results are archived and passed to its reduce task as data.
     That task is stored in one commit with the batch, so a batch that was cancelled or retried meanwhile
-    does not get it. The archive is limited to ``max_bytes``, and to half of the reduce task's disk limit.
+    does not get it. The archive is limited to MAX_REDUCE_INPUT_BYTES, and to half of the reduce task's
+    disk limit.
     """
 
     name = "finalize_batches"
@@ -322,7 +325,6 @@ class FinalizeBatches:
         self,
         context: JudicatorContext,
         task_factory: TaskFactory,
-        max_bytes: int,
         assimilators: Mapping[str, Assimilator],
     ) -> None:
         self._assimilators = assimilators
@@ -330,7 +332,6 @@ class FinalizeBatches:
         self._blobs = context.blobs
         self._storage = context.storage
         self._task_factory = task_factory
-        self._max_bytes = max_bytes
         self._backoff: FailureBackoff[BatchId] = FailureBackoff()
 
     def run(self, now: float) -> int:
@@ -382,7 +383,7 @@ class FinalizeBatches:
         return 1
 
     def _archive_results(self, batch: Batch, reduce_task: NewTask) -> tuple[Content, int]:
-        max_bytes = min(self._max_bytes, reduce_task.spec.execute.limits.disk // 2)
+        max_bytes = min(MAX_REDUCE_INPUT_BYTES, reduce_task.spec.execute.limits.disk // 2)
         archive = ResultsArchive(self._store, self._blobs, batch, max_bytes)
         digest, size = self._blobs.put(archive.chunks(), reduce_task.user)
         return Content(digest=digest, size=size), archive.omitted

@@ -231,7 +231,7 @@ def test_quarantine_starts_exactly_at_the_failure_threshold():
 
 
 def test_one_probe_is_allowed_after_quarantine():
-    later = NOW + POLICY.initial_quarantine
+    later = NOW + reputation.INITIAL_QUARANTINE_SECONDS
     record = record_errors(5)
     assert not reputation.is_quarantined(record, POLICY, later)
     assert reputation.sendable_count(record, POLICY, later, slots=4, running=0) == 1
@@ -397,7 +397,7 @@ def test_burst_of_failures_costs_only_the_first_quarantine():
         record = reputation.after_error(record, POLICY, NOW)
     assert (
         reputation.sendable_count(
-            record, POLICY, NOW + POLICY.initial_quarantine, slots=2, running=0
+            record, POLICY, NOW + reputation.INITIAL_QUARANTINE_SECONDS, slots=2, running=0
         )
         == 1
     )
