@@ -246,7 +246,7 @@ def examples(
         ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop),
     ):
         try:
-            print_progress(f"Starting Accord in {server.layout.data}")
+            print_progress(f"Starting Accord in {server.layout.root}")
             server.start()
             exit_code = (
                 1

@@ -55,25 +55,25 @@ def _restrict_to_owner(path: Path, owner: int) -> None:
 class DataLayout(msgspec.Struct, frozen=True):
     """The paths within one data directory."""
 
-    data: Path
+    root: Path
 
     @property
     def run_dir(self) -> Path:
         """Pid files, locks and generated configuration."""
-        return self.data / "run"
+        return self.root / "run"
 
     @property
     def log_dir(self) -> Path:
         """One log for each service, and Boot's own."""
-        return self.data / "logs"
+        return self.root / "logs"
 
     def check_format(self) -> None:
         """Raise Corrupt if the directory holds data in the pre-release format. Writes nothing."""
         # In this order, because another process may be creating the marker and then the data.
-        has_data = any((self.data / name).exists() for name in _DATA_FILES)
-        if has_data and not (self.data / _FORMAT_MARKER_NAME).exists():
+        has_data = any((self.root / name).exists() for name in _DATA_FILES)
+        if has_data and not (self.root / _FORMAT_MARKER_NAME).exists():
             raise Corrupt(
-                f"The data directory {self.data} is in a pre-release format that this Accord cannot read. "
+                f"The data directory {self.root} is in a pre-release format that this Accord cannot read. "
                 "It was not changed. Choose another directory with --data, or move this one away to start "
                 "empty. To read its data, use the Accord that wrote it."
             )
@@ -86,11 +86,11 @@ class DataLayout(msgspec.Struct, frozen=True):
         """
         self.check_format()
         existing = [
-            directory for name in _SERVICE_SUBDIRS if (directory := self.data / name).is_dir()
+            directory for name in _SERVICE_SUBDIRS if (directory := self.root / name).is_dir()
         ]
-        make_private_dir(self.data)
+        make_private_dir(self.root)
         self._mark_format()
-        owner = os.geteuid() or self.data.stat().st_uid
+        owner = os.geteuid() or self.root.stat().st_uid
         for directory in (self.run_dir, self.log_dir, *existing):
             directory.mkdir(exist_ok=True, mode=0o700)
             for path in (directory, *directory.iterdir()):
@@ -98,10 +98,10 @@ class DataLayout(msgspec.Struct, frozen=True):
 
     def _mark_format(self) -> None:
         try:
-            (self.data / _FORMAT_MARKER_NAME).touch(0o600, exist_ok=False)
+            (self.root / _FORMAT_MARKER_NAME).touch(0o600, exist_ok=False)
         except FileExistsError:
             return
-        fd = os.open(self.data, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)  # data that outlived its marker in a power failure would be refused
         finally:

@@ -133,7 +133,7 @@ class Supervisor:
         owner = self._pid_file.read()
         pid = owner.pid if owner else None
         return AlreadyRunning(
-            f"Accord runs on {self._layout.data} already (Boot has pid {pid or 'unknown'}). "
+            f"Accord is already running in {self._layout.root} (Boot has pid {pid or 'unknown'}). "
             f"Stop it with: kill {pid or 'PID'}, or choose another directory with --data."
         )
 

@@ -29,7 +29,7 @@ def connect(url: str | None, token: str | None) -> Iterator[Client]:
     with Client(url, token) as client, warnings.catch_warnings():
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
-            hint = "Start one with: accord up. Or name one" if url is None else "Name another"
+            hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
             message = f"No server responds at {client.url}. {hint} with --url or ACCORD_URL."
             raise CliError(message, EXIT_UNAVAILABLE)
         yield client
@@ -137,7 +137,7 @@ def load_server_settings(
         settings = node_settings
     elif not (create or store_path(settings).exists()):
         raise CliError(
-            f"There is no Accord server in {settings.data}. Name its directory with --data."
+            f"There is no Accord server in {settings.data}. Specify its directory with --data."
         )
     layout.create_dirs()
     return settings

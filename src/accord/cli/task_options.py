@@ -381,7 +381,7 @@ def output_check_fields(
 ) -> TaskFields:
     """Return the submission fields that define how output is checked. Raises CliError for invalid options."""
     if compare is not None and expected is None and cases is None:
-        raise CliError("The expected output is missing. Name it with --expected.", EXIT_USAGE)
+        raise CliError("The expected output is missing. Specify it with --expected.", EXIT_USAGE)
     if cases is None and (stop_at_failure or allow_missing_expected):
         option = "--stop-at-failure" if stop_at_failure else "--allow-missing-expected"
         raise CliError(f"{option} needs test cases. Name them with --cases.", EXIT_USAGE)

@@ -24,7 +24,7 @@ from accord.ports.clock import Clock
 from accord.ports.reports import ParkablePoll, ReportResponse
 from accord.ports.store import Store
 
-_UNTIMED_STORE_METHODS = frozenset({"now", "feed", "blob_digests", "close"})
+_UNTIMED_STORE_METHODS = frozenset({"now", "feed", "referenced_blob_digests", "close"})
 """They only read a clock, or do their work after they return."""
 
 S = TypeVar("S", bound=Store)

@@ -31,8 +31,10 @@ class IdGenerator(Protocol):
         """Return a new ULID. Within a process they strictly increase, even in the same millisecond."""
 
     def new_batch_id(self, now: float) -> BatchId:
-        """Return a new ULID. The prefix that its tasks share (``core.model.ids.batch_task_id``) is unique
-        too.
+        """Return a new ULID.
+
+        The ids of a batch's tasks start with a prefix of it (``core.model.ids.batch_task_id``), so that
+        prefix must be unique too.
         """
 
     def random_string(self) -> str:

@@ -414,7 +414,7 @@ class Store(
     def feed(self) -> ChangeFeed:
         """Subscribe to every write that becomes durable after this call."""
 
-    def blob_digests(self) -> Iterator[Digest]:
+    def referenced_blob_digests(self) -> Iterator[Digest]:
         """Yield the digest of every blob that a task or batch references: the mark phase of mark and
         sweep.
 

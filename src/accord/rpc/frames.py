@@ -20,7 +20,7 @@ _LENGTH = struct.Struct("!i")
 
 
 class BadFrameLength(Exception):
-    """The peer sent a length that no frame of ours has."""
+    """The peer sent a frame length that is out of range."""
 
 
 class ConnectionClosed(Exception):
@@ -64,7 +64,9 @@ class FramedSocket:
             self._deadline = self._now() + self._stall_timeout
         (size,) = _LENGTH.unpack(self._read_exactly(_LENGTH.size))
         if not 0 < size <= MAX_FRAME_BYTES:
-            raise BadFrameLength(f"a frame of {size} bytes; they have 1 to {MAX_FRAME_BYTES}")
+            raise BadFrameLength(
+                f"a frame of {size} bytes; the size must be 1 to {MAX_FRAME_BYTES}"
+            )
         return int(size)
 
     def read_body(self, size: int) -> bytes | mmap.mmap:

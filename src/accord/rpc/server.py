@@ -2,7 +2,8 @@
 
 A client that stays silent after connecting, or stalls within a frame, is dropped. Frame size, element
 count, frame memory and the number of connections are limited. A node that has made one call may stay idle
-indefinitely. Idle connections and parked polls cost a socket but no thread.
+indefinitely. A long poll that finds no work is *parked*: its request is set aside and dispatched again
+when work arrives or its time is up. Idle connections and parked polls cost a socket but no thread.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ from accord.rpc.workers import HANG_UP, TIMER_FIRED, WOKEN, WorkerPool
 LISTEN_BACKLOG = 1024
 MAX_CONNECTIONS = 8192
 """Enough for 2,000 executors with four each. Reduced if the open file limit is lower."""
-FIRST_FRAME_TIMEOUT_SECONDS = 10.0
-"""A client without a certificate must start every frame within this time, not only the first."""
+UNAUTHENTICATED_IDLE_TIMEOUT_SECONDS = 10.0
+"""A new connection must start its first frame within this time; one without a certificate, every frame."""
 FRAME_TIMEOUT_SECONDS = 10.0
 """For receiving or sending one frame."""
 MAX_ANONYMOUS_CALLS = 4
@@ -57,6 +58,8 @@ SMALL_FRAME_BYTES = 64 << 10
 """Frames up to this size do not count against the budget for large frames."""
 LARGE_FRAME_BUDGET_BYTES = MAX_FRAME_BYTES + MAX_FRAME_BYTES // 2
 """The total for all large frames in flight. Decoded, they take about five times as much."""
+_MAX_CONCURRENT_PARSE_BYTES = 4 << 10
+"""Larger frames are parsed one at a time, to limit peak memory while decoding."""
 _RESERVED_FDS = 256
 """Left for the rest of the process."""
 
@@ -70,6 +73,10 @@ class ServerTls(NamedTuple):
     """Returns the context for a new connection. It may request a client certificate without requiring one."""
     channel_for: Callable[[Peer | None], Channel]
     """Returns the channel that authorizes a node's calls. None stands for a client without a certificate."""
+
+
+class _ClientRejected(Exception):
+    """The client failed authentication, or sent a request that requires it."""
 
 
 class _ByteBudget:
@@ -132,8 +139,8 @@ class _Connection:
         """True if the serving thread must check the connection again."""
         self.timer_fired = False
         self.readable = False
-        self.muted_since: float | None = None
-        """When (monotonic) reading was paused until the next tick."""
+        self.reading_paused_at: float | None = None
+        """When (monotonic) reading was paused until the worker pool's next tick."""
         self.frame_deadline = math.inf
         """When (monotonic) the next frame must have started."""
         self.closed = False
@@ -177,7 +184,8 @@ class RpcServer:
         address: ``host:port``, where port 0 picks a free port, or the path of a Unix socket.
         clock: for timeouts.
         max_connections: further connections are closed at once, with a warning in the log.
-        first_frame_timeout: seconds in which a new connection must start its first frame.
+        unauthenticated_idle_timeout: seconds in which a new connection must start its first frame, and
+            a client without a certificate each later one.
         frame_timeout: seconds allowed to receive a whole frame.
         security: enables TLS and per-node authorization. Without it, anyone who can reach the
             address may make any call, in plain text.
@@ -189,7 +197,7 @@ class RpcServer:
         address: str,
         clock: Clock,
         max_connections: int = MAX_CONNECTIONS,
-        first_frame_timeout: float = FIRST_FRAME_TIMEOUT_SECONDS,
+        unauthenticated_idle_timeout: float = UNAUTHENTICATED_IDLE_TIMEOUT_SECONDS,
         frame_timeout: float = FRAME_TIMEOUT_SECONDS,
         security: ServerTls | None = None,
     ) -> None:
@@ -201,7 +209,7 @@ class RpcServer:
         """The listening address. After ``start`` it has the actual port."""
         self._clock = clock
         self._max_connections = max_connections
-        self._first_frame_timeout = first_frame_timeout
+        self._unauthenticated_idle_timeout = unauthenticated_idle_timeout
         self._frame_timeout = frame_timeout
         self._large_frame_budget = _ByteBudget(LARGE_FRAME_BUDGET_BYTES, frame_timeout, clock)
         self._parse_lock = threading.Lock()
@@ -302,10 +310,8 @@ class RpcServer:
                 context = self._security.context()
                 sock = context.wrap_socket(sock, True, do_handshake_on_connect=False)
             sock.setblocking(False)
-            frames, fd = (
-                FramedSocket(sock, self._frame_timeout, self._clock.monotonic),
-                sock.fileno(),
-            )
+            frames = FramedSocket(sock, self._frame_timeout, self._clock.monotonic)
+            fd = sock.fileno()
             parking = PollParking(partial(self._workers.wake, fd))
             connection = _Connection(sock, peer, frames, self._service.connections, parking)
             with self._lock:  # so that its first event finds it registered
@@ -348,7 +354,7 @@ class RpcServer:
                     if not connection.busy:
                         keep_open = True
                         return
-        except (MalformedMessage, BadFrameLength, TimeoutError) as error:
+        except (MalformedMessage, BadFrameLength, _ClientRejected, TimeoutError) as error:
             _log_dropped(connection.peer, error)
         except (ConnectionClosed, OSError) as error:  # an ordinary disconnect
             extra = {"action": "ended", "peer": connection.peer, "reason": str(error)}
@@ -359,26 +365,23 @@ class RpcServer:
 
     def _process_pending(self, connection: _Connection) -> bool:
         """Handle requests until none is ready. Return False if the connection must be closed."""
-        timer_fired, muted_since, connection.timer_fired = (
-            connection.timer_fired,
-            connection.muted_since,
-            False,
-        )
+        timer_fired, connection.timer_fired = connection.timer_fired, False
+        reading_paused_at = connection.reading_paused_at
         if connection.parked_request and not connection.closed:
             response = self._dispatch(connection, connection.parked_request)
             # The executor is idle, so its next poll can wait for a tick.
             if response and timer_fired:
-                connection.muted_since = self._clock.monotonic()
-                self._workers.set_muted(connection.sock, muted=True)
+                connection.reading_paused_at = self._clock.monotonic()
+                self._workers.pause_reading(connection.sock)
                 self._workers.schedule(connection.sock.fileno(), 0.0)
             self._send(connection, response)
-        if muted_since is not None:
-            connection.readable, connection.muted_since = True, None
-            connection.parking.unread_seconds = self._clock.monotonic() - muted_since
+        if reading_paused_at is not None:
+            connection.readable, connection.reading_paused_at = True, None
+            connection.parking.unread_seconds = self._clock.monotonic() - reading_paused_at
         self._read_requests(connection)
-        if muted_since is not None:
+        if reading_paused_at is not None:
             connection.parking.unread_seconds = 0.0
-            self._workers.set_muted(connection.sock, muted=False)
+            self._workers.resume_reading(connection.sock)
         if connection.frame_deadline <= self._clock.monotonic():
             raise TimeoutError("the client sent no request in time")
         keep_open = connection.parked_request is not None or (
@@ -416,7 +419,7 @@ class RpcServer:
             raise
         except ssl.SSLError as error:
             _linger(sock)
-            raise BadFrameLength(f"no TLS of this cluster: {error.reason or error}") from error
+            raise _ClientRejected(f"the TLS handshake failed: {error.reason or error}") from error
         certificate = sock.getpeercert()
         connection.node = peer_from_certificate(certificate)
         if certificate:
@@ -433,9 +436,9 @@ class RpcServer:
         connection.calls_left -= 1
         connection.frame_deadline = math.inf
         if connection.certificate_expires_at <= self._clock.now():
-            raise BadFrameLength("its certificate has expired")
+            raise _ClientRejected("its certificate has expired")
         if anonymous and size > SMALL_FRAME_BYTES:
-            raise BadFrameLength(f"a frame of {size} bytes from a node without a certificate")
+            raise _ClientRejected(f"a frame of {size} bytes from a node without a certificate")
         if size <= SMALL_FRAME_BYTES:
             response = self._dispatch(connection, self._read_request(connection, size))
         else:
@@ -446,19 +449,19 @@ class RpcServer:
             self._set_frame_deadline(connection)
 
     def _set_frame_deadline(self, connection: _Connection) -> None:
-        connection.frame_deadline = self._clock.monotonic() + self._first_frame_timeout
-        self._workers.schedule(connection.sock.fileno(), self._first_frame_timeout)
+        connection.frame_deadline = self._clock.monotonic() + self._unauthenticated_idle_timeout
+        self._workers.schedule(connection.sock.fileno(), self._unauthenticated_idle_timeout)
 
     def _read_request(self, connection: _Connection, size: int) -> RpcRequest:
         frame = connection.frames.read_body(size)
-        if size <= SMALL_FRAME_BYTES // 16:
+        if size <= _MAX_CONCURRENT_PARSE_BYTES:
             request = dispatch.parse_request(frame, self._methods)
         else:
-            with self._parse_lock:  # one at a time, to limit peak memory while decoding
+            with self._parse_lock:
                 request = dispatch.parse_request(frame, self._methods)
         if report := request.report:
             connection.record_report(report)
-            # Never park a large one: it must keep its budget.
+            # A parked request stays in memory outside the budget for large frames, so park only small ones.
             if report.wait and size <= SMALL_FRAME_BYTES:
                 fields = msgspec.structs.asdict(report)
                 request.arguments[0] = ParkablePoll(**fields, parking=connection.parking)

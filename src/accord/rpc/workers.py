@@ -64,9 +64,13 @@ class WorkerPool:
         """Watch a socket until it is closed."""
         self._epoll.register(sock, READABLE | HANG_UP | select.EPOLLET)
 
-    def set_muted(self, sock: socket.socket, *, muted: bool) -> None:
-        """While a socket is muted, only its hang-up is reported."""
-        self._epoll.modify(sock, (0 if muted else READABLE) | HANG_UP | select.EPOLLET)
+    def pause_reading(self, sock: socket.socket) -> None:
+        """Report only the socket's hang-up, until ``resume_reading``."""
+        self._epoll.modify(sock, HANG_UP | select.EPOLLET)
+
+    def resume_reading(self, sock: socket.socket) -> None:
+        """Report incoming data again."""
+        self._epoll.modify(sock, READABLE | HANG_UP | select.EPOLLET)
 
     def wake(self, fd: int) -> None:
         """Handle a socket immediately."""
@@ -94,7 +98,7 @@ class WorkerPool:
     def _tick(self) -> float:
         tick, elapsed = divmod(self._clock.monotonic(), TICK_SECONDS)
         with self._lock:
-            # A peer or the store may block one.
+            # Work left from the last tick means that a peer or the store is blocking its thread.
             helpers = _BACKLOG_THREADS_PER_TICK if self._due else 1
             for expired_tick in [
                 scheduled_tick for scheduled_tick in self._scheduled if scheduled_tick <= tick

@@ -49,7 +49,10 @@ def a_list(kind: int, count: int, elements: bytes) -> bytes:
 
 
 def test_silent_client_is_dropped():
-    with serving(first_frame_timeout=0.1) as server, raw_connection(server.address) as sock:
+    with (
+        serving(unauthenticated_idle_timeout=0.1) as server,
+        raw_connection(server.address) as sock,
+    ):
         assert is_closed(sock)
 
 
@@ -87,7 +90,7 @@ def test_client_that_does_not_read_its_response_is_dropped():
 
 def test_client_may_idle_after_its_first_call():
     with (
-        serving(first_frame_timeout=1.0, frame_timeout=1.0) as server,
+        serving(unauthenticated_idle_timeout=1.0, frame_timeout=1.0) as server,
         raw_connection(server.address) as sock,
     ):
         assert responds_to_ping(sock)
@@ -125,7 +128,7 @@ def test_client_may_idle_after_its_first_call():
 )  # fmt: skip
 def test_malformed_message_is_dropped_and_others_are_served(data):
     with (
-        serving(first_frame_timeout=90.0, frame_timeout=90.0) as server,
+        serving(unauthenticated_idle_timeout=90.0, frame_timeout=90.0) as server,
         raw_connection(server.address) as sock,
     ):
         send(sock, data)

@@ -134,7 +134,7 @@ def test_plain_text_is_refused(served: TlsJudicator, caplog: pytest.LogCaptureFi
                 pass
     with remote_client(served.server.address) as client, pytest.raises(Unavailable):
         client.ping()
-    assert "no TLS of this cluster" in str([getattr(r, "reason", "") for r in caplog.records])
+    assert "the TLS handshake failed" in str([getattr(r, "reason", "") for r in caplog.records])
 
 
 def test_silent_connections_block_nobody(served: TlsJudicator) -> None:
@@ -260,7 +260,7 @@ def test_client_without_certificate_cannot_keep_a_connection(
         lambda _: service.served.channel,
     )
     with (
-        serving(service, security=security, first_frame_timeout=first) as server,
+        serving(service, security=security, unauthenticated_idle_timeout=first) as server,
         tls_dialer(unverified_client_context).open(server.address, TIMEOUT_SECONDS) as anonymous,
     ):
         for _ in range(calls):

@@ -218,13 +218,13 @@ def test_search_timeout_gives_advice(stores, replica_set):
         stores[0].search(TaskQuery(search="x"))
 
 
-def test_blob_digests_are_listed_even_if_they_exceed_one_response(stores, replica_set):
+def test_referenced_blob_digests_are_listed_even_if_they_exceed_one_response(stores, replica_set):
     named = [Content(digest=Digest(c * 64), size=9) for c in "0af"]
     for number, content in enumerate(named):
         spec = msgspec.structs.replace(task().spec, data=content)
         stores[0].add([task(number, spec=spec)])
     with fail_commands(replica_set, 3, failCommands=["distinct"], errorCode=17217):
-        assert set(stores[0].blob_digests()) == {content.digest for content in named}
+        assert set(stores[0].referenced_blob_digests()) == {content.digest for content in named}
 
 
 def test_write_with_unknown_outcome_triggers_a_full_rescan(stores, monkeypatch):

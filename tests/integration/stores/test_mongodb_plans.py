@@ -191,7 +191,7 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "reliability": lambda s: s.reliability(),
     "forget_executor": lambda s: s.forget_executor(ExecutorName("e1")),
     "keep": lambda s: s.put_if_absent("x", b"y"),
-    "blob_digests": lambda s: list(s.blob_digests()),
+    "referenced_blob_digests": lambda s: list(s.referenced_blob_digests()),
 }
 
 

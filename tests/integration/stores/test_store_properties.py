@@ -337,7 +337,7 @@ class SideBySide(RuleBasedStateMachine):
             ]
         )
         self.on_both_stores(lambda store: store.tasks_to_assimilate(3))
-        self.on_both_stores(lambda store: [store.executors(), set(store.blob_digests())])
+        self.on_both_stores(lambda store: [store.executors(), set(store.referenced_blob_digests())])
         notices = [list(feed.next(0)) for feed in self.feeds]
         assert notices[0] == notices[1]
 

@@ -452,7 +452,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
     def feed(self) -> ChangeFeed:
         return self._feeds.subscribe()
 
-    def blob_digests(self) -> Iterator[Digest]:
+    def referenced_blob_digests(self) -> Iterator[Digest]:
         with self._lock:
             tasks = [task for task, _ in self._tasks.by_id.values()]
             batches = self._batches.all()

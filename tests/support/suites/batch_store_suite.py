@@ -767,15 +767,15 @@ class BatchStoreSuite:
         assert join() == ({Status.SUCCESS: 1}, [1])
         feed.close()
 
-    def test_blob_digests_covers_batches(self) -> None:
+    def test_referenced_blob_digests_covers_batches(self) -> None:
         blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abc"]
         inline = Content(digest=Digest("1" * 64), size=1, inline=b"x")
         new = [NewTask(user=BOB, spec=msgspec.structs.replace(task().spec, data=b)) for b in blob]
         rows = TableAxis(names=("n",), rows=blob[2], size=3)
         self.store.put_batch(batch(1, template=new[0], reduce=new[1], axes=(rows,)))
         self.store.put_batch(batch(2, axes=(TableAxis(names=("n",), rows=inline, size=3),)))
-        assert set(self.store.blob_digests()) == {b.digest for b in blob}
+        assert set(self.store.referenced_blob_digests()) == {b.digest for b in blob}
         self.store.apply_batches([batch(1, reduce=new[1])])
-        assert set(self.store.blob_digests()) == {blob[1].digest}
+        assert set(self.store.referenced_blob_digests()) == {blob[1].digest}
         self.store.purge_batch(BATCH_ID)
-        assert set(self.store.blob_digests()) == set()
+        assert set(self.store.referenced_blob_digests()) == set()

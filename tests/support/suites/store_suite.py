@@ -1148,20 +1148,20 @@ class StoreSuite(BatchStoreSuite):
         assert [entry.name for entry in self.store.scan_prefix("b/", "b/10", 1)] == ["b/2"]
         assert self.store.scan_prefix("b/", "b/é") == []
 
-    def test_blob_digests_covers_all_tasks_but_not_inline_content(self) -> None:
+    def test_referenced_blob_digests_covers_all_tasks_but_not_inline_content(self) -> None:
         inline = Content(digest=Digest("1" * 64), size=1, inline=b"x")
         blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abcd"]
         spec = msgspec.structs.replace(task().spec, data=blob[0])
         step = StepResult(exit_code=0, stdout=blob[1], stderr=inline)
         result = Result(verdict=Verdict.OK, execute=step, output_files={"x": blob[2]})
         self.store.add([task(1), task(2, spec=spec), task(3, spec=spec), task(4)])
-        assert set(self.store.blob_digests()) == {blob[0].digest}
+        assert set(self.store.referenced_blob_digests()) == {blob[0].digest}
         self.store.apply([succeeded(4, replicas=(ended(0, result),))])
-        assert set(self.store.blob_digests()) == {blob[n].digest for n in (0, 1, 2)}
+        assert set(self.store.referenced_blob_digests()) == {blob[n].digest for n in (0, 1, 2)}
         self.store.purge([task_id(4), task_id(2)])
-        assert set(self.store.blob_digests()) == {blob[0].digest}
+        assert set(self.store.referenced_blob_digests()) == {blob[0].digest}
         self.store.apply([task(3)])  # no longer references it
-        assert set(self.store.blob_digests()) == set()
+        assert set(self.store.referenced_blob_digests()) == set()
 
     # -- dump ----------------------------------------------------------------------------
 

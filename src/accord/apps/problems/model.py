@@ -217,10 +217,10 @@ def build_entry(
 
     ``previous`` is the entry being replaced. ``size`` is the size in bytes of a newly stored version.
     """
-    tests = version.case_pack
+    case_pack = version.case_pack
     contents = (
         version.statement,
-        tests.pack,
+        case_pack.pack,
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
     blobs = {content.digest for content in contents if content and content.inline is None}
@@ -230,8 +230,8 @@ def build_entry(
         title=version.title,
         version=version.number,
         latest_version=max(version.number, previous.latest_version if previous else 0),
-        case_count=tests.case_count,
-        points=tests.points,
+        case_count=case_pack.case_count,
+        points=case_pack.points,
         opens=version.opens,
         closes=version.closes,
         audience=version.audience,

@@ -27,15 +27,15 @@ class SubmissionPolicy(TaskPolicy):
     """Teachers see the submissions to their problems; only they may remove or repeat counted attempts."""
 
     def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
-        tests = task.spec.case_pack
-        return tests is not None and teaches_problem(
-            caller, ProblemName(tests.problem), tests.owner
+        case_pack = task.spec.case_pack
+        return case_pack is not None and teaches_problem(
+            caller, ProblemName(case_pack.problem), case_pack.owner
         )
 
     def check_purge(self, caller: Caller, task: Task) -> None:
-        tests = task.spec.case_pack
-        if tests and _has_attempt_limit(caller, tests.problem):
-            raise _attempt_locked_error(tests.problem, "purge")
+        case_pack = task.spec.case_pack
+        if case_pack and _has_attempt_limit(caller, case_pack.problem):
+            raise _attempt_locked_error(case_pack.problem, "purge")
 
     def check_batch_change(self, caller: Caller, batch: Batch, verb: str) -> None:
         # A batch of submissions is named after its problem, but any other batch may have that name too.

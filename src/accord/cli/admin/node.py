@@ -227,7 +227,9 @@ def leave(
     ]
     settings = load(config_paths[0], {}, {}) if config_paths else None
     if settings is None or not settings.node.role:
-        raise CliError(f"There is no node of a cluster in {layout.data}. Name one with --data.")
+        raise CliError(
+            f"There is no cluster node in {layout.root}. Specify its directory with --data."
+        )
     if dead is not None:
         decommission.remove_dead_judicator(settings, dead)
         print(f"{dead} is removed from the cluster")
@@ -266,7 +268,7 @@ def recover(
     layout = data_dir_layout(data)
     if layout.pid_file("boot").read_if_alive() is None or not layout.config_file("etcd").exists():
         raise CliError(
-            f"No node of a cluster runs in {layout.data}. Start it, or name it by --data."
+            f"No cluster node is running in {layout.root}. Start it, or specify its directory with --data."
         )
     settings = load(layout.config_file("etcd"), {}, {})
     if not yes:

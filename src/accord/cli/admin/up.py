@@ -233,7 +233,7 @@ def maintain(
     layout = data_dir_layout(data)
     if not layout.run_dir.is_dir():
         raise CliError(
-            f"There is no Accord server in {layout.data}. Name its directory with --data."
+            f"There is no Accord server in {layout.root}. Specify its directory with --data."
         )
     lock = layout.lock(service)
     if not lock.acquire():
@@ -270,7 +270,9 @@ def health(data: Data = None) -> None:
     config_paths = [layout.config_file(service) for service in ("judicator", "executor", "gateway")]
     existing = [path for path in config_paths if path.exists()]
     if not existing or layout.pid_file("boot").read_if_alive() is None:
-        raise CliError(f"Nothing runs in {layout.data}. Name another directory with --data.")
+        raise CliError(
+            f"No server is running in {layout.root}. Specify another directory with --data."
+        )
     settings = load(existing[0], {}, {})
     services = node_services if settings.node.role else embedded_services
     judicator = connect_local(settings, response_timeout=5.0)

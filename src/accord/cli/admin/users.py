@@ -80,7 +80,8 @@ def create(
         return
     if user is None:
         raise CliError(
-            "The user is missing. Name one with --user, or a kind of node with --node.", EXIT_USAGE
+            "The user is missing. Specify one with --user, or a kind of node with --node.",
+            EXIT_USAGE,
         )
     name = ids.UserName(ids.validate_name(user, "user"))
     with open_server_store(config, data, create=True) as store:

@@ -138,7 +138,7 @@ def submit(
     reduce_task = batch_params.load_reduce_task(reduce)
     if reduce_task is None and reduce_output_files:
         raise CliError(
-            "--reduce-output-files needs a reduce task. Name it with --reduce.", EXIT_USAGE
+            "--reduce-output-files needs a reduce task. Specify it with --reduce.", EXIT_USAGE
         )
     batch_fields = without_none(
         name=options.name or None,

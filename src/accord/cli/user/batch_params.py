@@ -149,7 +149,7 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
         fields = with_files(program_fields(file_or_command, language, stdin, args, commands), files)
         return spec(**{**fields, "name": ""})
     if _is_file(file_or_command):
-        raise CliError(f"The language of {file_or_command} is unknown. Name it with --language.")
+        raise CliError(f"The language of {file_or_command} is unknown. Specify it with --language.")
     inputs = {
         **_stdin_field(stdin),
         **with_files({}, [*files, *_files_in_command(file_or_command, files)]),

@@ -177,7 +177,7 @@ def program_fields(
         language = language or _detect_archive_language(archive)
     if language is None and not (archive and commands):
         raise CliError(
-            f"The language of {file} is unknown. Name it with --language, such as -l python."
+            f"The language of {file} is unknown. Specify it with --language, such as -l python."
         )
     fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
     fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}

@@ -28,42 +28,42 @@ replace = msgspec.structs.replace
 
 def is_problem_author(user: UserName, task: Task | NewTask) -> bool:
     """Return whether this user created the problem that the task was submitted to."""
-    tests = task.spec.case_pack
-    return tests is not None and bool(tests.problem) and tests.owner == user
+    case_pack = task.spec.case_pack
+    return case_pack is not None and bool(case_pack.problem) and case_pack.owner == user
 
 
 def redact_hidden_cases(task: Task) -> Task:
     """Return the task as its submitter may see it. A task without hidden test cases is returned unchanged."""
-    tests = task.spec.case_pack
-    if tests is None or not tests.problem or tests.pack == EMPTY_CONTENT:
+    case_pack = task.spec.case_pack
+    if case_pack is None or not case_pack.problem or case_pack.pack == EMPTY_CONTENT:
         return task
     comparison = task.comparison and replace(task.comparison, message="")
     return replace(
         task,
-        spec=replace(task.spec, case_pack=replace(tests, pack=EMPTY_CONTENT)),
-        replicas=tuple(_redact_replica(replica, tests) for replica in task.replicas),
+        spec=replace(task.spec, case_pack=replace(case_pack, pack=EMPTY_CONTENT)),
+        replicas=tuple(_redact_replica(replica, case_pack) for replica in task.replicas),
         comparison=comparison,
     )
 
 
-def _redact_replica(replica: Replica, tests: CasePackRef) -> Replica:
-    """Drop the message too, because a checker's error may quote what it read."""
-    result = replica.result and _redact_result(replica.result, tests)
+def _redact_replica(replica: Replica, case_pack: CasePackRef) -> Replica:
+    """Redact the result and drop the replica's message, because a checker's error may quote what it read."""
+    result = replica.result and _redact_result(replica.result, case_pack)
     return replace(replica, message="", credit=_round_time(replica.credit), result=result)
 
 
-def _redact_result(result: Result, tests: CasePackRef) -> Result:
+def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
     cases = [
         replace(
             case, index=spec_index_of(result.cases, n), feedback=_public_feedback(case.feedback)
         )
         for n, case in enumerate(result.cases)
     ]
-    samples = tuple(case for case in cases if (case.index or 0) < tests.samples)
+    samples = tuple(case for case in cases if (case.index or 0) < case_pack.samples)
     decided_by_sample = bool(samples) and cases[deciding_case_index(cases)] in samples
-    show_feedback = decided_by_sample or tests.show == SHOW_DIFFERENCES
+    show_feedback = decided_by_sample or case_pack.show == SHOW_DIFFERENCES
     hidden = [
-        _redact_case(case) for case in cases if case not in samples and tests.show != SHOW_SCORE
+        _redact_case(case) for case in cases if case not in samples and case_pack.show != SHOW_SCORE
     ]
     return replace(
         result,
@@ -74,7 +74,7 @@ def _redact_result(result: Result, tests: CasePackRef) -> Result:
         feedback=_public_feedback(result.feedback) if show_feedback else None,
         cases=(*samples, *hidden),
         spilled_cases=replace(result.spilled_cases, file=EMPTY_CONTENT)
-        if result.spilled_cases and tests.show != SHOW_SCORE
+        if result.spilled_cases and case_pack.show != SHOW_SCORE
         else None,
     )
 
@@ -87,7 +87,11 @@ def _public_feedback(feedback: Feedback | None) -> Feedback | None:
 def _redact_step(
     step: StepResult, samples: tuple[CaseResult, ...], *, decided_by_sample: bool
 ) -> StepResult:
-    """Keep output only if it is all from samples, which run first, and the exit only if it is a sample's."""
+    """Redact the step that ran the test cases.
+
+    Output is kept only if all of it came from the samples, which run first. The exit code, signal and
+    exception are kept only if a sample decided the verdict.
+    """
     stdout_end = max((case.stdout[1] for case in samples), default=0)
     stderr_end = max((case.stderr[1] for case in samples), default=0)
     return replace(

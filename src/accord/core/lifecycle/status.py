@@ -261,7 +261,7 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
     replica = displayed_replica(task)
     result = replica.result if replica and task.canonical is not None else None
     step = displayed_step(result) if result else None
-    tests = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
+    case_pack = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
     return TaskSummary(
         id=task.id,
         user=task.user,
@@ -282,8 +282,8 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
         executor=replica.executor if replica else None,
         batch=task.batch,
         parameters=task.parameters and _truncate_parameters(task.parameters),
-        problem=ProblemName(tests.problem) if tests else None,
-        problem_version=tests.version if tests else None,
+        problem=ProblemName(case_pack.problem) if case_pack else None,
+        problem_version=case_pack.version if case_pack else None,
         score=_score(task, result) if result else None,
     )
 

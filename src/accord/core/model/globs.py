@@ -1,8 +1,8 @@
 """Match relative paths against untrusted glob patterns, without catastrophic backtracking.
 
-``*`` and ``?`` match within one path component; ``**`` matches any number of directories. Each run between
-stars commits to its first match through an atomic group, ``(?>…)``. Matching therefore takes at most
-(pattern length) x (path length) steps.
+``*`` and ``?`` match within one path component; ``**`` matches any number of directories. The part of a
+pattern between two stars becomes an atomic group, ``(?>…)``, which keeps its first match and never
+backtracks. Matching therefore takes at most (pattern length) x (path length) steps.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ def _sequence_regex(
     items: Iterable[str], star: str, translate: Callable[[str], str], *, gap: str, end: str
 ) -> str:
     """Translate ``items`` to a regex, with ``gap`` in place of each ``star`` and ``end`` appended."""
-    runs = [""]
+    segments = [""]
     for item in items:
         if item == star:
-            runs.append("")
+            segments.append("")
         else:
-            runs[-1] += translate(item)
-    first, *others = runs
+            segments[-1] += translate(item)
+    first, *others = segments
     if not others:
         return f"(?>{first}{end})"
-    between = "".join(f"(?>{gap}{run})" for run in others[:-1] if run)
+    between = "".join(f"(?>{gap}{segment})" for segment in others[:-1] if segment)
     return f"(?>{first}{between}{gap}{others[-1]}{end})"
 
 

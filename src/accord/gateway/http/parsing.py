@@ -91,13 +91,13 @@ def parse_json(body: bytes) -> object:
     {'a': 1}
     """
     return (
-        run_in_thread(partial(_parse_json_inline, body))
+        run_in_thread(partial(_parse_json_blocking, body))
         if len(body) > _SMALL_BODY_BYTES
-        else _parse_json_inline(body)
+        else _parse_json_blocking(body)
     )
 
 
-def _parse_json_inline(body: bytes) -> object:
+def _parse_json_blocking(body: bytes) -> object:
     if len(body) > _MAX_JSON_VALUES and _has_too_many_values(body):
         raise BadRequest(
             f"The JSON has more than {_MAX_JSON_VALUES:,} values. Send many tasks as NDJSON, one "
@@ -162,13 +162,13 @@ def parse_json_parameter(text: str, name: str) -> object:
 def parse_urlencoded(body: bytes) -> MultiDict[str, str]:
     """Parse a URL-encoded form or query. Raises BadRequest."""
     return (
-        run_in_thread(partial(_parse_urlencoded_inline, body))
+        run_in_thread(partial(_parse_urlencoded_blocking, body))
         if len(body) > _SMALL_BODY_BYTES
-        else _parse_urlencoded_inline(body)
+        else _parse_urlencoded_blocking(body)
     )
 
 
-def _parse_urlencoded_inline(body: bytes) -> MultiDict[str, str]:
+def _parse_urlencoded_blocking(body: bytes) -> MultiDict[str, str]:
     if body.count(b"&") >= _MAX_FORM_FIELDS:
         raise BadRequest(f"There are more than {_MAX_FORM_FIELDS} fields. Send fewer.")
     fields = (field.partition(b"=") for field in body.split(b"&") if field)

@@ -40,7 +40,7 @@ class SweepBlobs:
         """Sweep all blobs. Returns 0, because nothing is left over."""
         started_at = self._clock.monotonic()
         roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
-        referenced = itertools.chain(roots, self._store.blob_digests())
+        referenced = itertools.chain(roots, self._store.referenced_blob_digests())
         self._blobs.sweep(referenced, now, self._grace)
         duration = self._clock.monotonic() - started_at
         self.interval_seconds = min(

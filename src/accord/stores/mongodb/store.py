@@ -134,7 +134,7 @@ class MongoStore(
         self._relay.start()
         return self._feeds.subscribe()
 
-    def blob_digests(self) -> Iterator[Digest]:
+    def referenced_blob_digests(self) -> Iterator[Digest]:
         for collection in ("tasks", "batches"):
             yield from queues.referenced_digests(self._database, collection)
 

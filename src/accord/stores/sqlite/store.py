@@ -249,7 +249,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
 
     # -- whole store ---------------------------------------------------------------------
 
-    def blob_digests(self) -> Iterator[Digest]:
+    def referenced_blob_digests(self) -> Iterator[Digest]:
         """Yield every referenced digest. Reads page by page, so that the WAL can be checkpointed."""
         after = 0
         while True:

@@ -68,7 +68,7 @@ class LocalScaler:
             if layout.pid_file("boot").read_if_alive() is None:
                 self._clean_up(layout)
             elif not _stop_marker(layout).exists():
-                names.append(ExecutorName(layout.data.name))
+                names.append(ExecutorName(layout.root.name))
                 if layout.heartbeat_file("executor").exists():
                     self._failures = 0
         return names
@@ -83,11 +83,11 @@ class LocalScaler:
             self._last_crash_message = _last_log_line(layout)
             extra = {
                 "action": "executor_exited",
-                "executor": layout.data.name,
+                "executor": layout.root.name,
                 "reason": self._last_crash_message,
             }
             _log.warning("An executor of a pool has ended unexpectedly", extra=extra)
-        shutil.rmtree(layout.data, ignore_errors=True)
+        shutil.rmtree(layout.root, ignore_errors=True)
 
     def last_error(self) -> str:
         return ""
@@ -108,10 +108,10 @@ class LocalScaler:
         name = f"{self._pool.name}-{self._ids.random_string()[-8:]}"
         layout = DataLayout(self._pool_dir / name)
         layout.create_dirs()
-        config = layout.data / "machine.json"
+        config = layout.root / "machine.json"
         config.write_text(dump(self._machine_settings(layout)), encoding="utf-8")
         argv = [sys.executable, "-m", __name__, str(config)]
-        child = services.start_detached(argv, layout.data, layout.log_dir / "boot.out")
+        child = services.start_detached(argv, layout.root, layout.log_dir / "boot.out")
         self._children.append(child)
         identity = pidfile.identify_process(child.pid)
         if identity:  # the child writes this too, but maybe after our next check
@@ -128,7 +128,7 @@ class LocalScaler:
             uid += services.UIDS_PER_EXECUTOR
         executor = _replace(
             base.executor,
-            name=layout.data.name,
+            name=layout.root.name,
             slots=self._pool.slots or base.executor.slots,
             first_uid=uid,
             metrics_port=0,
@@ -136,7 +136,7 @@ class LocalScaler:
         judicator = _replace(base.judicator, socket=local_judicator_address(base))
         return _replace(
             base,
-            data=str(layout.data),
+            data=str(layout.root),
             judicator=judicator,
             executor=executor,
             scaling=ScalingSettings(),
@@ -146,7 +146,7 @@ class LocalScaler:
         """Send SIGTERM to these machines."""
         for layout in self._layouts():
             running = layout.pid_file("boot").read_if_alive()
-            if layout.data.name in names and running:
+            if layout.root.name in names and running:
                 pidfile.send_signal(running, signal.SIGTERM)
                 _stop_marker(layout).touch()  # last, so that an interrupted removal is retried
 
@@ -223,7 +223,7 @@ def run_machine(settings: Settings) -> int:
 
 def server_layout_of(layout: DataLayout) -> DataLayout:
     """Return the layout of the server whose ``pools/POOL/NAME`` directory holds this machine."""
-    return DataLayout(layout.data.parents[2])
+    return DataLayout(layout.root.parents[2])
 
 
 def _stop_on_exit(process: pidfile.ProcessIdentity, stop: Callable[[], None]) -> None:

@@ -16,7 +16,7 @@ from accord.core.model.task import Task
 
 _MIN_BAR_PERCENT = 0.6
 """Keeps short phases visible."""
-_FINISHED_LABELS = {
+_LABEL_BY_KIND = {
     "wait": "pending",
     "fetch": "fetching",
     "compile": "compiling",
@@ -24,12 +24,12 @@ _FINISHED_LABELS = {
     "check": "checking",
     "lost": "lost",
 }
-_LIVE_KIND_AND_LABEL = {
-    None: ("fetch", "fetching"),
-    Phase.FETCHING: ("fetch", "fetching"),
-    Phase.COMPILING: ("compile", "compiling"),
-    Phase.RUNNING: ("run", "running"),
-    Phase.CHECKING: ("check", "checking"),
+_KIND_BY_PHASE = {
+    None: "fetch",
+    Phase.FETCHING: "fetch",
+    Phase.COMPILING: "compile",
+    Phase.RUNNING: "run",
+    Phase.CHECKING: "check",
 }
 
 
@@ -37,11 +37,12 @@ class PhaseBar(msgspec.Struct, frozen=True, kw_only=True):
     """One phase of a replica."""
 
     kind: str
-    text: str
-    """The label, without the duration."""
+    """A key of ``_LABEL_BY_KIND``, which also selects the bar's CSS class."""
+    label: str
     seconds: float
     start: float
     width: float
+    """Both are percentages of the timeline's width."""
 
 
 class TimelineRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,7 +57,6 @@ class _Span(msgspec.Struct, frozen=True):
     kind: str
     begin: float
     end: float
-    text: str = ""
 
 
 def build_timeline(task: Task, phases: Mapping[int, Phase], now: float) -> list[TimelineRow]:
@@ -84,7 +84,7 @@ def _make_bar(span: _Span, origin: float, scale: float) -> PhaseBar:
     start = min(max(0.0, (span.begin - origin) * scale), 100 - _MIN_BAR_PERCENT)
     return PhaseBar(
         kind=span.kind,
-        text=span.text or _FINISHED_LABELS[span.kind],
+        label=_LABEL_BY_KIND[span.kind],
         seconds=span.end - span.begin,
         start=round(start, 2),
         width=round(min(width, 100 - start), 2),
@@ -98,15 +98,13 @@ def _replica_spans(
     since = max(replica.ready_time, task.add_time)
     if replica.sent_time is None:
         if replica.outcome is None:
-            yield _Span("wait", since, max(since, now), "pending")
+            yield _Span("wait", since, max(since, now))
         return
     sent = replica.sent_time
     yield _Span("wait", min(since, sent), sent)
     end = replica.received_time or replica.over_time
     if end is None:
-        yield _Span(
-            _LIVE_KIND_AND_LABEL[phase][0], sent, max(sent, now), _LIVE_KIND_AND_LABEL[phase][1]
-        )
+        yield _Span(_KIND_BY_PHASE[phase], sent, max(sent, now))
     elif replica.result is None:
         killed = replica.outcome is Outcome.ABORTED
         yield _Span("run" if killed else "lost", sent, end)
