@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from functools import partial
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -58,6 +59,13 @@ def has_exited(number: int) -> bool:
     return pidfile.identify_process(number) is None
 
 
+def has_restarted(name: str, folder: Path, former_pid: int) -> bool:
+    try:
+        return pid(name, folder) != former_pid
+    except FileNotFoundError:  # the file is removed and written again during a restart
+        return False
+
+
 def test_services_start_in_dependency_order_and_stop_in_reverse(boot, tmp_path):
     boot.start()
     assert boot.ready
@@ -88,14 +96,7 @@ def test_a_service_that_dies_is_started_again(boot, tmp_path):
     boot.start()
     before = pid("first", tmp_path)
     os.kill(before, signal.SIGKILL)
-
-    def has_restarted() -> bool:
-        try:
-            return pid("first", tmp_path) != before
-        except FileNotFoundError:  # the file is removed and written again during a restart
-            return False
-
-    poll_until(has_restarted)
+    poll_until(lambda: has_restarted("first", tmp_path, before))
     poll_until(lambda: boot.ready)
 
 
@@ -159,14 +160,7 @@ def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, sa
     assert has_exited(before)
     assert read_events(tmp_path).count("first started") == 1
     lock.release()
-
-    def has_restarted() -> bool:
-        try:
-            return pid("first", tmp_path) != before
-        except FileNotFoundError:  # the file is removed and written again during a restart
-            return False
-
-    poll_until(has_restarted)
+    poll_until(lambda: has_restarted("first", tmp_path, before))
     assert read_events(tmp_path).count("first started") == 2
 
 

@@ -2,7 +2,6 @@
 
 import shutil
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -92,8 +91,15 @@ class TestEtcdRegistry(SharedRegistrySuite):
             self.etcd.delete(key)
         return EtcdRegistry(self.etcd)
 
-    def pass_time(self, seconds):
-        time.sleep(seconds)  # noqa: TID251  # etcd's clock cannot be moved
+    def keep_renewing(self, seconds, renew):
+        """etcd's clock cannot be moved, so renew until a lease of this length expires."""
+        self.etcd.put("accord/timer", b"running", self.etcd.grant_lease(seconds))
+
+        def has_expired():
+            renew()
+            return self.etcd.get("accord/timer") is None
+
+        poll_until(has_expired, seconds + 20)
 
     def expect_after(self, seconds, predicate):
         poll_until(predicate, seconds + 20)

@@ -35,9 +35,11 @@ class RegistrySuite:
         self.clock = FakeClock()
         self.registry = self.open_registry(self.clock)
 
-    def pass_time(self, seconds: float) -> None:
-        """Advance the clock. Override it to wait in real time if a real server enforces the TTLs."""
-        self.clock.advance(seconds)
+    def keep_renewing(self, seconds: float, renew: Callable[[], None]) -> None:
+        """Call ``renew`` regularly while ``seconds`` pass. Override it if a real server enforces the TTLs."""
+        for _ in range(3):
+            self.clock.advance(seconds / 3)
+            renew()
 
     def expect_after(self, seconds: float, predicate: Callable[[], bool]) -> None:
         """Advance the clock, then assert the predicate. A real server may take slightly longer."""
@@ -75,9 +77,11 @@ class RegistrySuite:
 
     def test_a_term_holds_while_it_is_renewed(self) -> None:
         term = self.campaign()
-        for _ in range(3):
-            self.pass_time(0.6 * self.ttl)
+
+        def renew() -> None:
             assert self.registry.renew("j1", term, self.ttl)
+
+        self.keep_renewing(1.5 * self.ttl, renew)
         assert self.registry.leader() == "j1"
 
     def test_only_the_latest_term_of_its_holder_is_renewed(self) -> None:
@@ -110,9 +114,8 @@ class SharedRegistrySuite(RegistrySuite):
         self.registry.announce(MEMBER, self.ttl)
         self.registry.announce(other, self.ttl)
         assert list(self.registry.judicators()) == [other, MEMBER]
-        self.pass_time(0.6 * self.ttl)
-        self.registry.announce(MEMBER, self.ttl)
-        self.expect_after(0.4 * self.ttl, lambda: list(self.registry.judicators()) == [MEMBER])
+        self.keep_renewing(1.5 * self.ttl, partial(self.registry.announce, MEMBER, self.ttl))
+        assert list(self.registry.judicators()) == [MEMBER]
 
     def test_a_renewed_announcement_may_change_the_address(self) -> None:
         self.registry.announce(MEMBER, self.ttl)
