@@ -70,7 +70,7 @@ test-system: $(DEV) $(VENV)/.clients ## Run the tests of clusters, faults, conta
 	$(PYTEST) tests/system
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
-	COVERAGE_RUN=true $(PYTEST) tests/unit --cov --timeout 600
+	$(PYTEST) tests/unit --cov --timeout 600
 
 soak: $(DEV) $(VENV)/.clients ## Run the long forms of the tests
 	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
+import subprocess
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -25,23 +25,9 @@ settings.register_profile(
 )
 settings.load_profile("accord")
 
-_PROCESS_EVENTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
 
-
-class _Guard:
-    """An audit hook cannot be removed, so it is switched off while a worker runs other tiers."""
-
-    active = False
-
-    def audit(self, event: str, _arguments: tuple[object, ...]) -> None:
-        if self.active and event in _PROCESS_EVENTS:
-            pytest.fail("A unit test must not start a process. Move it to tests/integration.")
-
-
-_guard = _Guard()
-# An audit hook runs inside sys.settrace, so under coverage, threads that start at once collide.
-if not os.environ.get("COVERAGE_RUN"):
-    sys.addaudithook(_guard.audit)
+def _refuse_to_spawn(*_: object, **__: object) -> None:
+    pytest.fail("A unit test must not start a process. Move it to tests/integration.")
 
 
 def _refuse_to_listen(*_: object) -> None:
@@ -49,9 +35,13 @@ def _refuse_to_listen(*_: object) -> None:
 
 
 def _run_guarded() -> Generator[None, None, None]:
+    # Not an audit hook: it would run inside sys.settrace, which fails if two threads call it at once,
+    # as new threads do under coverage.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_guard, "active", True)
-        patch.setattr(socket.socket, "listen", _refuse_to_listen)  # it raises no audit event
+        patch.setattr(subprocess.Popen, "__init__", _refuse_to_spawn)
+        for name in ("fork", "forkpty", "posix_spawn", "posix_spawnp", "system"):
+            patch.setattr(os, name, _refuse_to_spawn)
+        patch.setattr(socket.socket, "listen", _refuse_to_listen)
         return (yield)
 
 

@@ -200,8 +200,10 @@ def test_what_a_superseded_poll_still_claims_is_sent_by_the_next(world: Judicato
 
 
 def test_what_is_claimed_for_an_executor_that_was_lost_meanwhile_is_given_back(
-    world: JudicatorHarness,
+    tmp_path: Path,
 ) -> None:
+    # Not started: the housekeeping thread could refresh the executors first, and so miss the loss.
+    world = JudicatorHarness(tmp_path, HookedStore)
     machine = world.machine()
     task = world.add()
 
@@ -212,7 +214,7 @@ def test_what_is_claimed_for_an_executor_that_was_lost_meanwhile_is_given_back(
         world.judicator.housekeeping.step()  # this judicator learns of it
 
     world.store.before["apply"] = lose
-    world.clock.advance(10)
+    world.clock.advance(10)  # so that the next housekeeping step reads the executors again
     with pytest.raises(NotRegistered):
         machine.report(poll=True, vacant=1)
     assert world.status(task) is not Status.RUNNING
