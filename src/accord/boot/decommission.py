@@ -71,7 +71,7 @@ def stop_service(layout: DataLayout, service: str) -> None:
 
 
 RECOVERY_TIMEOUT_SECONDS = 120.0
-"""Applies to etcd and to MongoDB separately."""
+"""Applies to each wait for etcd or MongoDB separately."""
 _POLL_SECONDS = 0.5
 _PRIMARY_LOSS_DETECTION_SECONDS = 6.0
 """Time that MongoDB's members need to notice that the primary is gone."""
@@ -103,6 +103,8 @@ def force_single_node_cluster(settings: Settings, layout: DataLayout, clock: Clo
         etcd.force_single_member(settings)
         stop_service(layout, "etcd")  # Boot starts it again
         _wait_until_ready(lambda: etcd.is_ready(settings), clock, layout, "etcd")
+    # On a node that was started without a majority, mongod starts only now that etcd works.
+    _wait_until_ready(lambda: mongodb.has_loaded_config(settings), clock, layout, "mongodb")
     if _becomes_false(lambda: mongodb.has_primary(settings), clock):
         mongodb.force_single_member(settings)
     _wait_until_ready(lambda: mongodb.has_primary(settings), clock, layout, "mongodb")

@@ -10,7 +10,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 
 import httpx
@@ -22,7 +21,6 @@ from accord.apps.chaos.workload import LedgerWorkload
 from accord.boot.mongodb.mongod import is_reachable
 from accord.boot.process_tree import list_processes
 from accord.cli.admin.local_cluster import LocalCluster
-from accord.cli.errors import EXIT_UNAVAILABLE
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.core.model.errors import Forbidden, Unavailable
@@ -346,13 +344,10 @@ def can_read_etcd(address: str, identity: Credentials | None) -> bool:
 GUIDE = ROOT / "docs" / "howto" / "administration" / "high-availability.md"
 
 
-def try_command(
-    arguments: list[str], env: dict[str, str], folder: Path
-) -> subprocess.CompletedProcess[str] | None:
-    """Run a command and return its result, or None if it should be retried."""
-    argv = [sys.executable, "-m", "accord", *arguments]
-    result = subprocess.run(argv, capture_output=True, text=True, env=env, cwd=folder, check=False)
-    return None if result.returncode == EXIT_UNAVAILABLE else result
+def wait_for_failover(running: RunningCluster, dead: str) -> None:
+    """Wait until the judicators, etcd and MongoDB each have a leader other than the node ``dead``."""
+    for role in ("etcd-leader", "mongodb-primary", "leader"):
+        running.wait_for_leader(role, excluding=dead)
 
 
 def follow_the_guide(running: RunningCluster, folder: Path) -> None:
@@ -361,21 +356,27 @@ def follow_the_guide(running: RunningCluster, folder: Path) -> None:
     """
     blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     commands = re.findall(r"^accord (.+)$", "".join(blocks), re.MULTILINE)
-    before = {"leave --dead judicator-3": "judicator-3", "recover --yes": "judicator-4"}
-    assert set(before) <= set(commands)
+    leave, recover = "leave --dead judicator-3", "recover --yes"
+    assert {leave, recover} <= set(commands)
     env = clean_env(ACCORD_DATA=str(running.folder / "judicator-2"), ACCORD_URL=running.url)
     with Client(running.url) as client:
         task_id = client.run("echo before", language="bash").id
         for command in commands:
-            if command in before:
-                running.accord("kill", before[command])
+            if command == leave:
+                running.accord("kill", "judicator-3")
+                wait_for_failover(running, "judicator-3")
+            elif command == recover:
+                running.accord("kill", "judicator-4")
             arguments = shlex.split(command, comments=True)
             if arguments[0] == "node":
                 arguments.append("--help")
-            result = poll_until(
-                partial(try_command, arguments, env, folder), 120.0, f"accord {command}"
+            argv = [sys.executable, "-m", "accord", *arguments]
+            result = subprocess.run(
+                argv, capture_output=True, text=True, env=env, cwd=folder, check=False
             )
             assert result.returncode == 0, f"accord {command}: {result.stderr}"
+            if command == recover:
+                wait_for_failover(running, "judicator-4")
         running.wait_healthy()
         assert client.get(task_id).status == "success"
         assert client.run("echo after", language="bash").status == "success"

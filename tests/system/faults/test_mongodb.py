@@ -227,7 +227,9 @@ def test_moved_node_recovers_alone_when_the_others_are_gone(alone):
         node.stop(signal.SIGKILL)
     survivor = alone.nodes["b"]
     survivor.move()
+    assert not mongodb.has_loaded_config(survivor.settings)
     survivor.start()
+    poll_until(lambda: mongodb.has_loaded_config(survivor.settings), TIMEOUT_SECONDS)
     poll_until(
         lambda: alone.etcd.get(ETCD_MEMBERS_PREFIX + "b") == survivor.address.encode(),
         TIMEOUT_SECONDS,

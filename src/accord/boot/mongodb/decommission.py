@@ -85,6 +85,15 @@ def has_primary(settings: Settings) -> bool:
         return False
 
 
+def has_loaded_config(settings: Settings) -> bool:
+    """Return whether this node's mongod runs and has read its replica set's configuration."""
+    try:
+        with _connect(settings) as (_, mongod, _):
+            return bool(mongod.members())
+    except Unavailable:
+        return False
+
+
 def force_single_member(settings: Settings) -> None:
     """Make this node's mongod the only member, with its data. Raises Unavailable."""
     with _connect(settings) as (location, mongod, etcd):

@@ -121,12 +121,14 @@ def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack
         "the others are gone for good",
     )
     restart_with_new_addresses(engine)
-    # Without a majority the node never becomes healthy, so nothing else tells that its servers are up.
+    # Without a majority the node never becomes healthy. It has started once its etcd runs.
     poll_until(
-        lambda: succeeds_in_judicator(engine, "accord", "recover", "--yes"),
+        lambda: succeeds_in_judicator(engine, "sh", "-c", "grep -qsx etcd /proc/[0-9]*/comm"),
         TIMEOUT_SECONDS,
-        "it recovers alone",
+        "its etcd runs",
     )
+    (survivor,) = judicator_containers(engine)
+    engine.docker("exec", survivor, "accord", "recover", "--yes", seconds=TIMEOUT_SECONDS)
     poll_until(lambda: are_judicators_healthy(stack, 1), TIMEOUT_SECONDS, "the site reaches it")
     assert stack.get(before.id).stdout == "1\n"
 
