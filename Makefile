@@ -1,46 +1,46 @@
-# Every target first puts into .venv what it needs. It does so again when pyproject.toml or constraints.txt change.
-# Another interpreter: make PYTHON=python3.12 run
+# Every target installs its dependencies into .venv, again whenever pyproject.toml or constraints.txt changes.
+# To use another interpreter: make PYTHON=python3.12 run
 
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
 INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt
-# Stamps: one for what runs Accord, and one for each dependency group of pyproject.toml.
+# Stamp files: one for the runtime dependencies, and one per dependency group of pyproject.toml.
 RUN := $(VENV)/.run
 GROUP := $(VENV)/.group-
 DEV := $(addprefix $(GROUP),unit integration e2e lint)
-# Made of packages of npm, where npm is. Without it, programs are written into a plain field of the website.
+# Built from npm packages if npm is installed. Without it, the website falls back to a plain text area.
 EDITOR := src/accord/gateway/web/static/editor.js
 MINUTES ?= 60
-# Processes that run tests side by side. Integration and e2e tests often wait, so there is one more than two
-# cores. 0: one after the other.
+# Number of parallel test workers. Integration and e2e tests often wait, so the default is one more than
+# two cores. 0 runs the tests serially.
 WORKERS ?= 3
 test-unit test-system coverage: WORKERS = 2
-# A file or group of tests stays on one worker, and they start in the order of tests/conftest.py.
+# Each file or group of tests stays on one worker; tests/conftest.py sets their order.
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -ra --durations 15
 
 .DEFAULT_GOAL := help
-# Two pips must not write to one .venv.
+# Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
 .PHONY: help setup setup-dev run test-unit test test-system coverage soak lint format editor bench deps-system clean
 
-help: ## Show what there is
+help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | awk -F '\t' '{ printf "  %-12s %s\n", $$1, $$2 }'
 
-setup: $(RUN) ## Make .venv with what runs Accord, and nothing else
+setup: $(RUN) ## Create .venv with the runtime dependencies only
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-setup-dev: $(DEV) ## Add what make test needs: linters, a browser's driver, etcd, MongoDB
+setup-dev: $(DEV) ## Add what make test needs: linters, a browser driver, etcd, MongoDB
 
 $(RUN): pyproject.toml constraints.txt
-	@echo 'Setting up $(VENV) with what runs Accord (160 MB, about a minute) ...'
+	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo 'Accord needs Python 3.11 or newer. Name one: make PYTHON=python3.11 ...' >&2; exit 1; }
+	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 	@$(INSTALL) -e .
 	@$(PY) -m compileall -q src
-	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will have a plain field for programs.'
+	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will use a plain text area instead of the editor.'
 	@touch $@
 
 # The pip that comes with Python 3.11 has no --group. Extras of accord are read from the installed checkout.
@@ -50,8 +50,8 @@ $(GROUP)%: $(RUN)
 	@$(INSTALL) -r $@.txt
 	@mv $@.txt $@ && touch $@
 
-# What a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
-# dependencies; Piston's client is a package of npm.
+# Installs that a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
+# dependencies; Piston's client is an npm package.
 $(VENV)/.clients: $(GROUP)system
 	@$(INSTALL) --no-deps verl
 	@! command -v npm >/dev/null || npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) piston-client@1.0.2
@@ -66,43 +66,43 @@ test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbo
 test: lint ## Run lint and the unit, integration and e2e tests
 	$(PYTEST) tests/unit tests/integration tests/e2e
 
-test-system: $(DEV) $(VENV)/.clients ## Run the tests of clusters, faults, containers and third-party clients
+test-system: $(DEV) $(VENV)/.clients ## Run the cluster, fault, container and third-party client tests
 	$(PYTEST) tests/system
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
 	$(PYTEST) tests/unit --cov --timeout 600
 
-soak: $(DEV) $(VENV)/.clients ## Run the long forms of the tests
+soak: $(DEV) $(VENV)/.clients ## Run the long-running variants of the tests
 	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0
 
-lint: $(DEV) ## Check style, types and the direction of imports
+lint: $(DEV) ## Check style, types and import layering
 	$(PY) -m ruff check
 	$(PY) -m ruff format --check
 	$(PY) -m mypy
 	$(VENV)/bin/lint-imports
 
-format: $(GROUP)lint ## Put the code into its form
+format: $(GROUP)lint ## Format the code
 	$(PY) -m ruff check --fix
 	$(PY) -m ruff format
 
-editor: $(EDITOR) ## Make the editor of the website. Needs Node and npm
+editor: $(EDITOR) ## Build the website's code editor (needs Node and npm)
 
 $(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
 	cd editor && npm ci --silent --no-audit --no-fund && npm run --silent build -- --log-level=warning
 
-bench: $(DEV) ## Measure, beside a control taken in the same run
+bench: $(DEV) ## Run the benchmarks, each against a control from the same run
 	$(PY) -m benchmarks
 
-# What the full tests run: a browser, Apache's Thrift compiler, etcd, networks, Docker, and every language of the
-# presets but Kotlin, which needs 350 MB.
+# Tools for the full test suite: a browser, the Apache Thrift compiler, etcd, networking, Docker, and every
+# preset language except Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
   etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap
 
-# How Kubernetes and Docker describe their APIs, out of Debian's packages of their sources; the packages
-# themselves would bring some hundred others.
+# The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.
+# Installing those packages would pull in hundreds of others.
 APIS := /usr/local/share/accord-apis
 API_PACKAGES := golang-github-docker-docker-dev golang-k8s-kube-openapi-dev
 
@@ -113,19 +113,19 @@ $(APIS):
 	for package in *.deb; do dpkg-deb -x "$$package" $@.new || exit 1; done && \
 	mv $@.new $@ && rm -r "$$folder"
 
-deps-system: $(APIS) ## Install the Debian packages that the full tests want (as root)
+deps-system: $(APIS) ## Install the Debian packages for the full test suite (as root)
 	@missing=; for pair in $(TOOLS); do \
 	  command -v "$${pair%%:*}" >/dev/null || missing="$$missing $${pair##*:}"; done; \
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \
-	if [ -z "$$missing" ]; then echo 'Everything is here.'; exit 0; fi; \
+	if [ -z "$$missing" ]; then echo 'All packages are installed.'; exit 0; fi; \
 	if ! command -v apt-get >/dev/null; then \
-	  echo "This is no Debian. Install by your own means:$$missing" >&2; exit 1; fi; \
+	  echo "This system is not Debian. Install these packages manually:$$missing" >&2; exit 1; fi; \
 	if [ "$$(id -u)" != 0 ]; then \
 	  echo "Needs root. Run: sudo make deps-system   (installs:$$missing)" >&2; exit 1; fi; \
 	export DEBIAN_FRONTEND=noninteractive; \
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
-clean: ## Remove .venv, caches and what was built; ./data stays
+clean: ## Remove .venv, caches and build output; ./data is kept
 	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

@@ -1,29 +1,29 @@
-# One image for every role, which is its command:
+# One image for all roles; the command selects the role:
 #
 #   docker build -f deploy/Dockerfile -t accord .
 #   docker run accord node judicator --help
 #
-# Judicators and gateways run no programs. For them alone there is an image of half the size: --target servers
+# Judicators and gateways run no programs, so they can use an image of half the size: --target servers
 #
-# It holds mongod, which has a licence of its own: the Server Side Public License, not Accord's.
+# The image contains mongod, which has its own license, the Server Side Public License.
 
-# The series that Accord is tested with. What is copied from this image must run on Debian 12, as 7.0 does.
+# The release series that Accord is tested with. Binaries copied from this image must run on Debian 12; 7.0 does.
 ARG MONGODB=6.0
 FROM docker.io/library/mongo:${MONGODB} AS mongodb
 
 FROM docker.io/library/debian:bookworm-slim AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends python3 python3-venv
-# by name, so that no key that lies beside them gets into a layer or the builder's cache
+# Listed explicitly, so that a stray key file never ends up in a layer or the build cache.
 COPY constraints.txt LICENSE pyproject.toml README.md /src/
 COPY src /src/src
-# What judicators need to start and stop executors. Without Kubernetes, the image has 130 MB less.
+# Tools that judicators need to start and stop executors. Without Kubernetes, the image is 130 MB smaller.
 ARG SCALERS="kubernetes,swarm"
 RUN python3 -m venv /opt/accord \
  && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[${SCALERS}]"
 
 FROM docker.io/library/debian:bookworm-slim AS system
-# A named volume at /var/lib/accord takes its owner from here.
+# A named volume mounted at /var/lib/accord inherits this owner.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends \
     ca-certificates etcd-server libcurl4 python3 tini \
@@ -33,12 +33,12 @@ RUN apt-get update \
  && install --directory --owner accord --group accord --mode 0700 /srv/authority /srv/tokens /srv/executor
 COPY --from=mongodb /usr/bin/mongod /usr/bin/mongod
 ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accord
-# website and API, judicator, debug service; etcd for clients and for members; MongoDB
+# website and API, judicator, debug service; etcd client and peer ports; MongoDB
 EXPOSE 7000 7001 7002 2379 2380 27017
-# a node may wait for others as long as it takes, so nothing should restart it for being unhealthy
+# A node may wait indefinitely for its peers, so do not restart it for being unhealthy.
 HEALTHCHECK --interval=30s --timeout=20s --start-period=2m CMD ["accord", "health"]
 STOPSIGNAL SIGTERM
-# tini reaps what ends without a parent
+# tini reaps orphaned processes.
 ENTRYPOINT ["tini", "--", "accord"]
 CMD ["--help"]
 
@@ -47,7 +47,7 @@ COPY --from=build /opt/accord /opt/accord
 USER 10001:10001
 
 FROM system
-# What tasks are compiled and run by. More languages, each some hundred megabytes: perl nodejs ruby
+# Compilers and runtimes for tasks. Optional languages, a few hundred megabytes each: perl nodejs ruby
 # default-jdk-headless golang-go rustc
 ARG TOOLCHAINS="gcc g++ make python3"
 RUN apt-get update \

@@ -4,7 +4,7 @@
 #   export ACCORD_TOKEN=$(docker-compose exec -T judicator-1 accord token create --user me --role admin)
 #   curl -H "Authorization: Bearer $ACCORD_TOKEN" 'http://localhost:5000/execute?code=print(42)'
 #
-# docs/howto/administration/containers.md tells more. Needs Docker Compose 2.15 or newer.
+# See docs/howto/administration/containers.md. Requires Docker Compose 2.15 or newer.
 
 name: accord
 
@@ -14,7 +14,7 @@ x-node: &node
     context: ..
     dockerfile: deploy/Dockerfile
   restart: unless-stopped
-  # longer than the services of a node, and the programs that run, get to end
+  # Longer than the shutdown timeout of a node's services and running programs.
   stop_grace_period: 2m
   ulimits:
     nofile: 64000
@@ -32,14 +32,14 @@ x-first: &first
 x-judicators: &judicators judicator-1:7001,judicator-2:7001,judicator-3:7001
 
 services:
-  # Before the first start: by what nodes know each other, and the tokens by which executors and gateways join.
+  # Runs before the first start: creates the certificate authority and the executor and gateway join tokens.
   authority:
     <<: *node
     command: cluster init --data /srv/authority --tokens /srv/tokens
     restart: "no"
     healthcheck: {disable: true}
     volumes: [authority:/srv/authority, tokens:/srv/tokens]
-  # Executors run untrusted code, and get to see no token but their own.
+  # Executors run untrusted code, so they see only their own token.
   executors-token:
     <<: *node
     entrypoint: [install, --mode=0400, /srv/tokens/executor, /srv/executor/token]
@@ -65,7 +65,7 @@ services:
     environment: *first
     volumes: [judicator-3:/var/lib/accord, authority:/srv/authority:ro]
 
-  # More: docker-compose up --detach --scale executor=5
+  # To add executors: docker-compose up --detach --scale executor=5
   executor:
     <<: *node
     command: node executor
@@ -77,9 +77,9 @@ services:
     volumes: [executor:/srv/executor:ro]
     deploy:
       replicas: 2
-    # Bubblewrap makes the sandboxes, as an ordinary user. For that it must be allowed to make namespaces, and to
-    # mount a /proc of its own. seccomp.json is Docker's own profile with the six system calls that this takes.
-    # Programs have a stricter filter of Accord's.
+    # Bubblewrap creates sandboxes as an unprivileged user, so it must be allowed to create namespaces and to
+    # mount its own /proc. seccomp.json is Docker's default profile plus the six system calls that this needs.
+    # Programs run under Accord's own, stricter filter.
     security_opt:
       - no-new-privileges
       - seccomp=seccomp.json

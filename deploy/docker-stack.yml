@@ -4,7 +4,7 @@
 #   accord cluster init --data ./authority --tokens ./tokens
 #   ACCORD_IMAGE=registry.example/accord docker stack deploy -c deploy/docker-stack.yml accord
 #
-# docs/howto/administration/containers.md tells more, above all of the sandboxes: Swarm lets no service make namespaces.
+# See docs/howto/administration/containers.md, especially on sandboxes: Swarm services cannot create namespaces.
 
 version: "3.9"
 
@@ -16,8 +16,8 @@ x-node: &node
     nofile: 64000
   cap_drop: [ALL]
 
-# Swarm lists a container under the name of its service only while it is healthy, and kills one that is not.
-# Judicators find each other by that name before they can work, and no executor is to be killed.
+# Swarm lists a container under its service's DNS name only while it is healthy, and kills unhealthy ones.
+# Judicators need that name to find each other before they are ready, and executors must not be killed.
 x-unchecked: &unchecked
   healthcheck: {disable: true}
 
@@ -25,14 +25,14 @@ services:
   judicator:
     <<: [*node, *unchecked]
     command: node judicator
-    # A judicator belongs to its machine, where its data are: one on each, called after it.
+    # A judicator is tied to the machine that holds its data: one per machine, named after it.
     hostname: "{{.Node.Hostname}}"
     environment:
-      # all addresses of this service; they begin the cluster together
+      # Resolves to all tasks of this service, which bootstrap the cluster together.
       ACCORD_ETCD_DISCOVER: tasks.judicator
       ACCORD_ETCD_INITIAL_SIZE: 3
       ACCORD_NODE_AUTHORITY: /srv/authority
-      # the best sandbox that there is without namespaces (Linux 6.12)
+      # The strongest sandbox available without namespaces (Linux 6.12).
       ACCORD_JUDICATOR_MIN_ISOLATION: landlock
     secrets:
       - {source: ca.pem, target: /srv/authority/ca.pem, uid: "10001"}
@@ -40,14 +40,14 @@ services:
     volumes: [judicator:/var/lib/accord]
     deploy:
       replicas: 3
-      # an address of its own each, and none for the service as a whole
+      # One address per task, and no virtual IP for the service.
       endpoint_mode: dnsrr
       placement:
         max_replicas_per_node: 1
-        # name the machines, so that no other takes a dead one's place by itself:
+        # Label the machines, so that another one does not automatically replace a dead one:
         # docker node update --label-add accord.judicator=true NODE
         constraints: [node.labels.accord.judicator == true]
-      # the next one when this one surely works again
+      # Update the next judicator only after this one has recovered.
       update_config:
         parallelism: 1
         order: stop-first
@@ -70,7 +70,7 @@ services:
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway
       ACCORD_NODE_JUDICATORS: tasks.judicator:7001
-      # judicators may all have other addresses one day
+      # All judicator addresses may change.
       ACCORD_ETCD_DISCOVER: tasks.judicator
       ACCORD_GATEWAY_HOST: 0.0.0.0
     secrets:
@@ -91,7 +91,7 @@ networks:
 volumes:
   judicator:
 
-# what accord cluster init made
+# Created by accord cluster init.
 secrets:
   ca.pem: {file: ../authority/node/ca.pem}
   ca.key: {file: ../authority/node/ca.key}

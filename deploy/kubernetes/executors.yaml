@@ -1,8 +1,8 @@
-# Executors run untrusted code, in sandboxes that they make by namespaces.
+# Executors run untrusted code in namespace-based sandboxes.
 #
-# For that they need what the securityContext below has, and a user namespace of the pod (Kubernetes 1.33, Linux
-# 6.3). Where that is not to be had, take away hostUsers, procMount and both profiles of type Unconfined: sandboxes
-# are then made by Landlock (Linux 6.12), which judicators must accept: ACCORD_JUDICATOR_MIN_ISOLATION=landlock
+# They need the securityContext below and a pod user namespace (Kubernetes 1.33, Linux 6.3).
+# If that is unavailable, remove hostUsers, procMount and both Unconfined profiles. Sandboxes then
+# use Landlock (Linux 6.12), which judicators must accept: ACCORD_JUDICATOR_MIN_ISOLATION=landlock
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -20,7 +20,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       hostUsers: false
-      # longer than executor.drain, for which programs may go on
+      # Longer than executor.drain, the time that running programs get to finish.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -36,7 +36,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: ACCORD_NODE_JOIN, value: /srv/tokens/executor}
             - {name: ACCORD_NODE_JUDICATORS, value: "judicator:7001"}
-            # as many as the processors below; without it, as many as the machine has
+            # Match the CPUs below; the default is the machine's CPU count.
             - {name: ACCORD_EXECUTOR_SLOTS, value: "2"}
           readinessProbe:
             exec: {command: [accord, health]}
@@ -49,7 +49,7 @@ spec:
             procMount: Unmasked
           resources:
             requests: {cpu: "2", memory: 2Gi}
-            # each slot may take limits.memory and limits.disk of a task, which is memory too
+            # Each slot may use a task's limits.memory plus its limits.disk, which is also held in memory.
             limits: {memory: 4Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/accord}

@@ -1,4 +1,4 @@
-# The website and the API. Put an Ingress with TLS before the service, for users elsewhere.
+# The website and the API. For external users, put an Ingress with TLS in front of the service.
 apiVersion: v1
 kind: Service
 metadata:

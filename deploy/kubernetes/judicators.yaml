@@ -5,9 +5,9 @@ metadata:
   name: judicator
   namespace: accord
 spec:
-  # a DNS name that lists all judicators, and one for each: judicator-0.judicator
+  # One DNS name for all judicators, and one for each: judicator-0.judicator
   clusterIP: None
-  # they look for each other before they are ready
+  # Judicators discover each other before they are ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: accord, app.kubernetes.io/component: judicator}
   ports:
@@ -25,9 +25,9 @@ metadata:
 spec:
   serviceName: judicator
   replicas: 3
-  # they begin the cluster together, so none may wait for another to be ready
+  # They bootstrap the cluster together, so none may wait for another to be ready.
   podManagementPolicy: Parallel
-  # an update goes on only when the one before works again
+  # A rolling update continues only after the previous pod has recovered.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: accord, app.kubernetes.io/component: judicator}
@@ -35,9 +35,9 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: accord, app.kubernetes.io/component: judicator}
     spec:
-      # Kubernetes would set variables such as ACCORD_GATEWAY_PORT, which mean something else here
+      # Service links would set variables such as ACCORD_GATEWAY_PORT, which clash with Accord's settings.
       enableServiceLinks: false
-      # with it they scale pools of executors, and may do nothing else (scaling.yaml)
+      # Permits scaling executor pools and nothing else (scaling.yaml).
       serviceAccountName: judicator
       terminationGracePeriodSeconds: 120
       securityContext:
@@ -45,7 +45,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # once: MongoDB refuses a key that its group may read
+        # Change permissions only once: MongoDB rejects a group-readable key file.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
@@ -71,7 +71,7 @@ spec:
             - {name: etcd, containerPort: 2379}
             - {name: etcd-peers, containerPort: 2380}
             - {name: mongodb, containerPort: 27017}
-          # No livenessProbe: Accord itself restarts what hangs, and a judicator without a majority is sound.
+          # No livenessProbe: Accord restarts hung services itself, and a judicator without a majority is not at fault.
           readinessProbe:
             exec: {command: [accord, health]}
             periodSeconds: 15
@@ -86,7 +86,7 @@ spec:
             - {name: data, mountPath: /var/lib/accord}
             - {name: authority, mountPath: /srv/authority, readOnly: true}
       volumes:
-        # by it nodes know each other; accord cluster init makes it
+        # The certificate authority that authenticates nodes; created by accord cluster init.
         - name: authority
           secret: {secretName: authority, defaultMode: 0440}
   volumeClaimTemplates:
@@ -101,7 +101,7 @@ metadata:
   name: judicator
   namespace: accord
 spec:
-  # of three a majority must work
+  # A majority of the three must stay available.
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: accord, app.kubernetes.io/component: judicator}

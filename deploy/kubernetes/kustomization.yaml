@@ -1,6 +1,6 @@
 # kubectl apply -k deploy/kubernetes
 #
-# Put your image's name and tag here. docs/howto/administration/containers.md tells more.
+# Set your image's name and tag here. See docs/howto/administration/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: accord

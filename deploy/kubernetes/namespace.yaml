@@ -3,5 +3,5 @@ kind: Namespace
 metadata:
   name: accord
   labels:
-    # for the executors, which make sandboxes by namespaces of their own
+    # Required by the executors, which create namespaces for their sandboxes.
     pod-security.kubernetes.io/enforce: privileged

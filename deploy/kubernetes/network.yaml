@@ -1,7 +1,7 @@
-# Who may speak to whom. It takes a network that keeps such policies, as Calico and Cilium do.
+# Allowed traffic. Requires a network plugin that enforces these policies, such as Calico or Cilium.
 #
-# MongoDB and the ports of etcd's members are for judicators alone. Gateways find judicators by etcd's port for
-# clients; executors reach nothing but the judicators' own.
+# Only judicators may reach MongoDB and etcd's peer port. Gateways discover judicators through etcd's
+# client port; executors may reach only the judicator port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -33,8 +33,8 @@ spec:
       ports:
         - {port: 2379}
 ---
-# Nobody calls an executor, and it calls nobody but judicators and the name server. Programs that may use the
-# network (policy.network_allowed, sandbox.network) want a rule of yours here for what they may reach.
+# Executors accept no connections, and connect only to judicators and DNS. If programs may use the
+# network (policy.network_allowed, sandbox.network), add a rule here for their destinations.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -57,7 +57,7 @@ spec:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
 ---
-# The site is for everyone; the debug service (7002) only for who forwards a port to it.
+# The website is open to everyone; the debug service (7002) is reachable only by port forwarding.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,5 +1,5 @@
-# What judicators may do in Kubernetes: change the number of executors, if a pool says so (docs/howto/administration/autoscaling.md).
-# For pools of other Deployments than this one, add their names.
+# Lets judicators scale the executors when a pool is configured (docs/howto/administration/autoscaling.md).
+# If pools use other Deployments, add their names.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,5 +1,5 @@
-# How Prometheus finds Accord: an example for one gateway, one judicator and one executor on this machine.
-# Name your own addresses. docs/howto/administration/monitoring.md explains all of it.
+# Example scrape configuration for one gateway, one judicator and one executor on this machine.
+# Substitute your own addresses. See docs/howto/administration/monitoring.md.
 global:
   scrape_interval: 15s
 
@@ -10,7 +10,7 @@ scrape_configs:
   - job_name: accord-gateway
     static_configs:
       - targets: ["127.0.0.1:7000"]
-    # Where gateways need tokens, and for judicators and executors that listen on more than the loopback:
+    # Needed if gateways require tokens, and for judicators and executors that listen beyond loopback:
     # authorization:
     #   credentials_file: /etc/prometheus/accord-token
   - job_name: accord-judicator
