@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 from rich.console import Console
 from rich.table import Table
-from tests.support.builders import an_executor
+from tests.support.builders import make_executor
 from tests.support.memory.store import MemoryStore
 from tests.support.mongodb_server import replica_set
 from tests.support.samples import running, task
@@ -67,7 +67,7 @@ def make_executors(count: int) -> list[Executor]:
     """Return executors that satisfy every requirement class."""
     tags = tuple(f"t{n}" for n in range(REQUIREMENT_CLASSES))
     fields = {"slots": 4, "cores": 4, "memory": 8 * GIB, "tags": tags}
-    return [an_executor(f"e{n}", **fields) for n in range(count)]
+    return [make_executor(f"e{n}", **fields) for n in range(count)]
 
 
 def make_tagged_task(number: int, **changes: object) -> Task:

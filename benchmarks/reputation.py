@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import msgspec
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_helpers import a_task_request
+from tests.support.judicator_helpers import make_task_request
 from tests.support.memory.store import MemoryStore
 from tests.support.samples import executor
 
@@ -48,7 +48,7 @@ class ReputationBenchmark:
         self.reputation = ReputationTracker(self.store, self.executors, TrustPolicy(), lambda: None)
         ids, policy = FakeIds(), Policy()
         new = [
-            create_task(a_task_request(), ids.new_task_id(self.now), self.now, policy)
+            create_task(make_task_request(), ids.new_task_id(self.now), self.now, policy)
             for _ in range(task_count)
         ]
         name, registration = info.name, info.registration

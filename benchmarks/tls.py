@@ -51,9 +51,9 @@ def main() -> None:
         for cluster in clusters:
             control_real_executors(cluster.url, "drain")
             os.environ[CA_DIR_VARIABLE] = (
-                str(cluster.folder / "authority") if cluster is clusters[0] else ""
+                str(cluster.directory / "authority") if cluster is clusters[0] else ""
             )
-            for number, judicator in enumerate(judicator_addresses(cluster.folder)):
+            for number, judicator in enumerate(judicator_addresses(cluster.directory)):
                 stack.enter_context(
                     simulated_executors(judicator, 1, 2, SLOTS_PER_EXECUTOR, f"sim{number}")
                 )
@@ -78,9 +78,9 @@ def compare(
     for _ in range(rounds):
         samples = []
         for cluster in clusters:
-            before = cluster_cpu_seconds(cluster.folder)
+            before = cluster_cpu_seconds(cluster.directory)
             rate = measure_rate(cluster.url)
-            samples.append((rate, 1000 * (cluster_cpu_seconds(cluster.folder) - before) / tasks))
+            samples.append((rate, 1000 * (cluster_cpu_seconds(cluster.directory) - before) / tasks))
         (tls_rate, tls_cpu_ms), (plain_rate, plain_cpu_ms) = samples
         ratios.append((tls_rate / plain_rate, plain_cpu_ms / tls_cpu_ms))
         print(

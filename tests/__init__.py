@@ -1,1 +1,1 @@
-"""Tests of Accord. Each folder holds one kind; ``builders`` makes values for all of them."""
+"""Tests of Accord, one directory per tier; ``support`` holds the code that they share."""

@@ -205,7 +205,7 @@ def test_interrupted_wait_prints_how_to_cancel(server, client):
 
 
 @pytest.mark.parametrize(
-    ("argv", "says"),
+    ("argv", "message"),
     [
         (("batch", "submit"), b"--template"),
         (("batch", "submit", "x.txt"), b".ndjson"),
@@ -224,13 +224,13 @@ def test_interrupted_wait_prints_how_to_cancel(server, client):
         (("map", "true", "a", "-j", "0"), b"-j"),
     ],
 )
-def test_errors_are_one_line_that_says_what_to_do(server, argv, says):
+def test_errors_are_one_line_that_says_what_to_do(server, argv, message):
     result = accord(server, *argv)
     assert result.returncode in (1, 2)
     assert result.stdout == b""
     assert result.stderr.startswith(b"accord: ")
     assert result.stderr.count(b"\n") == 1
-    assert says in result.stderr
+    assert message in result.stderr
 
 
 # -- map -------------------------------------------------------------------------------------
@@ -440,7 +440,7 @@ def test_map_limits_tasks_in_flight(server, client):
 
 
 @pytest.mark.parametrize(
-    ("argv", "says"),
+    ("argv", "message"),
     [
         (("/does/not/exist.py", "a"), b"accord: /does/not/exist.py: No such file or directory\n"),
         (("echo", "a", "--url", "http://127.0.0.1:1"), b"No server responds"),
@@ -448,11 +448,11 @@ def test_map_limits_tasks_in_flight(server, client):
         (("", "a"), b"accord: The command is empty. Write a command.\n"),
     ],
 )
-def test_map_usage_errors_exit_255_not_a_failure_count(server, client, argv, says):
+def test_map_usage_errors_exit_255_not_a_failure_count(server, client, argv, message):
     before = {batch.id for batch in client.batches()}
     result = accord(server, "map", "-q", *argv)
     assert result.returncode == 255
-    assert says in result.stderr
+    assert message in result.stderr
     assert result.stderr.count(b"\n") == 1
     assert {batch.id for batch in client.batches()} == before
 

@@ -21,8 +21,8 @@ from tests.support.waiting import poll_until
 EXAMPLES = ROOT / "examples"
 
 
-def run(server, source, *options, language="python", **more):
-    return accord(server, "run", "-", "-l", language, *options, stdin=source.encode(), **more)
+def run(server, source, *options, language="python", **extra):
+    return accord(server, "run", "-", "-l", language, *options, stdin=source.encode(), **extra)
 
 
 @pytest.mark.parametrize(
@@ -294,7 +294,7 @@ def test_tasks_stay_pending_until_drained_executor_is_released(server):
 
 
 @pytest.mark.parametrize(
-    ("argv", "says"),
+    ("argv", "message"),
     [
         (("show", "nonsense"), b"no"),
         (("show", "01ARZ3NDEKTSV4RRFFQ69G5FAV"), b"no"),
@@ -309,13 +309,13 @@ def test_tasks_stay_pending_until_drained_executor_is_released(server):
         (("submit", "x.zip"), b"x.zip"),
     ],
 )
-def test_errors_are_one_line_that_says_what_to_do(server, argv, says):
+def test_errors_are_one_line_that_says_what_to_do(server, argv, message):
     result = accord(server, *argv)
     assert result.returncode in (1, 2)
     assert result.stdout == b""
     assert result.stderr.startswith(b"accord: ")
     assert result.stderr.count(b"\n") == 1
-    assert says in result.stderr
+    assert message in result.stderr
 
 
 def test_unreachable_server_is_a_one_line_error():
@@ -369,8 +369,8 @@ def test_secret_env_is_visible_only_to_the_program(server):
     assert result.returncode == 0, result.stderr
     task = json.loads(result.stdout)
     assert task["stdout"] == "9\n"
-    for more in ((), ("--json",)):
-        shown = accord(server, "show", task["id"], *more)
+    for extra in ((), ("--json",)):
+        shown = accord(server, "show", task["id"], *extra)
         assert shown.returncode == 0
         assert b"hush" not in result.stdout + shown.stdout + shown.stderr
     again = accord(server, "retry", task["id"]).stdout.decode().strip()

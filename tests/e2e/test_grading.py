@@ -45,12 +45,12 @@ void quitf(int code, const char* format, ...) {
 """The part of testlib that the example needs. It behaves like the real one."""
 
 
-def grade(server, folder: Path, program: str, *options: str, given: str, answer: str) -> str:
+def grade(server, directory: Path, program: str, *options: str, given: str, expected: str) -> str:
     """Grade a program on one test case. Return the status and feedback that the CLI prints."""
-    tests = folder / "tests"
+    tests = directory / "tests"
     tests.mkdir(exist_ok=True)
     (tests / "1.in").write_text(given)
-    (tests / "1.out").write_text(answer)
+    (tests / "1.out").write_text(expected)
     submitted = ("submit", "-", "-l", "python", "--cases", str(tests), "--wait", *options)
     result = accord(server, *submitted, stdin=program.encode(), COLUMNS="200")
     return " ".join((result.stdout + result.stderr).decode().split())
@@ -88,8 +88,8 @@ def test_program_communicates_with_interactor(server, tmp_path):
     options = ("--interactor", str(tmp_path / "interactor.py"))
     cases = {"given": "7", "answer": "37"}
     assert "success 1 of 1" in grade(server, tmp_path, GUESSING, *options, **cases)
-    asking = "for _ in range(7): print(1, flush=True), input()"
-    output = grade(server, tmp_path, asking, *options, **cases)
+    querying_program = "for _ in range(7): print(1, flush=True), input()"
+    output = grade(server, tmp_path, querying_program, *options, **cases)
     assert "wrong_answer 0 of 1" in output
     assert "the number was not found in 7 attempts" in output
 

@@ -103,8 +103,8 @@ print("alike", os.environ["ACCORD_REPLICA"])
 """
 
 
-def policy_with_comparator(source, **more):
-    program = {"type": "program", "language": "python", "source": source, **more}
+def policy_with_comparator(source, **extra):
+    program = {"type": "program", "language": "python", "source": source, **extra}
     return {**QUORUM_OF_TWO, "comparator": program}
 
 

@@ -17,61 +17,63 @@ from tests.support.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
-def own_platform(tmp_path_factory):
+def restartable_server(tmp_path_factory):
     running = RunningServer(tmp_path_factory.mktemp("restarts") / "data")
     yield running
     running.stop()
 
 
 @pytest.fixture
-def own(own_platform):
+def dedicated_server(restartable_server):
     """A server that a test may stop or kill. It is healthy and idle when the test starts."""
-    own_platform.restore()
-    return own_platform
+    restartable_server.restore()
+    return restartable_server
 
 
 @pytest.fixture
-def client(own):
-    with Client(own.url) as opened:
+def client(dedicated_server):
+    with Client(dedicated_server.url) as opened:
         yield opened
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_killed_service_restarts_and_work_continues(own, service):
-    running = own.submit(execute={"command": "sleep 1; echo done"})
-    old_pid = own.kill(service)
-    own.wait_replaced(service, old_pid)
-    own.wait_healthy()
-    fresh = own.submit(execute={"command": ["/bin/echo", "after"]})
-    assert own.wait_done(running)["stdout"] == "done\n"
-    assert own.wait_done(fresh)["stdout"] == "after\n"
+def test_killed_service_restarts_and_work_continues(dedicated_server, service):
+    running = dedicated_server.submit(execute={"command": "sleep 1; echo done"})
+    old_pid = dedicated_server.kill(service)
+    dedicated_server.wait_replaced(service, old_pid)
+    dedicated_server.wait_healthy()
+    fresh = dedicated_server.submit(execute={"command": ["/bin/echo", "after"]})
+    assert dedicated_server.wait_done(running)["stdout"] == "done\n"
+    assert dedicated_server.wait_done(fresh)["stdout"] == "after\n"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_stop_leaves_no_process_and_keeps_every_task(own, number):
-    ids = [own.submit(execute={"command": f"sleep 0.2; echo {n}"}) for n in range(6)]
-    assert own.stop(number) == 0
-    assert not own.surviving_processes()
-    assert not list((own.data / "run").glob("*.pid"))
-    own.start()
-    assert [own.wait_done(task_id)["stdout"] for task_id in ids] == [f"{n}\n" for n in range(6)]
+def test_a_stop_leaves_no_process_and_keeps_every_task(dedicated_server, number):
+    ids = [dedicated_server.submit(execute={"command": f"sleep 0.2; echo {n}"}) for n in range(6)]
+    assert dedicated_server.stop(number) == 0
+    assert not dedicated_server.surviving_processes()
+    assert not list((dedicated_server.data / "run").glob("*.pid"))
+    dedicated_server.start()
+    assert [dedicated_server.wait_done(task_id)["stdout"] for task_id in ids] == [
+        f"{n}\n" for n in range(6)
+    ]
 
 
-def test_tasks_survive_a_killed_boot(own):
-    task_id = own.submit(execute={"command": "sleep 1; echo done"})
-    own.kill("boot")
-    own.start()
-    own.wait_healthy()
-    assert own.wait_done(task_id)["stdout"] == "done\n"
+def test_tasks_survive_a_killed_boot(dedicated_server):
+    task_id = dedicated_server.submit(execute={"command": "sleep 1; echo done"})
+    dedicated_server.kill("boot")
+    dedicated_server.start()
+    dedicated_server.wait_healthy()
+    assert dedicated_server.wait_done(task_id)["stdout"] == "done\n"
 
 
-def test_children_of_a_killed_boot_exit(own):
-    own.record_processes()
-    own.kill("boot")
-    own.wait_gone(60)
+def test_children_of_a_killed_boot_exit(dedicated_server):
+    dedicated_server.record_processes()
+    dedicated_server.kill("boot")
+    dedicated_server.wait_gone(60)
 
 
-def test_maintain_keeps_boot_from_restarting_a_service(own):
+def test_maintain_keeps_boot_from_restarting_a_service(dedicated_server):
     holding = subprocess.Popen(
         [
             sys.executable,
@@ -81,7 +83,7 @@ def test_maintain_keeps_boot_from_restarting_a_service(own):
             "gateway",
             "--stop",
             "--data",
-            str(own.data),
+            str(dedicated_server.data),
         ],
         stderr=subprocess.PIPE,
         text=True,
@@ -90,18 +92,18 @@ def test_maintain_keeps_boot_from_restarting_a_service(own):
     with holding:
         assert holding.stderr is not None
         assert "is kept stopped" in holding.stderr.readline()
-        poll_until(lambda: "gateway is held for maintenance" in own.stderr)
-        assert "gateway" not in own.pids()
-        assert own.get("/api/v1/health")[0] == 0
+        poll_until(lambda: "gateway is held for maintenance" in dedicated_server.stderr)
+        assert "gateway" not in dedicated_server.pids()
+        assert dedicated_server.get("/api/v1/health")[0] == 0
         holding.send_signal(signal.SIGINT)
-    own.wait_healthy()
+    dedicated_server.wait_healthy()
 
 
-def test_a_wait_outlives_a_restart_of_the_gateway(own, client):
+def test_a_wait_outlives_a_restart_of_the_gateway(dedicated_server, client):
     task = client.submit(execute="sleep 2; echo late")
-    old_pid = own.kill("gateway")
+    old_pid = dedicated_server.kill("gateway")
     assert client.wait(task.id, 60).stdout == "late\n"
-    own.wait_replaced("gateway", old_pid)
+    dedicated_server.wait_replaced("gateway", old_pid)
 
 
 class InterruptedFile(io.BytesIO):
@@ -112,8 +114,8 @@ class InterruptedFile(io.BytesIO):
         self.half, self.happen = len(data) // 2, happen
         self.starts: list[int] = []
 
-    def seek(self, *where):
-        self.starts.append(super().seek(*where))
+    def seek(self, *position):
+        self.starts.append(super().seek(*position))
         return self.starts[-1]
 
     def read(self, size=-1):
@@ -123,9 +125,9 @@ class InterruptedFile(io.BytesIO):
         return super().read(size)
 
 
-def test_upload_resumes_after_gateway_is_killed(own, client):
+def test_upload_resumes_after_gateway_is_killed(dedicated_server, client):
     data = os.urandom(40 << 20)
-    file = InterruptedFile(data, lambda: own.kill("gateway"))
+    file = InterruptedFile(data, lambda: dedicated_server.kill("gateway"))
     blob = client.upload(file)
     assert blob == {"sha256": hashlib.sha256(data).hexdigest()}
     assert file.starts[0] == 0

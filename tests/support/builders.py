@@ -3,8 +3,8 @@
 Builders have no hidden logic, so a test's keywords show what matters to it. Times are seconds since the
 epoch; tests start at ``NOW``.
 
-``replicas("S=a SV P")`` and ``a_task_of("S=a SV P", canonical=1)`` build replicas from the codes of the
-scenario vectors, listed in ``CODES``. Use keywords for anything a code cannot express.
+``replicas("S=a SV P")`` and ``make_task_from_codes("S=a SV P", canonical=1)`` build replicas from the codes
+of the scenario vectors, listed in ``CODES``. Use keywords for anything a code cannot express.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ NOW = 1_700_000_000.0
 _ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 
-def a_task_id(number: int = 1) -> TaskId:
+def make_task_id(number: int = 1) -> TaskId:
     """The task id of that number; ids sort as their numbers do."""
     digits = []
     for _ in range(26):
@@ -46,32 +46,32 @@ def a_task_id(number: int = 1) -> TaskId:
     return TaskId("".join(reversed(digits)))
 
 
-def a_step(**changes: Any) -> Step:
+def make_step(**changes: Any) -> Step:
     """An execute step: a program that says hello."""
     fields: dict[str, Any] = {"command": ("/bin/echo", "hello"), "limits": DEFAULT_EXECUTE_LIMITS}
     return Step(**fields | changes)
 
 
-def a_compile_step(**changes: Any) -> Step:
+def make_compile_step(**changes: Any) -> Step:
     """A compile step."""
     fields: dict[str, Any] = {"command": ("gcc", "main.c"), "limits": DEFAULT_COMPILE_LIMITS}
     return Step(**fields | changes)
 
 
-def a_spec(**changes: Any) -> Spec:
+def make_spec(**changes: Any) -> Spec:
     """A spec of one execute step. Fields of Redundancy may be given directly."""
     policy = {k: changes.pop(k) for k in Redundancy.__struct_fields__ if k in changes}
-    fields: dict[str, Any] = {"execute": a_step(), "redundancy": Redundancy(**policy)}
+    fields: dict[str, Any] = {"execute": make_step(), "redundancy": Redundancy(**policy)}
     return Spec(**fields | changes)
 
 
-def a_new_task(**changes: Any) -> NewTask:
+def make_new_task(**changes: Any) -> NewTask:
     """A task submission."""
-    fields: dict[str, Any] = {"user": UserName("alice"), "spec": a_spec()}
+    fields: dict[str, Any] = {"user": UserName("alice"), "spec": make_spec()}
     return NewTask(**fields | changes)
 
 
-def a_step_result(stdout: bytes = b"hello\n", stderr: bytes = b"", **changes: Any) -> StepResult:
+def make_step_result(stdout: bytes = b"hello\n", stderr: bytes = b"", **changes: Any) -> StepResult:
     """The result of a short, successful step."""
     fields: dict[str, Any] = {
         "exit_code": 0,
@@ -84,24 +84,24 @@ def a_step_result(stdout: bytes = b"hello\n", stderr: bytes = b"", **changes: An
     return StepResult(**fields | changes)
 
 
-def a_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
+def make_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
     """A result with verdict ok and this output."""
-    fields: dict[str, Any] = {"verdict": Verdict.OK, "execute": a_step_result(stdout)}
+    fields: dict[str, Any] = {"verdict": Verdict.OK, "execute": make_step_result(stdout)}
     return Result(**fields | changes)
 
 
-def a_failure(error_class: ErrorClass = ErrorClass.INTERNAL_FAIL, **changes: Any) -> Failure:
+def make_failure(error_class: ErrorClass = ErrorClass.INTERNAL_FAIL, **changes: Any) -> Failure:
     """An infrastructure fault."""
     fields: dict[str, Any] = {"error_class": error_class, "message": "The disk is full."}
     return Failure(**fields | changes)
 
 
-def a_replica(number: int = 0, **changes: Any) -> Replica:
+def make_replica(number: int = 0, **changes: Any) -> Replica:
     """An unsent replica that may be sent at once."""
     return Replica(**{"number": number, **changes})
 
 
-def a_sent_replica(number: int = 0, **changes: Any) -> Replica:
+def make_sent_replica(number: int = 0, **changes: Any) -> Replica:
     """A replica in progress on executor ``e1``, registration ``s1``, due in 100 seconds."""
     fields: dict[str, Any] = {
         "state": ReplicaState.IN_PROGRESS,
@@ -110,39 +110,39 @@ def a_sent_replica(number: int = 0, **changes: Any) -> Replica:
         "sent_time": NOW,
         "report_deadline": NOW + 100,
     }
-    return a_replica(number, **fields | changes)
+    return make_replica(number, **fields | changes)
 
 
-def a_finished_replica(
+def make_finished_replica(
     number: int = 0, outcome: Outcome = Outcome.SUCCESS, **changes: Any
 ) -> Replica:
     """A replica in state over. A success has a result; a client_error has an error class."""
     fields: dict[str, Any] = {"state": ReplicaState.OVER, "outcome": outcome, "over_time": NOW}
     if outcome is Outcome.SUCCESS:
-        fields |= {"result": a_result(), "received_time": NOW, "started": True}
+        fields |= {"result": make_result(), "received_time": NOW, "started": True}
     elif outcome is Outcome.CLIENT_ERROR:
         fields |= {"error_class": ErrorClass.INTERNAL_FAIL, "message": "The disk is full."}
         fields |= {"received_time": NOW}
     elif outcome in (Outcome.NO_REPLY, Outcome.DETACHED):
         fields |= {"error_class": ErrorClass.LOST, "started": True}
-    return a_sent_replica(number, **fields | changes)
+    return make_sent_replica(number, **fields | changes)
 
 
-def a_task(**changes: Any) -> Task:
+def make_task(**changes: Any) -> Task:
     """A pending task of one unsent replica, as it is stored after it was added.
 
     ``replicas`` may be given in any state. Fields of Redundancy may be given directly.
     """
     policy = {k: changes.pop(k) for k in Redundancy.__struct_fields__ if k in changes}
-    spec = changes.pop("spec", None) or a_spec(**policy)
+    spec = changes.pop("spec", None) or make_spec(**policy)
     fields: dict[str, Any] = {
-        "id": a_task_id(),
+        "id": make_task_id(),
         "user": UserName("alice"),
         "spec": spec,
         "add_time": NOW,
         "transition_time": NOW + 10 * 86400,
         "target_replicas": policy.get("target_replicas", spec.redundancy.target_replicas),
-        "replicas": (a_replica(),),
+        "replicas": (make_replica(),),
     }
     return Task(**fields | changes)
 
@@ -172,7 +172,7 @@ CODES: dict[str, dict[str, Any]] = {
         "outcome": Outcome.VALIDATE_ERROR,
         "validity": Validity.INVALID,
         "received_time": NOW,
-        "result": a_result(),
+        "result": make_result(),
     },
     "CS": {"outcome": Outcome.COULDNT_SEND, **_UNSENT_FIELDS},
     "D": {"outcome": Outcome.DIDNT_NEED, **_UNSENT_FIELDS},
@@ -185,7 +185,7 @@ sent), H handed back.
 """
 
 
-def a_coded_replica(number: int, code: str, **changes: Any) -> Replica:
+def make_coded_replica(number: int, code: str, **changes: Any) -> Replica:
     """The replica for a code, on its own executor: ``e`` followed by its number.
 
     ``S=a`` is a success whose stdout is ``a``; ``S!`` is one whose result is unreadable.
@@ -193,26 +193,26 @@ def a_coded_replica(number: int, code: str, **changes: Any) -> Replica:
     code, _, text = code.partition("=")
     fields = dict(CODES[code.rstrip("!")])
     if code.rstrip("!") in ("U", "I"):
-        return a_replica(number, **fields | changes)
+        return make_replica(number, **fields | changes)
     if text:
-        fields["result"] = a_result(text.encode())
+        fields["result"] = make_result(text.encode())
     if code.endswith("!"):
         fields["result"] = None
     placement = {"executor": ExecutorName(f"e{number}")}
     if code == "P":
-        return a_sent_replica(number, **placement | fields | changes)
-    return a_finished_replica(number, **placement | fields | changes)
+        return make_sent_replica(number, **placement | fields | changes)
+    return make_finished_replica(number, **placement | fields | changes)
 
 
 def replicas(codes: str, **in_progress: Any) -> tuple[Replica, ...]:
     """The replicas for these codes, numbered from 0. Keywords apply to those in progress."""
     return tuple(
-        a_coded_replica(number, code, **(in_progress if code == "P" else {}))
+        make_coded_replica(number, code, **(in_progress if code == "P" else {}))
         for number, code in enumerate(codes.split())
     )
 
 
-def a_task_of(codes: str, **changes: Any) -> Task:
+def make_task_from_codes(codes: str, **changes: Any) -> Task:
     """A task with these replicas and the vectors' policy: a quorum of 2 out of 2, at most 3 errors, 6
     successes and 6 replicas, any number of lost replicas, and a delay bound of 100 seconds.
     """
@@ -224,11 +224,11 @@ def a_task_of(codes: str, **changes: Any) -> Task:
         "delay_bound": 100.0,
         "replicas": replicas(codes),
     }
-    return a_task(**fields | changes)
+    return make_task(**fields | changes)
 
 
 def replica_code(replica: Replica) -> str:
-    """Return a replica's code, without its output. The inverse of ``a_coded_replica``."""
+    """Return a replica's code, without its output. The inverse of ``make_coded_replica``."""
     if replica.state is ReplicaState.UNSENT:
         return "I" if replica.not_before else "U"
     if replica.state is ReplicaState.IN_PROGRESS:
@@ -251,7 +251,7 @@ def replica_codes(task: Task) -> str:
     return " ".join(replica_code(r) for r in task.replicas)
 
 
-def an_executor(name: str = "e1", **changes: Any) -> Executor:
+def make_executor(name: str = "e1", **changes: Any) -> Executor:
     """An online executor that supports c, cpp and python at the strongest isolation level.
 
     Fields of ExecutorInfo may be given directly.

@@ -27,15 +27,15 @@ def find_etcd() -> Path:
 class EtcdServer:
     """A single-member cluster. It uses TLS if given ``credentials``."""
 
-    def __init__(self, folder: Path, credentials: Credentials | None = None) -> None:
+    def __init__(self, directory: Path, credentials: Credentials | None = None) -> None:
         client, peer = find_free_ports(2)
         self.address = f"127.0.0.1:{client}"
         self.credentials = credentials
-        self._log = folder / "log"
+        self._log = directory / "log"
         scheme = "https" if credentials else "http"
         self._argv: tuple[str | Path, ...] = (
             find_etcd(),
-            *("--name", "test", "--data-dir", folder / "data"),
+            *("--name", "test", "--data-dir", directory / "data"),
             *("--listen-client-urls", f"{scheme}://{self.address}"),
             *("--advertise-client-urls", f"{scheme}://{self.address}"),
             *("--listen-peer-urls", f"{scheme}://127.0.0.1:{peer}"),

@@ -19,7 +19,7 @@ from accord.judicator.signing import StoreSigner
 from accord.ports.assimilator import Assimilator
 from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_helpers import FakeExecutor, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_task_request
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
@@ -76,7 +76,7 @@ class JudicatorHarness:
 
     def add(self, **changes: Any) -> Task:
         """Add a task."""
-        return self.judicator.add([a_task_request(**changes)])[0]
+        return self.judicator.add([make_task_request(**changes)])[0]
 
     def status(self, task: Task) -> Status:
         return self.judicator.get(task.id).status

@@ -106,7 +106,7 @@ class FakeExecutor:
         self, *assignments: Assignment, end: Result | Failure | None = None, **fields: Any
     ) -> ReportResponse:
         """Push the outcomes of these replicas, and forget those that are acknowledged."""
-        default = a_result() if not fields else None
+        default = make_result() if not fields else None
         complete = tuple(
             FinishedReplica(
                 task=assignment.task.id,
@@ -123,19 +123,19 @@ class FakeExecutor:
         return response
 
 
-def a_step(**changes: Any) -> Step:
+def make_step(**changes: Any) -> Step:
     """A step that says hello."""
     return Step(**{"command": ("/bin/echo", "hello"), "limits": DEFAULT_EXECUTE_LIMITS, **changes})
 
 
-def a_task_request(**changes: Any) -> NewTask:
+def make_task_request(**changes: Any) -> NewTask:
     """A task to add. Fields of its spec may be given directly."""
     spec = {k: changes.pop(k) for k in Spec.__struct_fields__ if k in changes}
-    spec = {"execute": a_step(), "outputs": ("**",), **spec}
+    spec = {"execute": make_step(), "outputs": ("**",), **spec}
     return NewTask(**{"user": UserName("alice"), "spec": Spec(**spec), **changes})
 
 
-def a_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
+def make_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
     """A result with verdict ok."""
     step = StepResult(exit_code=0, wall_time=0.5, stdout=inline_content(stdout))
     return Result(**{"verdict": Verdict.OK, "execute": step, **changes})

@@ -51,19 +51,19 @@ def launch_server(argv: list[str], log: Path) -> subprocess.Popen[bytes]:
 class Mongod:
     """One member of a replica set."""
 
-    def __init__(self, program: Path, folder: Path, port: int) -> None:
+    def __init__(self, program: Path, directory: Path, port: int) -> None:
         self.address = f"127.0.0.1:{port}"
-        self._folder = folder
+        self._folder = directory
         self._argv = [
             str(program),
-            *("--replSet", REPLICA_SET_NAME, "--dbpath", str(folder), "--port", str(port)),
+            *("--replSet", REPLICA_SET_NAME, "--dbpath", str(directory), "--port", str(port)),
             *("--bind_ip", "127.0.0.1", "--nounixsocket", "--oplogSize", "200"),
             *("--wiredTigerCacheSizeGB", "0.25"),
             *("--setParameter", "diagnosticDataCollectionEnabled=false"),
             *("--setParameter", "enableTestCommands=1"),  # faults on demand: failCommand
             *("--setParameter", OPLOG_TIMEOUT_PARAMETER),
         ]
-        folder.mkdir()
+        directory.mkdir()
         self.start()
 
     def start(self) -> None:
@@ -94,9 +94,9 @@ class Mongod:
 class ReplicaSet:
     """Real mongods on this machine."""
 
-    def __init__(self, program: Path, folder: Path, members: int) -> None:
+    def __init__(self, program: Path, directory: Path, members: int) -> None:
         self.members = [
-            Mongod(program, folder / str(n), port)
+            Mongod(program, directory / str(n), port)
             for n, port in enumerate(find_free_ports(members))
         ]
         self.addresses = [member.address for member in self.members]
@@ -151,13 +151,13 @@ class ReplicaSet:
 
 
 @contextmanager
-def replica_set(where: Path | None = None, members: int = 3) -> Iterator[ReplicaSet]:
-    """Yield a running replica set. Its data goes under ``where``, by default the temp directory."""
+def replica_set(parent: Path | None = None, members: int = 3) -> Iterator[ReplicaSet]:
+    """Yield a running replica set. Its data goes under ``parent``, by default the temp directory."""
     try:
         program = find_program(MONGOD)
     except Unavailable as error:
         skip_missing_dependency(error.message)
-    with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=where) as directory:
+    with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=parent) as directory:
         running = ReplicaSet(program, Path(directory), members)
         try:
             running.initiate()

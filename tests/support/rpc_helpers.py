@@ -148,7 +148,7 @@ def responds_to_ping(sock: socket.socket, sequence: int = 1) -> bool:
     return bool(METHODS["ping"].decode_response(receive(sock), sequence) == PING_RESPONSE)
 
 
-def a_report(name: str = "e1", registration: str = "s1", **changes: Any) -> Report:
+def make_report(name: str = "e1", registration: str = "s1", **changes: Any) -> Report:
     """A report; a push by default."""
     fields = {"sequence": 1, "poll": False, **changes}
     return Report(executor=ExecutorName(name), registration=RegistrationId(registration), **fields)

@@ -48,7 +48,7 @@ class RunningCluster(GatewayClient):
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         judicators: int = 3,
         executors: int = 2,
         gateways: int = 1,
@@ -56,7 +56,7 @@ class RunningCluster(GatewayClient):
         plain: bool = False,
         **env: str,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self._counts = [
             *("--judicators", str(judicators)),
             *("--executors", str(executors)),
@@ -70,7 +70,7 @@ class RunningCluster(GatewayClient):
         """Start the cluster, or restart its stopped nodes. Return once everything is ready."""
         if self._watcher is None:
             self._watcher = subprocess.Popen(
-                [sys.executable, "-c", _WATCHER_SCRIPT, str(self.folder)],
+                [sys.executable, "-c", _WATCHER_SCRIPT, str(self.directory)],
                 stdin=subprocess.PIPE,
                 env=self._env,
                 start_new_session=True,
@@ -89,7 +89,7 @@ class RunningCluster(GatewayClient):
     def try_accord(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run ``accord cluster …`` without checking the exit code."""
         return subprocess.run(
-            [sys.executable, "-m", "accord", "cluster", *arguments, "--dir", str(self.folder)],
+            [sys.executable, "-m", "accord", "cluster", *arguments, "--dir", str(self.directory)],
             capture_output=True,
             text=True,
             env=self._env,
@@ -99,7 +99,7 @@ class RunningCluster(GatewayClient):
 
     def states(self) -> dict[str, str]:
         """Whether each node is ``ready``, ``starting`` or ``stopped``."""
-        return {node.name: node.state for node in LocalCluster(self.folder).nodes()}
+        return {node.name: node.state for node in LocalCluster(self.directory).nodes()}
 
     def wait_for_leader(
         self, role: str = "leader", excluding: str = "", seconds: float = 60.0
@@ -110,7 +110,7 @@ class RunningCluster(GatewayClient):
         """
 
         def find_leader() -> str | None:
-            name = LocalCluster(self.folder).leaders().get(role)
+            name = LocalCluster(self.directory).leaders().get(role)
             return name if name != excluding else None
 
         return poll_until(find_leader, seconds, description=f"there is a {role}") or ""
@@ -123,7 +123,7 @@ class RunningCluster(GatewayClient):
         name = _SERVER_PROCESS_NAMES.get(service, "")
 
         def find_pid() -> int | None:
-            running = list_processes(LocalCluster(self.folder).node(node), service)
+            running = list_processes(LocalCluster(self.directory).node(node), service)
             matching = running if not name else [p for p in running if _has_name(p, name)]
             return matching[0].pid if matching else None
 
@@ -140,10 +140,10 @@ class RunningCluster(GatewayClient):
         if self._watcher is None:
             return
         node_processes = [
-            p for node in LocalCluster(self.folder).nodes() for p in list_processes(node)
+            p for node in LocalCluster(self.directory).nodes() for p in list_processes(node)
         ]
         try:
-            if self.folder.exists():
+            if self.directory.exists():
                 self.accord("down")
             _, survivors = psutil.wait_procs(node_processes, timeout=10.0)
             assert not survivors, f"still there: {survivors}"

@@ -38,7 +38,7 @@ class ScriptedProgram(msgspec.Struct, frozen=True, kw_only=True):
     """What it leaves in the work directory."""
     modes: Mapping[str, int] = {}
     """The permission bits of these files, where they are not 0o644."""
-    folders: tuple[str, ...] = ()
+    directories: tuple[str, ...] = ()
     """Empty directories that it leaves."""
     until: threading.Event | None = None
     """It runs until this is set, the run is stopped or the sandbox is killed."""
@@ -66,7 +66,7 @@ class ScriptedSandbox:
         self.network = network
         self.files: dict[str, bytes] = {}
         self.modes: dict[str, int] = {}
-        self.folders: list[str] = []
+        self.directories: list[str] = []
         self.commands: list[Command] = []
         self.closed = False
         self.kills = 0
@@ -101,7 +101,7 @@ class ScriptedSandbox:
         killed = self._wait(program.until, stop) or stop.is_set()
         self.files.update(program.files)
         self.modes.update(program.modes)
-        self.folders += program.folders
+        self.directories += program.directories
         if killed:
             return CommandResult(
                 signal=SIGKILL, wall_time=0.0, cpu_time=0.0, peak_memory=0, killed=True
@@ -120,12 +120,12 @@ class ScriptedSandbox:
         """Serialize all files, modes and directories."""
         if len(self.files) > max_files or sum(map(len, self.files.values())) > max_bytes:
             raise Invalid("The work directory cannot be copied: it is too large.", field="source")
-        yield msgspec.msgpack.encode((self.files, self.modes, self.folders))
+        yield msgspec.msgpack.encode((self.files, self.modes, self.directories))
 
     def restore(self, snapshot_fd: int) -> None:
         """Load what another sandbox saved."""
         with os.fdopen(os.dup(snapshot_fd), "rb") as file:
-            self.files, self.modes, self.folders = msgspec.msgpack.decode(file.read())
+            self.files, self.modes, self.directories = msgspec.msgpack.decode(file.read())
 
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int
@@ -170,7 +170,7 @@ class ScriptedSandboxProvider:
         isolation: Isolation | None = None,
     ) -> None:
         self.acts = dict(acts)
-        self.boxes: list[ScriptedSandbox] = []
+        self.sandboxes: list[ScriptedSandbox] = []
         self.open_fails: Exception | None = None
         self.close_fails: SandboxError | None = None
         self.closed = False
@@ -205,12 +205,12 @@ class ScriptedSandboxProvider:
         if self.open_fails is not None:
             raise self.open_fails
         with self._changed:
-            if any(sandbox.slot == slot and not sandbox.closed for sandbox in self.boxes):
+            if any(sandbox.slot == slot and not sandbox.closed for sandbox in self.sandboxes):
                 raise SandboxError(f"Slot {slot} already has a sandbox.")
             sandbox = ScriptedSandbox(self, slot, disk, user, network=network)
             if snapshot_fd is not None:
                 sandbox.restore(snapshot_fd)
-            self.boxes.append(sandbox)
+            self.sandboxes.append(sandbox)
             self._changed.notify_all()
         return sandbox
 
@@ -247,17 +247,17 @@ class ScriptedSandboxProvider:
             self._changed.wait(0.01)
 
     def wait_for(
-        self, predicate: Callable[[ScriptedSandboxProvider], bool], patience: float = 30.0
+        self, predicate: Callable[[ScriptedSandboxProvider], bool], timeout: float = 30.0
     ) -> None:
         """Block until the predicate holds for this provider. Raises TimeoutError."""
         with self._changed:
-            if not self._changed.wait_for(lambda: predicate(self), patience):
+            if not self._changed.wait_for(lambda: predicate(self), timeout):
                 raise TimeoutError("The sandboxes did not reach the expected state.")
 
     @property
     def runs(self) -> list[tuple[str, ...]]:
         """The argv of every command that was run, ordered by sandbox."""
-        return [command.argv for sandbox in self.boxes for command in sandbox.commands]
+        return [command.argv for sandbox in self.sandboxes for command in sandbox.commands]
 
 
 def _emit(

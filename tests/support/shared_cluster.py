@@ -20,7 +20,7 @@ from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Resources, Turn, free_resources
 from accord.judicator.scheduler.evaluator import Evaluator, PendingWork
-from tests.support.builders import NOW, a_sent_replica, a_spec, a_task
+from tests.support.builders import NOW, make_sent_replica, make_spec, make_task
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory.store import MemoryStore
 
@@ -110,10 +110,10 @@ class Cluster:
             held = self._held[event.executor]
             del held[next(task_id for task_id, run in held.items() if run is event)]
             return
-        spec = a_spec(requires=event.requires)
+        spec = make_spec(requires=event.requires)
         task_id = self._ids.new_task_id(NOW + now)
         user = UserName(event.user)
-        self.store.add([a_task(id=task_id, user=user, spec=spec, priority=event.priority)])
+        self.store.add([make_task(id=task_id, user=user, spec=spec, priority=event.priority)])
         self._jobs[task_id] = (event, now)
 
     def _claim(self, executor: Executor, now: float) -> None:
@@ -167,4 +167,4 @@ class Cluster:
 
 
 def _running(task: Task, executor: ExecutorName) -> Task:
-    return msgspec.structs.replace(task, replicas=(a_sent_replica(0, executor=executor),))
+    return msgspec.structs.replace(task, replicas=(make_sent_replica(0, executor=executor),))

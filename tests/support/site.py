@@ -190,7 +190,7 @@ class Site:
 
 
 @contextmanager
-def a_site(
+def open_site(
     directory: Path, pools: Sequence[PoolSettings] = (), *, apps: bool = True, **gateway: Any
 ) -> Iterator[Site]:
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""

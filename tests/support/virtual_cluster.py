@@ -21,7 +21,7 @@ from accord.ports.judicator import Judicator as JudicatorPort
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import SandboxProvider
 from tests.support.apps import judicator_apps
-from tests.support.builders import a_new_task
+from tests.support.builders import make_new_task
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
@@ -39,7 +39,7 @@ class FaultyLink:
         self.away = False
         self.lost: Callable[[Report, ReportResponse], bool] = lambda report, response: False
         self.twice = False
-        self.answered: list[tuple[Report, ReportResponse]] = []
+        self.exchanges: list[tuple[Report, ReportResponse]] = []
         """Reports with their responses, including dropped ones."""
         self.failed = 0
         self.sent: list[Report] = []
@@ -58,7 +58,7 @@ class FaultyLink:
         if self.twice:
             self._judicator.report(report)
         with self._changed:
-            self.answered.append((report, response))
+            self.exchanges.append((report, response))
             self._changed.notify_all()
             if self.lost(report, response):
                 raise Unavailable
@@ -139,13 +139,13 @@ class VirtualCluster:
         start: bool = True,
         delivery: float = TIMEOUT_SECONDS,
         presets: Mapping[str, Preset] | None = None,
-        boxes: SandboxSettings = SandboxSettings(),
+        sandbox_settings: SandboxSettings = SandboxSettings(),
         **settings: Any,
     ) -> tuple[ExecutorService, Any]:
         sandbox = ScriptedSandboxProvider(acts) if isinstance(acts, Mapping) else acts
         fields: dict[str, Any] = {"name": name, "slots": 1, "drain": 0.0} | settings
         executor = ExecutorService(
-            Settings(executor=ExecutorSettings(**fields), sandbox=boxes),
+            Settings(executor=ExecutorSettings(**fields), sandbox=sandbox_settings),
             self.root / data,
             polls=self._port(polls),
             pushes=self._port(pushes),
@@ -165,7 +165,7 @@ class VirtualCluster:
         return FaultyLink(self.judicator)
 
     def add(self, **changes: Any) -> TaskId:
-        return self.judicator.add([a_new_task(**changes)])[0].id
+        return self.judicator.add([make_new_task(**changes)])[0].id
 
     def done(self, task_id: TaskId) -> Task:
         """Wait until the task is done and return it."""

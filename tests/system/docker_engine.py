@@ -44,21 +44,21 @@ BUILD_TIMEOUT_SECONDS = 1200.0
 class Engine:
     """A private dockerd, and the commands that use it."""
 
-    def __init__(self, folder: Path, space: str, host: str) -> None:
+    def __init__(self, directory: Path, space: str, host: str) -> None:
         self.host = host
         """The address at which tests reach published ports."""
-        self.folder = folder
-        self.socket = folder / "socket"
+        self.directory = directory
+        self.socket = directory / "socket"
         self._space = space
         self._env = {
             **{name: value for name, value in os.environ.items() if "ACCORD_" not in name},
             "PATH": SYSTEM_PATH,
             "DOCKER_HOST": f"unix://{self.socket}",
             "DOCKER_BUILDKIT": "1",
-            "DOCKER_CONFIG": str(folder / "config"),
+            "DOCKER_CONFIG": str(directory / "config"),
         }
         self._daemon: subprocess.Popen[bytes] | None = None
-        self._compose = folder / "docker-compose"
+        self._compose = directory / "docker-compose"
 
     def docker(
         self, *arguments: str, seconds: float = START_TIMEOUT_SECONDS, given: str = ""
@@ -118,7 +118,7 @@ class Engine:
 
     def start(self) -> None:
         """Start it for containers."""
-        runtime = self.folder / "runc"
+        runtime = self.directory / "runc"
         shutil.copyfile(Path(__file__).with_name("runc.py"), runtime)
         runtime.chmod(0o755)
         within = ["/usr/bin/nsenter", f"--net={self._space}"]
@@ -127,17 +127,17 @@ class Engine:
     def _start(self, *options: str, within: Sequence[str] = ()) -> None:
         argv = [*within, "/usr/sbin/dockerd", f"--host=unix://{self.socket}", *options]
         for option, name in (("data-root", "data"), ("exec-root", "run"), ("pidfile", "pid")):
-            argv.append(f"--{option}={self.folder / name}")
+            argv.append(f"--{option}={self.directory / name}")
         path = os.environ["PATH"]
         os.environ["PATH"] = SYSTEM_PATH
         try:
-            self._daemon = launch_server(argv, self.folder / "log")
+            self._daemon = launch_server(argv, self.directory / "log")
         finally:
             os.environ["PATH"] = path
         poll_until(
             lambda: self.succeeds("version"),
             START_TIMEOUT_SECONDS,
-            f"Docker answers; see {self.folder / 'log'}",
+            f"Docker answers; see {self.directory / 'log'}",
         )
 
     def stop(self) -> None:
@@ -161,8 +161,8 @@ class Engine:
             "--no-deps",
             f"{name}=={version}",
         ]
-        subprocess.run([*argv, "--dest", self.folder], check=True, timeout=BUILD_TIMEOUT_SECONDS)
-        (archive,) = self.folder.glob("*.tar.gz")
+        subprocess.run([*argv, "--dest", self.directory], check=True, timeout=BUILD_TIMEOUT_SECONDS)
+        (archive,) = self.directory.glob("*.tar.gz")
         with tarfile.open(archive) as opened:
             inside = f"{archive.name.removesuffix('.tar.gz')}/src/compose/docker-compose"
             program = opened.extractfile(inside)
@@ -173,9 +173,9 @@ class Engine:
         self._compose.chmod(0o755)
 
     def _make_debian(self) -> None:
-        pip = self.folder / "pip.conf"
+        pip = self.directory / "pip.conf"
         pip.write_text(f"[global]\ncert = {CERTIFICATES}\ntimeout = 180\n")
-        base = self.folder / "debian.tar"
+        base = self.directory / "debian.tar"
         argv = ["mmdebstrap", "--quiet", "--variant=minbase", "--include=ca-certificates"]
         argv += [f"--dpkgopt={option}" for option in SLIM_DPKG_OPTIONS]
         argv += [f"--customize-hook=copy-in {CERTIFICATES} {CERTIFICATES.parent}"]
@@ -185,7 +185,7 @@ class Engine:
         base.unlink()
 
     def _make_mongodb(self) -> None:
-        archive = self.folder / "mongodb.tar"
+        archive = self.directory / "mongodb.tar"
         with tarfile.open(archive, "w") as opened:
             opened.add(find_program(MONGOD), "usr/bin/mongod")
         self.docker("import", str(archive), "mongo:6.0")

@@ -99,31 +99,31 @@ class ApiSpec:
             )
         return schema
 
-    def _check(self, value: Any, schema: Any, where: str, *, whole: bool) -> None:
+    def _check(self, value: Any, schema: Any, location: str, *, whole: bool) -> None:
         """Raise UndocumentedRequest for unknown fields, at any depth, and for wrong types."""
         if whole:
             rules = {**schema, "definitions": self.all["definitions"]}
             for error in jsonschema.Draft4Validator(rules).iter_errors(value):
-                raise UndocumentedRequest(f"{where}{error.json_path[1:]}: {error.message}")
+                raise UndocumentedRequest(f"{location}{error.json_path[1:]}: {error.message}")
         schema = self._resolve(schema)
         if isinstance(value, list):
             for part in value:
-                self._check(part, schema.get("items", {}), f"{where}[]", whole=False)
+                self._check(part, schema.get("items", {}), f"{location}[]", whole=False)
         if not isinstance(value, dict):
             return
         fields, others = self._fields(schema)
         for name, part in value.items():
             if name not in fields and others is None:
-                raise UndocumentedRequest(f"{where} has no field {name}")
-            self._check(part, fields.get(name, others), f"{where}.{name}", whole=False)
+                raise UndocumentedRequest(f"{location} has no field {name}")
+            self._check(part, fields.get(name, others), f"{location}.{name}", whole=False)
 
     def _fields(self, schema: Any) -> tuple[dict[str, Any], Any]:
         """The fields of an object, and what any others are; None where there are no others."""
         schema = self._resolve(schema)
         fields, others = dict(schema.get("properties", {})), schema.get("additionalProperties")
         for part in schema.get("allOf", ()):
-            more, beyond = self._fields(part)
-            fields |= more
+            extra, beyond = self._fields(part)
+            fields |= extra
             others = others if beyond is None else beyond
         return fields, {} if others is True else others
 
@@ -147,7 +147,7 @@ class FakeApiServer:
 
     def __init__(self, path: Path, play: Callable[[Operation], Response | None]) -> None:
         self.refused: list[str] = []
-        self.seen: list[Operation] = []
+        self.operations_seen: list[Operation] = []
         self._document, self._play = load_spec(path), play
         self._ended = threading.Event()
         outer = self
@@ -189,7 +189,7 @@ class FakeApiServer:
         except UndocumentedRequest as error:
             self.refused.append(str(error))
             return 400, {"message": str(error)}
-        self.seen.append(operation)
+        self.operations_seen.append(operation)
         return self._play(operation)
 
     def close(self) -> None:

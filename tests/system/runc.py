@@ -37,6 +37,6 @@ def clamp_limits(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    if there := find_process_spec(sys.argv[1:]):
-        clamp_limits(there)
+    if process_spec := find_process_spec(sys.argv[1:]):
+        clamp_limits(process_spec)
     os.execv("/usr/sbin/runc", ["runc", *sys.argv[1:]])  # noqa: S606 - there is nothing for a shell to do

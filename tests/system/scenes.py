@@ -18,12 +18,12 @@ MAX_CONCURRENT_SCENES = 4
 
 
 def scene(play: Callable[..., None]) -> Callable[..., None]:
-    """Turn ``play`` into a test. Parameters other than ``folder`` come from ``parametrize``."""
+    """Turn ``play`` into a test. It takes a directory first; other parameters come from ``parametrize``."""
 
     def test(request: pytest.FixtureRequest, stage: Stage, **_: Any) -> None:
         stage.wait_for(request.node)
 
-    parameters = [p for name, p in inspect.signature(play).parameters.items() if name != "folder"]
+    _, *parameters = inspect.signature(play).parameters.values()
     fixtures = [inspect.Parameter(n, inspect.Parameter.KEYWORD_ONLY) for n in ("request", "stage")]
     named = [p.replace(kind=inspect.Parameter.KEYWORD_ONLY) for p in parameters]
     test.__signature__ = inspect.Signature([*fixtures, *named])  # type: ignore[attr-defined]
@@ -35,14 +35,14 @@ def scene(play: Callable[..., None]) -> Callable[..., None]:
 class Stage:
     """Runs the scenes of one module in a thread pool."""
 
-    def __init__(self, items: list[pytest.Item], folder: Callable[[], Path]) -> None:
+    def __init__(self, items: list[pytest.Item], directory: Callable[[], Path]) -> None:
         self._threads = ThreadPoolExecutor(MAX_CONCURRENT_SCENES, thread_name_prefix="scene")
         self._futures: dict[str, Future[None]] = {}
         for item in items:
             play = getattr(getattr(item, "function", None), "play", None)
             if play is not None:
                 arguments = dict(item.callspec.params) if hasattr(item, "callspec") else {}
-                self._futures[item.nodeid] = self._threads.submit(play, folder(), **arguments)
+                self._futures[item.nodeid] = self._threads.submit(play, directory(), **arguments)
 
     def wait_for(self, item: pytest.Item) -> None:
         """Until that scene has ended; raises what it raised."""

@@ -123,12 +123,12 @@ def test_live_updates_match_server_rendering(
         plain.goto(f"/batches/{stuck.id}")
         served = plain.locator("[role=progressbar]").evaluate("bar => bar.outerHTML")
         numbers = plain.locator("#live ul").inner_text()
-        why = plain.locator("#explanation").inner_text()
+        reason = plain.locator("#explanation").inner_text()
 
     def serve_stale(route: Route) -> None:
         response = route.fetch()
         body = response.text()
-        for fragment in ('aria-valuenow="3"', 'width="500"', ">2</span> success", why):
+        for fragment in ('aria-valuenow="3"', 'width="500"', ">2</span> success", reason):
             assert fragment in body
             body = body.replace(fragment, re.sub(r"\d+", "1", fragment))
         route.fulfill(response=response, body=body)
@@ -138,7 +138,7 @@ def test_live_updates_match_server_rendering(
     page.locator("[aria-valuenow='3']").wait_for()
     assert page.locator("[role=progressbar]").evaluate("bar => bar.outerHTML") == served
     assert page.locator("#live ul").inner_text() == numbers
-    assert page.locator("#explanation").inner_text() == why
+    assert page.locator("#explanation").inner_text() == reason
 
 
 def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page) -> None:

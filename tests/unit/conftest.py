@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 
 from accord.gateway.web.widgets import highlight
 from tests.support.compile_cache import share_compiled_code
-from tests.support.site import Site, a_site
+from tests.support.site import Site, open_site
 
 # A busy machine is no failure. This also replaces the profile with a fixed seed that hypothesis picks in CI.
 settings.register_profile(
@@ -68,19 +68,19 @@ def _cheap_gateways() -> Iterator[None]:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     """A gateway on loopback without tokens."""
-    with a_site(tmp_path) as test_site:
+    with open_site(tmp_path) as test_site:
         yield test_site
 
 
 @pytest.fixture
-def guarded(tmp_path: Path) -> Iterator[Site]:
+def auth_site(tmp_path: Path) -> Iterator[Site]:
     """A gateway that requires tokens."""
-    with a_site(tmp_path, tokens=True) as test_site:
+    with open_site(tmp_path, tokens=True) as test_site:
         yield test_site
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A gateway for requests that change nothing, one for a whole module."""
-    with a_site(tmp_path_factory.mktemp("spool")) as test_site:
+    with open_site(tmp_path_factory.mktemp("spool")) as test_site:
         yield test_site

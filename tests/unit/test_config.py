@@ -170,7 +170,7 @@ def test_etcd_members_accept_ipv6_addresses_and_host_names():
 
 
 @pytest.mark.parametrize(
-    ("pool", "role", "why"),
+    ("pool", "role", "reason"),
     [
         ({"name": "Lab"}, "", "lowercase letters"),
         ({"scaler": "cloud"}, "", "one of local, kubernetes, swarm, none"),
@@ -182,9 +182,9 @@ def test_etcd_members_accept_ipv6_addresses_and_host_names():
         ({"scaler": "local"}, "judicator", "for a single-machine server"),
     ],
 )
-def test_invalid_pool_error_says_what_to_change(pool, role, why):
+def test_invalid_pool_error_says_what_to_change(pool, role, reason):
     overrides = {"scaling": {"pools": [{"name": "lab", **pool}]}, "node": {"role": role}}
-    with pytest.raises(Invalid, match=why):
+    with pytest.raises(Invalid, match=reason):
         load(None, {}, overrides)
 
 

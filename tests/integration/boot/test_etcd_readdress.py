@@ -64,10 +64,10 @@ def nodes(tmp_path) -> Iterator[tuple[Credentials, list[Member]]]:
 
 def test_connection_to_old_address_reaches_moved_node(nodes, tmp_path):
     own, members = nodes
-    folder = tmp_path / "etcd"
-    folder.mkdir()
+    directory = tmp_path / "etcd"
+    directory.mkdir()
     location = EtcdLocation(
-        name="a", host="127.0.0.1", client_port=1, peer_port=1, directory=folder, credentials=own
+        name="a", host="127.0.0.1", client_port=1, peer_port=1, directory=directory, credentials=own
     )
     location.save_members(
         [EtcdMember(id=1, name="c", peers=(f"https://{OLD_ADDRESS}",), clients=(), learner=False)]

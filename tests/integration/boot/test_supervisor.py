@@ -40,16 +40,16 @@ def layout(tmp_path):
 
 
 @pytest.fixture
-def said():
+def messages():
     """The messages that Boot prints for the operator."""
     return []
 
 
 @pytest.fixture
-def boot(layout, tmp_path, said):
+def boot(layout, tmp_path, messages):
     """A supervisor of two toy services; the second depends on the first."""
     services = [toy("first", tmp_path), toy("second", tmp_path, needs=("first",))]
-    supervisor = Supervisor(services, layout, SystemClock(), said.append)
+    supervisor = Supervisor(services, layout, SystemClock(), messages.append)
     yield supervisor
     supervisor.skip_grace_period()
     supervisor.stop()
@@ -59,9 +59,9 @@ def has_exited(number: int) -> bool:
     return pidfile.identify_process(number) is None
 
 
-def has_restarted(name: str, folder: Path, former_pid: int) -> bool:
+def has_restarted(name: str, directory: Path, former_pid: int) -> bool:
     try:
-        return pid(name, folder) != former_pid
+        return pid(name, directory) != former_pid
     except FileNotFoundError:  # the file is removed and written again during a restart
         return False
 
@@ -150,13 +150,13 @@ def test_a_service_that_never_starts_fails_the_start_and_names_its_log(layout, t
     assert "I cannot work" in layout.log_file("bad").read_text()
 
 
-def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, said, tmp_path):
+def test_service_in_maintenance_is_not_restarted_until_released(boot, layout, messages, tmp_path):
     boot.start()
     before = pid("first", tmp_path)
     lock = layout.lock("first")
     assert lock.acquire()
     os.kill(before, signal.SIGKILL)
-    poll_until(lambda: "first is held for maintenance" in said)
+    poll_until(lambda: "first is held for maintenance" in messages)
     assert has_exited(before)
     assert read_events(tmp_path).count("first started") == 1
     lock.release()
@@ -187,7 +187,7 @@ threading.Event().wait()
 """
 
 
-def test_boot_stops_and_reports_orphans_of_killed_boot(layout, said, tmp_path):
+def test_boot_stops_and_reports_orphans_of_killed_boot(layout, messages, tmp_path):
     old_boot = subprocess.Popen(
         [sys.executable, "-c", _BOOT, str(tmp_path)],
         stdout=subprocess.PIPE,
@@ -199,11 +199,11 @@ def test_boot_stops_and_reports_orphans_of_killed_boot(layout, said, tmp_path):
         old_boot.kill()
     orphan_pid = pid("first", tmp_path)
     assert not has_exited(orphan_pid), "a toy does not watch its parent; it must still be there"
-    boot = Supervisor([toy("first", tmp_path)], layout, SystemClock(), said.append)
+    boot = Supervisor([toy("first", tmp_path)], layout, SystemClock(), messages.append)
     boot.start()
     boot.stop()
     assert has_exited(orphan_pid)
-    assert said == [f"Stopped first (pid {orphan_pid}), left by a Boot that was killed"]
+    assert messages == [f"Stopped first (pid {orphan_pid}), left by a Boot that was killed"]
 
 
 _LEADER = """
@@ -265,8 +265,8 @@ def test_unhealthy_service_is_killed_and_restarted(layout, tmp_path):
     boot.stop()
 
 
-def has_more_events_than(folder, count):
-    return len(read_events(folder)) > count
+def has_more_events_than(directory, count):
+    return len(read_events(directory)) > count
 
 
 def test_crashing_service_is_restarted_with_backoff(layout, tmp_path):

@@ -13,9 +13,9 @@ from accord.boot.uwsgi import debug_url, gateway_service, is_port_free
 from accord.config import GatewaySettings
 
 
-def listen_addresses(folder: Path, settings: GatewaySettings) -> list[str]:
+def listen_addresses(directory: Path, settings: GatewaySettings) -> list[str]:
     """Return the addresses in the uWSGI config that Boot writes before a start."""
-    layout = DataLayout(folder / "data")
+    layout = DataLayout(directory / "data")
     layout.create_dirs()
     gateway_service(settings, layout, {}, ()).prepare()
     lines = (layout.run_dir / "gateway.ini").read_text().splitlines()

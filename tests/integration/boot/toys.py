@@ -29,15 +29,15 @@ with (folder / "story").open("a") as story:
 
 
 def toy(
-    name: str, folder: Path, needs: tuple[str, ...] = (), *, stop_timeout: float = 10.0
+    name: str, directory: Path, needs: tuple[str, ...] = (), *, stop_timeout: float = 10.0
 ) -> ServiceSpec:
     """A service that is ready when it has written its file."""
-    up = folder / f"{name}.up"
+    up = directory / f"{name}.up"
     return ServiceSpec(
         name=name,
-        argv=(sys.executable, "-c", _PROGRAM, name, str(folder)),
+        argv=(sys.executable, "-c", _PROGRAM, name, str(directory)),
         env={},
-        cwd=folder,
+        cwd=directory,
         ready=lambda: up.exists() and up.stat().st_size > 0,
         prepare=lambda: up.unlink(missing_ok=True),
         depends_on=needs,
@@ -45,11 +45,11 @@ def toy(
     )
 
 
-def pid(name: str, folder: Path) -> int:
+def pid(name: str, directory: Path) -> int:
     """The pid of a toy that is up."""
-    return int((folder / f"{name}.up").read_text())
+    return int((directory / f"{name}.up").read_text())
 
 
-def read_events(folder: Path) -> list[str]:
+def read_events(directory: Path) -> list[str]:
     """Return the start and stop events of the toy services, in order."""
-    return (folder / "story").read_text().splitlines()
+    return (directory / "story").read_text().splitlines()

@@ -82,15 +82,17 @@ Responder = Callable[[RecordedRequest, int], "tuple[int, bytes] | tuple[int, byt
 
 
 class Gateway(BaseHTTPRequestHandler):
-    """Responds by calling ``answers`` with the request and its 1-based number."""
+    """Responds by calling ``respond`` with the request and its 1-based number."""
 
     protocol_version = "HTTP/1.1"
-    answers: Responder
-    seen: ClassVar[list[RecordedRequest]]
+    respond: Responder
+    requests: ClassVar[list[RecordedRequest]]
 
     def _respond(self):
-        self.seen.append(RecordedRequest(self.command, self.path, dict(self.headers), self._body()))
-        response = self.answers(self.seen[-1], len(self.seen))
+        self.requests.append(
+            RecordedRequest(self.command, self.path, dict(self.headers), self._body())
+        )
+        response = self.respond(self.requests[-1], len(self.requests))
         if response is None:
             self.close_connection = True
             return
@@ -124,10 +126,10 @@ def gateway():
     """Start a fake gateway with a responder; return a client and the list of received requests."""
     servers = []
 
-    def start(answers):
+    def start(respond):
         requests: list[RecordedRequest] = []
         handler_class = type(
-            "Scripted", (Gateway,), {"answers": staticmethod(answers), "seen": requests}
+            "Scripted", (Gateway,), {"respond": staticmethod(respond), "requests": requests}
         )
         server = ThreadingHTTPServer(("127.0.0.1", 0), handler_class)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -153,12 +155,12 @@ def batch_response(request, existing=0):
 
 
 def test_paged_replay_keeps_the_cutoff_of_its_first_call(gateway):
-    def answer(_request, number):
+    def respond(_request, number):
         return 200, json.dumps(
             {"tasks": [f"t{number}"], "remaining": 2 - number, "until": "9.5"}
         ).encode()
 
-    client, requests = gateway(answer)
+    client, requests = gateway(respond)
     assert client.replay("a:b:c", limits={"wall": 5}) == ["t1", "t2"]
     assert requests[1].path == "/api/v1/dead-letters/a%3Ab%3Ac/replay?until=9.5"
     assert json.loads(requests[1].body) == {"limits": {"wall": 5}}
@@ -243,12 +245,12 @@ def test_unicode_line_separators_do_not_split_results(gateway):
 def test_results_resume_after_a_broken_connection(gateway):
     lines = [json.dumps({"id": f"T{n}", "index": n}).encode() + b"\n" for n in range(6)]
 
-    def answers(request, number):
+    def respond(request, number):
         if number == 1:
             return 200, b"".join(lines[:4]) + b'{"id": "T', 9999
         return 200, b"".join(lines[4:])
 
-    client, requests = gateway(answers)
+    client, requests = gateway(respond)
     assert [result["index"] for result in client.batch_results("01B")] == list(range(6))
     assert requests[1].path.endswith("?after=T3")
 
@@ -257,10 +259,10 @@ def test_batch_events_resume_until_done(gateway):
     def event(**fields):
         return f"event: state\ndata: {json.dumps({'id': '01B', **fields})}\n\n".encode()
 
-    def answers(request, number):
+    def respond(request, number):
         if number == 1:
             return 200, event(status="running") + b"event: sta", 9999
         return 200, event(status="done", done=True) + b'event: done\ndata: {"id": "01B"}\n\n'
 
-    client, _ = gateway(answers)
+    client, _ = gateway(respond)
     assert [batch.status for batch in client.batch_events("01B")] == ["running", "done"]

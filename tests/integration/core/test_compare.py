@@ -21,7 +21,7 @@ from accord.core.model.spec import (
     NumbersComparator,
     TokensComparator,
 )
-from tests.support.builders import a_result
+from tests.support.builders import make_result
 
 COMPARATORS: list[Comparator] = [
     LinesComparator(),
@@ -69,7 +69,7 @@ def test_program_agrees_with_core(comparator: Comparator, one: bytes, other: byt
     type_, options = command[2], command[3]
     report = compare.group_equal_outputs(type_, json.loads(options), {0: one, 1: other})
     both_readable = not report["unreadable"]
-    expected = replicas_agree(comparator, a_result(one), a_result(other))
+    expected = replicas_agree(comparator, make_result(one), make_result(other))
     if both_readable:
         assert (report["groups"] == [[0, 1]]) is expected
     else:

@@ -28,7 +28,7 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
-from tests.support.builders import a_compile_step, a_spec, a_step
+from tests.support.builders import make_compile_step, make_spec, make_step
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
 
@@ -44,17 +44,17 @@ def cluster(tmp_path_factory) -> Iterator[VirtualCluster]:
     cluster.close()
 
 
-def a_check(type_: str, /, **fields: Any) -> FormatCheck:
+def make_check(type_: str, /, **fields: Any) -> FormatCheck:
     check: FormatCheck = msgspec.convert({"type": type_, **fields}, FormatCheck)
     return check
 
 
 def custom_checker(script: str, **changes: Any) -> CustomChecker:
-    return CustomChecker(execute=a_step(command=script), **changes)
+    return CustomChecker(execute=make_step(command=script), **changes)
 
 
 def spec_printing(text: str, *check: FormatCheck, **changes: Any) -> Spec:
-    return a_spec(execute=a_step(command=("printf", "%s", text)), check=check, **changes)
+    return make_spec(execute=make_step(command=("printf", "%s", text)), check=check, **changes)
 
 
 def run_task(cluster: VirtualCluster, spec: Spec) -> tuple[Task, Result]:
@@ -79,7 +79,7 @@ PAGES = "http://c.example/1/page{}.png\n"
         (
             '{"name": "Bo", "at": [1, 2.5]}',
             '{"name": "Bo", "at": [1, "x"]}',
-            a_check(
+            make_check(
                 "json",
                 schema={
                     "$ref": "#/$defs/place",
@@ -91,15 +91,15 @@ PAGES = "http://c.example/1/page{}.png\n"
             "$.at[1]",
             "'x' is not of type 'number'",
         ),
-        ("[1]", "[1,\n 2", a_check("json"), "line 2, column 3", "The output is not JSON"),
+        ("[1]", "[1,\n 2", make_check("json"), "line 2, column 3", "The output is not JSON"),
         (
             PAGES.format(1) + PAGES.format(2) + PAGES.format(3),
             PAGES.format(1) + PAGES.format(3),
-            a_check("sequence", pattern=r"page(\d+)", start=1),
+            make_check("sequence", pattern=r"page(\d+)", start=1),
             "line 2",
             "2 is missing: expected 2, got 3.",
         ),
-        ("12\n7\n", "12\nx\n", a_check("regex", pattern=r"\d+"), "line 2", "does not match"),
+        ("12\n7\n", "12\nx\n", make_check("regex", pattern=r"\d+"), "line 2", "does not match"),
     ],
 )
 def test_malformed_output_is_a_format_error_with_its_location(
@@ -114,7 +114,7 @@ def test_malformed_output_is_a_format_error_with_its_location(
 
 def test_catastrophic_regex_is_stopped_as_bad_input(cluster, monkeypatch):
     monkeypatch.setattr(checks, "CHECKER_CPU_SECONDS", 0.5)
-    check = a_check("regex", pattern="(a|a)*b")
+    check = make_check("regex", pattern="(a|a)*b")
     task = cluster.done(cluster.add(spec=spec_printing("a" * 60, check)))
     assert status_of(task) is Status.FAILED
     assert reason_of(task) == "bad_input"
@@ -123,18 +123,20 @@ def test_catastrophic_regex_is_stopped_as_bad_input(cluster, monkeypatch):
 
 def test_large_output_is_compared_in_a_sandbox(cluster):
     numbers = "".join(f"{n}\n" for n in range(5000))
-    execute = a_step(command="seq 0 4999 | sed 's/^4321$/x/'")
-    spec = a_spec(execute=execute, expected=ExpectedTokens(text=inline_content(numbers.encode())))
+    execute = make_step(command="seq 0 4999 | sed 's/^4321$/x/'")
+    spec = make_spec(
+        execute=execute, expected=ExpectedTokens(text=inline_content(numbers.encode()))
+    )
     status, feedback = run_for_feedback(cluster, spec)
     assert status is Status.WRONG_ANSWER
     assert (feedback.location, feedback.expected, feedback.actual) == ("word 4322", "4321", "x")
 
 
 def test_a_file_that_the_program_wrote_is_checked(cluster):
-    spec = a_spec(
-        execute=a_step(command="printf 'name,age\\nBo,3\\nAl\\n' > people.csv; echo done"),
+    spec = make_spec(
+        execute=make_step(command="printf 'name,age\\nBo,3\\nAl\\n' > people.csv; echo done"),
         outputs=("*.csv",),
-        check=(a_check("csv", file="people.csv", columns=["name", "age"]),),
+        check=(make_check("csv", file="people.csv", columns=["name", "age"]),),
     )
     status, feedback = run_for_feedback(cluster, spec)
     assert (status, feedback.location) == (Status.FORMAT_ERROR, "line 3")
@@ -149,8 +151,8 @@ input=$(cat "$1") output=$(cat "$2") answer=$(cat "$3")
 @pytest.mark.parametrize("output", ["42", "41"])
 def test_custom_checker_receives_input_output_and_expected_output(cluster, output):
     expected = custom_checker(CHECKER_SCRIPT, text=inline_content(b"7"))
-    execute = a_step(command=("echo", output), stdin=inline_content(b"6"))
-    task, result = run_task(cluster, a_spec(execute=execute, expected=expected))
+    execute = make_step(command=("echo", output), stdin=inline_content(b"6"))
+    task, result = run_task(cluster, make_spec(execute=execute, expected=expected))
     if output == "42":
         assert status_of(task) is Status.SUCCESS
     else:
@@ -181,12 +183,12 @@ echo "$4: $output is not $input times $answer" >> "$3/judgemessage.txt"
 
 
 def test_an_output_validator_reads_the_output_and_leaves_its_message(cluster):
-    execute = a_step(command=VALIDATOR, args=("strictly",))
+    execute = make_step(command=VALIDATOR, args=("strictly",))
     checker = CustomChecker(execute=execute, protocol="kattis", text=inline_content(b"7"))
 
     def spec(output: str) -> Spec:
-        execute = a_step(command=("echo", output), stdin=inline_content(b"6"))
-        return a_spec(execute=execute, expected=checker)
+        execute = make_step(command=("echo", output), stdin=inline_content(b"6"))
+        return make_spec(execute=execute, expected=checker)
 
     assert status_of(run_task(cluster, spec("42"))[0]) is Status.SUCCESS
     status, feedback = run_for_feedback(cluster, spec("41"))
@@ -212,10 +214,10 @@ read -r way word
 def test_a_program_runs_again_with_the_input_that_its_checker_wrote(cluster):
     def spec(program: str, passes: int = 2) -> Spec:
         checker = CustomChecker(
-            execute=a_step(command=TWO_PASS_CHECKER), protocol="kattis", passes=passes
+            execute=make_step(command=TWO_PASS_CHECKER), protocol="kattis", passes=passes
         )
-        cases = (a_case("there abc", "abc"), a_case("there xyz", "xyz"))
-        return a_spec(execute=a_step(command=program), expected=checker, cases=cases)
+        cases = (make_case("there abc", "abc"), make_case("there xyz", "xyz"))
+        return make_spec(execute=make_step(command=program), expected=checker, cases=cases)
 
     task, result = run_task(cluster, spec(CIPHER_PROGRAM))
     assert status_of(task) is Status.SUCCESS, result
@@ -231,9 +233,13 @@ def test_a_program_runs_again_with_the_input_that_its_checker_wrote(cluster):
 
 def test_checker_may_award_partial_points(cluster):
     script = 'echo "points $(cat $2) of 10" >&2; exit 7'
-    checker = CustomChecker(execute=a_step(command=script), protocol="testlib")
-    cases = (a_case("4", "", points=10), a_case("10", "", points=10), a_case("0", "", points=10))
-    spec = a_spec(execute=a_step(command=("cat",)), expected=checker, cases=cases)
+    checker = CustomChecker(execute=make_step(command=script), protocol="testlib")
+    cases = (
+        make_case("4", "", points=10),
+        make_case("10", "", points=10),
+        make_case("0", "", points=10),
+    )
+    spec = make_spec(execute=make_step(command=("cat",)), expected=checker, cases=cases)
     task, result = run_task(cluster, spec)
     assert score_of(task.spec, result) == (14, 30)
     assert [case.verdict for case in result.cases] == ["ok", "ok", "wrong_answer"]
@@ -252,11 +258,11 @@ def test_checker_is_compiled_and_isolated_from_the_program(cluster):
     checker = CustomChecker(
         language="c",
         source=Source(files={"main.c": inline_content(code)}),
-        compile=a_compile_step(command=("gcc", "-o", "judge", "main.c")),
-        execute=a_step(command=("./judge",)),
+        compile=make_compile_step(command=("gcc", "-o", "judge", "main.c")),
+        execute=make_step(command=("./judge",)),
     )
-    execute = a_step(command="touch mark /tmp/mark")
-    spec = a_spec(execute=execute, expected=checker)
+    execute = make_step(command="touch mark /tmp/mark")
+    spec = make_spec(execute=execute, expected=checker)
     assert status_of(run_task(cluster, spec)[0]) is Status.SUCCESS
 
 
@@ -274,25 +280,25 @@ int main() {
 }"""
 
 
-def a_case(stdin: str, answer: str, **changes: Any) -> Case:
+def make_case(stdin: str, expected: str, **changes: Any) -> Case:
     return Case(
-        stdin=inline_content(stdin.encode()), expected=inline_content(answer.encode()), **changes
+        stdin=inline_content(stdin.encode()), expected=inline_content(expected.encode()), **changes
     )
 
 
 CASES = (
-    a_case("1 2", "3", points=2),
-    a_case("3 4", "7", points=3),
-    a_case("9 9", "18", limits=Limits(cpu=0.3)),
-    a_case("5 6", "11", points=5),
+    make_case("1 2", "3", points=2),
+    make_case("3 4", "7", points=3),
+    make_case("9 9", "18", limits=Limits(cpu=0.3)),
+    make_case("5 6", "11", points=5),
 )
 
 
 def addition_spec(**changes: Any) -> Spec:
-    return a_spec(
+    return make_spec(
         source=Source(files={"main.c": inline_content(ADD)}),
-        compile=a_compile_step(command=("gcc", "-o", "main", "main.c")),
-        execute=a_step(command=("./main",)),
+        compile=make_compile_step(command=("gcc", "-o", "main", "main.c")),
+        execute=make_step(command=("./main",)),
         expected=ExpectedLines(),
         cases=CASES,
         **changes,

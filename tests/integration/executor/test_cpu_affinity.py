@@ -18,13 +18,13 @@ def init():
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="this machine has one processor")
 def test_program_gets_the_least_busy_cpu(init):
-    processors = CpuAllocator()
-    first = processors.acquire(init, 1)
-    second = processors.acquire(init, 1, first)
+    allocator = CpuAllocator()
+    first = allocator.acquire(init, 1)
+    second = allocator.acquire(init, 1, first)
     assert os.sched_getaffinity(init) == set(second) != set(first)
-    processors.release([*first, *second])
-    assert processors.acquire(init, 1, second) == second
-    processors.acquire(init, 0)
+    allocator.release([*first, *second])
+    assert allocator.acquire(init, 1, second) == second
+    allocator.acquire(init, 0)
     assert os.sched_getaffinity(init) == os.sched_getaffinity(0)
 
 

@@ -22,7 +22,7 @@ from accord.core.model.spec import Case, CustomChecker, Requirements, Secret, So
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.archives import make_zip
-from tests.support.builders import a_compile_step, a_spec, a_step, spec_from_preset
+from tests.support.builders import make_compile_step, make_spec, make_step, spec_from_preset
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import TIMEOUT_SECONDS, VirtualCluster
 
@@ -42,8 +42,8 @@ def cluster(tmp_path_factory) -> Iterator[VirtualCluster]:
     other.parent.mkdir(parents=True)
     other.write_text(OTHER_PYTHON)
     other.chmod(0o755)
-    more = (ToolchainSettings(name="python@9", mounts=(str(root / "python9"),)),)
-    cluster.executor(sandbox, slots=2, presets=presets, languages=more)
+    extra = (ToolchainSettings(name="python@9", mounts=(str(root / "python9"),)),)
+    cluster.executor(sandbox, slots=2, presets=presets, languages=extra)
     yield cluster
     cluster.close()
 
@@ -63,7 +63,7 @@ def output_of(result: Result, stream: str = "stdout") -> bytes:
 
 
 def script_spec(text: str, **changes: Any) -> Spec:
-    return a_spec(execute=a_step(command=text, **changes))
+    return make_spec(execute=make_step(command=text, **changes))
 
 
 def test_a_c_program_is_compiled_and_reads_its_stdin(cluster):
@@ -94,21 +94,21 @@ def test_the_environment_holds_nothing_of_the_host(cluster, monkeypatch):
 
 
 def test_files_get_the_permissions_that_the_umask_leaves(cluster):
-    step = a_step(command="touch a; stat -c %a a; umask", umask="027")
-    _, result = run_task(cluster, a_spec(execute=step))
+    step = make_step(command="touch a; stat -c %a a; umask", umask="027")
+    _, result = run_task(cluster, make_spec(execute=step))
     assert output_of(result) == b"640\n0027\n"
 
 
 def test_secret_is_masked_in_all_output(cluster):
     env = {"TOKEN": Secret(secret="hunter2-4711")}
     text = "echo $TOKEN; echo -n no $TOKEN >&2; echo -n ${TOKEN%1} > built; cat built"
-    compile_ = a_compile_step(command=text, env=env)
+    compile_ = make_compile_step(command=text, env=env)
     code = b"import os, sys\nprint(open('built').read() + '1')\nsys.exit(os.environ['TOKEN'])"
-    execute = a_step(command=("python3", "main.py"), env=env)
+    execute = make_step(command=("python3", "main.py"), env=env)
     files = {"main.py": inline_content(code)}
     for cached in (False, True):
         task, result = run_task(
-            cluster, a_spec(source=Source(files=files), compile=compile_, execute=execute)
+            cluster, make_spec(source=Source(files=files), compile=compile_, execute=execute)
         )
         assert (output_of(result), output_of(result, "stderr")) == (b"***\n", b"***\n")
         assert result.compile is not None
@@ -122,11 +122,11 @@ def test_checker_has_all_its_files_for_each_case(cluster):
     files = {"judge.sh": b"cat deep/word; exit $(wc -l < $2)", "deep/word": b"One line."}
     checker = CustomChecker(
         source=Source(zip=inline_content(make_zip(files))),
-        execute=a_step(command=("bash", "judge.sh")),
+        execute=make_step(command=("bash", "judge.sh")),
     )
     cases = tuple(Case(stdin=inline_content(text)) for text in (b"", b"", b"1\n"))
     _, result = run_task(
-        cluster, a_spec(execute=a_step(command=("cat",)), cases=cases, expected=checker)
+        cluster, make_spec(execute=make_step(command=("cat",)), cases=cases, expected=checker)
     )
     assert [case.verdict for case in result.cases] == ["ok", "ok", "wrong_answer"]
     assert result.feedback is not None
@@ -145,10 +145,10 @@ print(before, os.listdir("d").count("0"), os.path.islink("link"))
 
 def test_case_never_sees_files_of_an_earlier_case(cluster):
     setup = "mkdir d e; ln -s e link; mkfifo pipe; cd d; seq 0 10999 | xargs touch"
-    spec = a_spec(
+    spec = make_spec(
         source=Source(files={"main.py": inline_content(CURIOUS.encode())}),
-        compile=a_compile_step(command=setup),
-        execute=a_step(command=("python3", "main.py")),
+        compile=make_compile_step(command=setup),
+        execute=make_step(command=("python3", "main.py")),
         cases=tuple(Case(stdin=inline_content(b"%d\n" % number)) for number in range(3)),
     )
     _, result = run_task(cluster, spec)
@@ -159,7 +159,7 @@ def test_case_never_sees_files_of_an_earlier_case(cluster):
     ("command", "exit_code"), [(("no-such-program",), 127), (("/etc/passwd",), 126)]
 )
 def test_a_command_that_cannot_be_executed_ends_as_in_a_shell(cluster, command, exit_code):
-    task, result = run_task(cluster, a_spec(execute=a_step(command=command)))
+    task, result = run_task(cluster, make_spec(execute=make_step(command=command)))
     assert status_of(task) is Status.RUN_FAILED
     assert result.execute is not None
     assert result.execute.exit_code == exit_code
@@ -209,8 +209,8 @@ def test_input_data_and_output_files_pass_through_the_sandbox(cluster):
     with zipfile.ZipFile(packed, "w") as archive:
         archive.writestr("in/numbers.txt", "1\n2\n3\n")
     text = "mkdir -p out; wc -l < data/in/numbers.txt > out/count; ln -s /etc/passwd out/link"
-    spec = a_spec(
-        execute=a_step(command=text), data=inline_content(packed.getvalue()), outputs=("out/*",)
+    spec = make_spec(
+        execute=make_step(command=text), data=inline_content(packed.getvalue()), outputs=("out/*",)
     )
     _, result = run_task(cluster, spec)
     assert list(result.output_files) == ["out/count"]
@@ -231,7 +231,7 @@ def test_zip_with_path_traversal_fails_with_a_reason(cluster):
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         archive.writestr("../../evil", "x")
-    spec = a_spec(source=Source(zip=inline_content(packed.getvalue())))
+    spec = make_spec(source=Source(zip=inline_content(packed.getvalue())))
     task = cluster.done(cluster.add(spec=spec))
     assert status_of(task) is Status.FAILED
     assert "evil" in task.replicas[0].message
@@ -239,9 +239,11 @@ def test_zip_with_path_traversal_fails_with_a_reason(cluster):
 
 def test_cancel_kills_all_processes_in_the_sandbox(cluster):
     mark = f"9{threading.get_native_id()}.5"
-    spec = a_spec(
-        compile=a_compile_step(command=("true",)),
-        execute=a_step(command=f"(setsid sleep {mark} &) ; sleep {mark}", limits=Limits(wall=90.0)),
+    spec = make_spec(
+        compile=make_compile_step(command=("true",)),
+        execute=make_step(
+            command=f"(setsid sleep {mark} &) ; sleep {mark}", limits=Limits(wall=90.0)
+        ),
     )
     task_id = cluster.add(spec=spec)
     cursor = ""
@@ -288,10 +290,10 @@ def test_compile_cache_preserves_file_modes_and_failures(cluster):
 
 def test_compile_cache_preserves_symlinks(cluster):
     for cached in (False, True):
-        compile_ = a_compile_step(command="mkdir out; ln -s out link")
-        result = run_task(cluster, a_spec(compile=compile_, execute=a_step(command="ls -d link/")))[
-            1
-        ]
+        compile_ = make_compile_step(command="mkdir out; ln -s out link")
+        result = run_task(
+            cluster, make_spec(compile=compile_, execute=make_step(command="ls -d link/"))
+        )[1]
         assert output_of(result) == b"link/\n"
         assert result.compile is not None
         assert result.compile.cached is cached

@@ -16,7 +16,7 @@ from accord.core.model.result import Result, inline_content
 from accord.core.model.spec import Case, CustomChecker, ExpectedLines, Interactor, Spec
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
-from tests.support.builders import a_spec, a_step
+from tests.support.builders import make_spec, make_step
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
 
@@ -50,10 +50,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualCluster
 def interactive_spec(program: str, interactor: str = GUESSING_INTERACTOR, **changes: Any) -> Spec:
     fields: dict[str, Any] = {"expected": ExpectedLines(text=inline_content(b"37"))} | changes
     limits = fields.pop("limits", Limits(wall=10))
-    return a_spec(
-        execute=a_step(command=program, stdin=inline_content(b"7"), limits=limits),
+    return make_spec(
+        execute=make_step(command=program, stdin=inline_content(b"7"), limits=limits),
         interactor=Interactor(
-            execute=a_step(command=interactor, limits=Limits(wall=10)),
+            execute=make_step(command=interactor, limits=Limits(wall=10)),
             protocol=fields.pop("protocol", "kattis"),
         ),
         **fields,
@@ -93,7 +93,7 @@ def test_each_case_is_a_separate_interaction(cluster):
 
 
 @pytest.mark.parametrize(
-    ("program", "status", "said"),
+    ("program", "status", "message"),
     [
         ("echo 1; read -r said; exit 3", Status.RUN_FAILED, None),
         ("echo 1", Status.WRONG_ANSWER, "the program ended"),
@@ -101,10 +101,10 @@ def test_each_case_is_a_separate_interaction(cluster):
         ("while :; do :; done", Status.RUN_FAILED, None),
     ],
 )
-def test_first_side_to_fail_determines_the_status(cluster, program, status, said):
+def test_first_side_to_fail_determines_the_status(cluster, program, status, message):
     task, result = run_task(cluster, interactive_spec(program, limits=Limits(wall=10, cpu=0.3)))
     assert status_of(task) is status
-    assert said is None or feedback_of(result) == said
+    assert message is None or feedback_of(result) == message
 
 
 def test_deadlock_is_blamed_on_the_program(cluster):
@@ -143,7 +143,7 @@ def test_large_unread_output_blocks_neither_side(cluster):
 
 def test_checker_reads_the_output_of_a_testlib_interactor(cluster):
     interactor = 'read -r said; echo "$said by $(cat $1)" > "$2"; echo "ok" >&2'
-    checker_step = a_step(command='echo "wrong answer $(cat $2), not $(cat $3)" >&2; exit 1')
+    checker_step = make_step(command='echo "wrong answer $(cat $2), not $(cat $3)" >&2; exit 1')
     checker = CustomChecker(execute=checker_step, protocol="testlib", text=inline_content(b"8"))
     spec = interactive_spec("echo 6", interactor, protocol="testlib", expected=checker)
     task, result = run_task(cluster, spec)
@@ -158,9 +158,9 @@ cat "$1"; read -r said; [ "$said" = "$(cat "$1")" ] || exit 43
 """
 
     def spec(program: str) -> Spec:
-        return a_spec(
-            execute=a_step(command=program),
-            interactor=Interactor(execute=a_step(command=interactor), passes=3),
+        return make_spec(
+            execute=make_step(command=program),
+            interactor=Interactor(execute=make_step(command=interactor), passes=3),
             cases=(Case(stdin=inline_content(b"1\n")),),
         )
 

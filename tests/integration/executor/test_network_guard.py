@@ -30,22 +30,22 @@ def cluster(tmp_path) -> Iterator[VirtualCluster]:
 
 def test_network_task_runs_on_an_executor_that_allows_network(cluster):
     cluster.executor(ACTS, name="off", data="off")
-    _, sandbox = cluster.executor(ACTS, name="on", data="on", boxes=NETWORK_ENABLED)
+    _, provider = cluster.executor(ACTS, name="on", data="on", sandbox_settings=NETWORK_ENABLED)
     task = cluster.done(cluster.add(spec=WITH_NETWORK))
     assert status_of(task) is Status.SUCCESS
     assert [r.executor for r in task.replicas] == ["on"]
-    assert sandbox.boxes[-1].network
+    assert provider.sandboxes[-1].network
 
 
 def test_task_gets_no_network_unless_requested(cluster):
-    _, sandbox = cluster.executor(ACTS, boxes=NETWORK_ENABLED)
+    _, provider = cluster.executor(ACTS, sandbox_settings=NETWORK_ENABLED)
     cluster.done(cluster.add())
-    assert not sandbox.boxes[-1].network
+    assert not provider.sandboxes[-1].network
 
 
 def test_executor_does_not_start_if_sandboxes_reach_loopback(cluster):
     executor, _ = cluster.executor(
-        ACTS | {"python3": unguarded}, boxes=NETWORK_ENABLED, start=False
+        ACTS | {"python3": unguarded}, sandbox_settings=NETWORK_ENABLED, start=False
     )
     with pytest.raises(SandboxError, match="reach this machine's loopback"):
         executor.start()

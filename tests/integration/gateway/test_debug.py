@@ -21,9 +21,9 @@ from accord.gateway.app import PortRouter
 from accord.gateway.debug import make_debug_app, record_call
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.rpc.tracing import ObservedPool
-from tests.support.builders import a_failure, a_result
+from tests.support.builders import make_failure, make_result
 from tests.support.rpc_helpers import remote_client, serving
-from tests.support.site import Site, a_site
+from tests.support.site import Site, open_site
 from tests.unit.gateway.http.test_auth import DOCUMENT, PROTECTED_ROUTES
 
 BASE = "http://127.0.0.1:7002"
@@ -47,7 +47,7 @@ class Debug:
     def run(self, **facts: Any) -> dict[str, Any]:
         """Submit a task and finish it successfully."""
         task = self.site.submit()
-        self.site.executor.finish(self.site.executor.take(), a_result(**facts))
+        self.site.executor.finish(self.site.executor.take(), make_result(**facts))
         return task
 
     def diagnostics(self, path: str) -> dict[str, Any]:
@@ -57,10 +57,10 @@ class Debug:
 
 
 @contextmanager
-def a_debug_service(folder: Path, **gateway: Any) -> Iterator[Debug]:
+def open_debug_service(directory: Path, **gateway: Any) -> Iterator[Debug]:
     """Run a debug service; ``gateway`` overrides the site's settings."""
     with (
-        a_site(folder, **gateway) as site,
+        open_site(directory, **gateway) as site,
         serving(site.judicator) as server,
         remote_client(
             server.address, pool=partial(ObservedPool, SystemClock(), record_call)
@@ -73,7 +73,7 @@ def a_debug_service(folder: Path, **gateway: Any) -> Iterator[Debug]:
 @pytest.fixture
 def debug(tmp_path: Path) -> Iterator[Debug]:
     """The debug service of a loopback site without tokens."""
-    with a_debug_service(tmp_path) as service:
+    with open_debug_service(tmp_path) as service:
         yield service
 
 
@@ -84,7 +84,7 @@ def locked(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Debug]:
     """A debug service that needs tokens: they are enabled, or it or its site is not on loopback."""
-    with a_debug_service(tmp_path_factory.mktemp("spool"), **request.param) as service:
+    with open_debug_service(tmp_path_factory.mktemp("spool"), **request.param) as service:
         yield service
 
 
@@ -134,11 +134,11 @@ def test_port_router_creates_the_debug_app_lazily():
     created: list[str] = []
 
     def application(name: str) -> Any:
-        def answer(environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
+        def respond(environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
             return [name.encode()]
 
         created.append(name)
-        return answer
+        return respond
 
     router = PortRouter(application("site"), 7002, lambda: application("debug"))
 
@@ -168,10 +168,10 @@ def test_response_matches_the_site_and_lists_rpc_calls(debug):
 def test_task_diagnostics_show_timings_and_replica_events(debug):
     executor = debug.site.executor
     task = debug.site.submit(redundancy={"distinct": "none"}, **DOCUMENT)
-    executor.finish(executor.take(), a_failure(ErrorClass.INTERNAL_FAIL, message="No box."))
+    executor.finish(executor.take(), make_failure(ErrorClass.INTERNAL_FAIL, message="No box."))
     job = executor.take()
     debug.site.pass_time(1)
-    executor.finish(job, a_result(fetch_time=0.25))
+    executor.finish(job, make_result(fetch_time=0.25))
     response = debug.get(f"/api/v1/tasks/{task['id']}")
     diagnostics = (response.json or {})["debug"]
 

@@ -19,7 +19,7 @@ from accord.tls.credentials import GATEWAY_SOCKET_NAME
 REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"
 
 
-def a_response(status: int, body: bytes = b"{}") -> bytes:
+def make_response(status: int, body: bytes = b"{}") -> bytes:
     return b"HTTP/1.1 %d x\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body)
 
 
@@ -27,23 +27,23 @@ class Gateway:
     """Sends one scripted response per connection."""
 
     def __init__(self) -> None:
-        self.heard: list[bytes] = []
+        self.requests: list[bytes] = []
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(GATEWAY_SOCKET_NAME)
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self._answers: list[bytes] = []
+        self._responses: list[bytes] = []
 
     def respond_with(self, *responses: bytes) -> None:
-        self._answers = list(responses)
+        self._responses = list(responses)
         self._listener.listen()
         self._thread.start()
 
     def _run(self) -> None:
-        for answer in self._answers:
+        for response in self._responses:
             connection, _ = self._listener.accept()
             with connection:
-                self.heard.append(connection.recv(1000))
-                connection.sendall(answer)
+                self.requests.append(connection.recv(1000))
+                connection.sendall(response)
 
     def close(self) -> None:
         self._listener.close()
@@ -59,50 +59,52 @@ def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway
 
 
 @pytest.fixture
-def there() -> proxy.Proxy:
+def compat_proxy() -> proxy.Proxy:
     return proxy.Proxy(
         Settings(gateway=GatewaySettings(compat_apis=("sandboxfusion",))), SANDBOXFUSION_PATHS
     )
 
 
 def test_proxy_retries_until_it_gets_a_complete_result(
-    gateway: Gateway, there: proxy.Proxy
+    gateway: Gateway, compat_proxy: proxy.Proxy
 ) -> None:
-    result = a_response(200, b'{"status": "Success"}')
-    gateway.respond_with(b"", a_response(503), a_response(429), result[:-5], result)
-    assert there.fetch_response(REQUEST, 60.0, print) == result
-    assert gateway.heard == [REQUEST] * 5
+    result = make_response(200, b'{"status": "Success"}')
+    gateway.respond_with(b"", make_response(503), make_response(429), result[:-5], result)
+    assert compat_proxy.fetch_response(REQUEST, 60.0, print) == result
+    assert gateway.requests == [REQUEST] * 5
 
 
-def test_client_error_is_returned_without_retry(gateway: Gateway, there: proxy.Proxy) -> None:
-    gateway.respond_with(a_response(422))
-    assert there.fetch_response(REQUEST, 60.0, print) == a_response(422)
+def test_client_error_is_returned_without_retry(
+    gateway: Gateway, compat_proxy: proxy.Proxy
+) -> None:
+    gateway.respond_with(make_response(422))
+    assert compat_proxy.fetch_response(REQUEST, 60.0, print) == make_response(422)
 
 
 def test_last_client_attempt_is_held_until_it_succeeds(
-    gateway: Gateway, there: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
+    gateway: Gateway, compat_proxy: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
     for _ in range(2):
-        assert there.fetch_response(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
+        assert compat_proxy.fetch_response(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
     heartbeats: list[bytes] = []
 
     def send_heartbeat(heartbeat: bytes) -> None:
         if not heartbeats:
-            gateway.respond_with(a_response(200))
+            gateway.respond_with(make_response(200))
         heartbeats.append(heartbeat)
 
-    assert there.fetch_response(REQUEST, 0.01, send_heartbeat) == a_response(200)
+    assert compat_proxy.fetch_response(REQUEST, 0.01, send_heartbeat) == make_response(200)
     assert set(heartbeats) == {b"HTTP/1.1 100 Continue\r\n\r\n"}
 
 
 def test_buffering_of_anonymous_requests_is_limited(
-    there: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
+    compat_proxy: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "_MAX_TOTAL_BUFFERED_BYTES", 1)
     with socket.socket() as client:
         # goes on to the gateway, which wants a token
-        assert there._serve_with_retries(client, "stranger", REQUEST) == REQUEST
+        assert compat_proxy._serve_with_retries(client, "stranger", REQUEST) == REQUEST
 
 
 def test_slow_reader_loses_only_its_own_oldest_connections() -> None:

@@ -23,13 +23,13 @@ from accord.ports.reports import FinishedReplica, HeldReplica, Report, ReportRes
 from accord.rpc.binary import EXCEPTION, ThriftReader
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.server import RpcServer
-from tests.support.builders import a_new_task, a_task
+from tests.support.builders import make_new_task, make_task
 from tests.support.rpc_helpers import (
     PING_RESPONSE,
     TIMEOUT_SECONDS,
     ScriptedHandler,
-    a_report,
     frame,
+    make_report,
     receive,
     remote_client,
     serving,
@@ -46,8 +46,8 @@ Responder = Callable[[socket.socket, bytes, int], None]
 class Peer:
     """A raw server that reads each request and passes it to the test's responder."""
 
-    def __init__(self, answer: Responder) -> None:
-        self._answer = answer
+    def __init__(self, responder: Responder) -> None:
+        self._responder = responder
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.requests: list[str] = []
@@ -71,12 +71,12 @@ class Peer:
             while True:
                 header = ThriftReader(receive(sock)).header
                 self.requests.append(header.name)
-                self._answer(sock, header.name.encode(), header.sequence)
+                self._responder(sock, header.name.encode(), header.sequence)
 
 
 @contextlib.contextmanager
-def peer(answer: Responder) -> Iterator[Peer]:
-    server = Peer(answer)
+def peer(responder: Responder) -> Iterator[Peer]:
+    server = Peer(responder)
     try:
         yield server
     finally:
@@ -100,11 +100,11 @@ def reply_with_garbage(sock: socket.socket, name: bytes, sequence: int) -> None:
 
 
 def application_error_responder(kind: int) -> Responder:
-    def answer(sock: socket.socket, name: bytes, sequence: int) -> None:
+    def responder(sock: socket.socket, name: bytes, sequence: int) -> None:
         error = TApplicationException(kind, "no")
         sock.sendall(frame(write(name.decode(), EXCEPTION, sequence, error)))
 
-    return answer
+    return responder
 
 
 def test_reset_fails_calls_in_flight():
@@ -136,10 +136,10 @@ def test_reset_fails_calls_in_flight():
 
 
 @pytest.mark.parametrize(
-    "answer", [reply_with_wrong_id, reply_with_garbage, hang_up, application_error_responder(6)]
+    "responder", [reply_with_wrong_id, reply_with_garbage, hang_up, application_error_responder(6)]
 )
-def test_invalid_response_closes_the_connection(answer):
-    with peer(answer) as server, remote_client(server.address) as client:
+def test_invalid_response_closes_the_connection(responder):
+    with peer(responder) as server, remote_client(server.address) as client:
         with pytest.raises(Unavailable) as raised:
             client.ping()
         assert server.address in str(raised.value.fields["tried"])
@@ -160,11 +160,11 @@ def test_a_declared_error_leaves_the_connection_open():
 
     service = ScriptedHandler(explain=explain)
     with serving(service) as server, remote_client(server.address) as client:
-        client.report(a_report())
+        client.report(make_report())
         for _ in range(3):
             with pytest.raises(NotFound):
                 client.explain(ID)
-        client.report(a_report())
+        client.report(make_report())
         assert service.connections == [("opened", "e1", "s1", "push")]
 
 
@@ -178,12 +178,12 @@ def test_timeout_is_unavailable_and_not_retried_on_the_same_server():
 def test_long_poll_timeout_is_its_wait_plus_the_call_timeout():
     late = threading.Event()
 
-    def answer(sock: socket.socket, name: bytes, sequence: int) -> None:
+    def responder(sock: socket.socket, name: bytes, sequence: int) -> None:
         late.wait(0.5)
         sock.sendall(frame(METHODS["report"].encode_response(sequence, ReportResponse(sequence=1))))
 
-    with peer(answer) as server, remote_client(server.address, response_timeout=0.2) as client:
-        assert client.report(a_report(poll=True, wait=TIMEOUT_SECONDS)) == ReportResponse(
+    with peer(responder) as server, remote_client(server.address, response_timeout=0.2) as client:
+        assert client.report(make_report(poll=True, wait=TIMEOUT_SECONDS)) == ReportResponse(
             sequence=1
         )
 
@@ -197,7 +197,7 @@ def test_add_without_key_is_not_retried_and_reports_unknown_outcome():
             remote_client(one.address, two.address) as client,
             pytest.raises(Unavailable) as raised,
         ):
-            client.add([a_new_task(key="k"), a_new_task(key=None)])
+            client.add([make_new_task(key="k"), make_new_task(key=None)])
         assert one.requests + two.requests == ["add"]
         assert raised.value.fields["done"] == "unknown"
         assert "may not have been done" in raised.value.message
@@ -211,7 +211,7 @@ def test_add_without_key_is_not_retried_and_reports_unknown_outcome():
         ("commit_blob", ["upload", "", ""]),
         ("purge_batch", [ID]),
         ("create_batch", [A_BATCH]),
-        ("extend_batch", [ID, -1, [a_new_task()], False]),
+        ("extend_batch", [ID, -1, [make_new_task()], False]),
     ],
 )
 def test_non_idempotent_call_is_not_retried(name, arguments):
@@ -223,10 +223,10 @@ def test_non_idempotent_call_is_not_retried(name, arguments):
 
 
 def test_add_with_keys_is_retried_on_another_judicator():
-    service = ScriptedHandler(add=lambda new: [a_task(key=t.key) for t in new])
+    service = ScriptedHandler(add=lambda new: [make_task(key=t.key) for t in new])
     with peer(hang_up) as broken, serving(service) as server:
         with remote_client(broken.address, server.address) as client:
-            (task,) = client.add([a_new_task(key="k")])
+            (task,) = client.add([make_new_task(key="k")])
         assert (task.key, broken.requests) == ("k", ["add"])
 
 
@@ -235,11 +235,11 @@ def test_add_with_keys_is_retried_on_another_judicator():
     [
         ("get", [ID]),
         ("cancel", [ID]),
-        ("report", [a_report()]),
+        ("report", [make_report()]),
         ("write_blob", ["upload", 0, b"x"]),
         ("drain_executor", ["e1"]),
         ("create_batch", [msgspec.structs.replace(A_BATCH, key="k")]),
-        ("extend_batch", [ID, 0, [a_new_task()], False]),
+        ("extend_batch", [ID, 0, [make_new_task()], False]),
         ("extend_batch", [ID, -1, [], True]),
         ("batch", [ID]),
         ("batches", [BatchQuery()]),
@@ -259,19 +259,19 @@ def test_idempotent_call_is_retried_once(name, arguments):
 # -- addresses -----------------------------------------------------------------------------
 
 
-def a_free_address() -> str:
+def find_free_address() -> str:
     with socket.create_server(("127.0.0.1", 0)) as sock:
         return f"127.0.0.1:{sock.getsockname()[1]}"
 
 
-@pytest.mark.parametrize("addresses", [[], [a_free_address()], ["127.0.0.1:x"], ["nonsense"]])
+@pytest.mark.parametrize("addresses", [[], [find_free_address()], ["127.0.0.1:x"], ["nonsense"]])
 def test_no_listener_raises_unavailable(addresses):
     with remote_client(*addresses) as client, pytest.raises(Unavailable):
         client.ping()
 
 
 def test_client_fails_over_to_the_next_address():
-    free = a_free_address()
+    free = find_free_address()
     lookups: list[int] = []
     with serving() as server:
         client = RemoteJudicator(lambda: lookups.append(1) or [free, server.address])  # type: ignore[func-returns-value]  # it notes
@@ -283,7 +283,7 @@ def test_client_fails_over_to_the_next_address():
 
 def test_failed_addresses_are_reported_to_the_callback():
     failed: list[str] = []
-    free = a_free_address()
+    free = find_free_address()
 
     def raise_unavailable():
         raise Unavailable
@@ -322,7 +322,7 @@ def test_upload_chunks_go_to_one_judicator():
 
 def test_restarted_judicator_is_reached_by_the_next_call():
     """The client detects that the idle connection is closed before sending on it."""
-    restarted = ScriptedHandler(retry_task=lambda id_: a_task(retry_of=id_))
+    restarted = ScriptedHandler(retry_task=lambda id_: make_task(retry_of=id_))
     with serving() as first, remote_client(first.address) as client:
         assert client.ping() == PING_RESPONSE
         first.stop()
@@ -361,12 +361,12 @@ def test_concurrent_callers_get_their_own_responses():
 def test_long_poll_does_not_block_a_push():
     service = ScriptedHandler()
     with serving(service) as server, remote_client(server.address, max_idle=1) as client:
-        poll = threading.Thread(target=client.report, args=[a_report(poll=True, wait=9.0)])
+        poll = threading.Thread(target=client.report, args=[make_report(poll=True, wait=9.0)])
         poll.start()
         service.wait_for(lambda: bool(service.reports))
         second_client = RemoteJudicator(lambda: [server.address])
-        assert second_client.report(a_report(sequence=2)).sequence == 2
-        assert client.report(a_report(sequence=3)).sequence == 3
+        assert second_client.report(make_report(sequence=2)).sequence == 2
+        assert client.report(make_report(sequence=3)).sequence == 3
         service.release.set()
         poll.join(TIMEOUT_SECONDS)
         second_client.close()
@@ -375,12 +375,12 @@ def test_long_poll_does_not_block_a_push():
 def test_idle_connections_are_limited():
     service = ScriptedHandler()
     with serving(service) as server, remote_client(server.address, max_idle=2) as client:
-        run_concurrently(10, lambda: client.report(a_report(poll=True)))
+        run_concurrently(10, lambda: client.report(make_report(poll=True)))
         barrier = threading.Barrier(10)
 
         def held() -> None:
             barrier.wait(TIMEOUT_SECONDS)
-            client.report(a_report(f"e{threading.get_ident()}", poll=True, wait=1.0))
+            client.report(make_report(f"e{threading.get_ident()}", poll=True, wait=1.0))
 
         def release() -> None:
             service.wait_for(lambda: len(service.reports) == 20)
@@ -413,17 +413,17 @@ def run_script(script: str, address: str) -> None:
 FORKED = """
 import os, sys
 from accord.rpc.client import RemoteJudicator
-from tests.support.rpc_helpers import a_report
+from tests.support.rpc_helpers import make_report
 client = RemoteJudicator(lambda: sys.argv[1:])
-client.report(a_report("parent"))
+client.report(make_report("parent"))
 for name in ("one", "two"):
     child = os.fork()
     if not child:
         for n in range(50):
-            assert client.report(a_report(name, sequence=n)).sequence == n
+            assert client.report(make_report(name, sequence=n)).sequence == n
         os._exit(0)
     for n in range(50):
-        assert client.report(a_report("parent", sequence=n)).sequence == n
+        assert client.report(make_report("parent", sequence=n)).sequence == n
     assert os.waitpid(child, 0)[1] == 0
 """
 
@@ -489,7 +489,7 @@ def test_oversized_push_is_split():
 
     service = ScriptedHandler(report=report)
     with serving(service) as server, remote_client(server.address) as client:
-        response = client.report(a_report(sequence=5, finished=complete))
+        response = client.report(make_report(sequence=5, finished=complete))
     assert response.acknowledged == tuple((ID, n) for n in range(10))
     assert sum((r.finished for r in delivered), ()) == complete
     assert {r.sequence for r in delivered} == {5}
@@ -500,7 +500,7 @@ def test_oversized_poll_is_not_split():
         HeldReplica(task=ID, number=n, registration=RegistrationId("s1")) for n in range(20_000)
     )
     with serving() as server, remote_client(server.address) as client, pytest.raises(TooLarge):
-        client.report(a_report(poll=True, held_replicas=holds))
+        client.report(make_report(poll=True, held_replicas=holds))
 
 
 def test_ipv6_addresses_are_understood():

@@ -23,8 +23,8 @@ from accord.rpc.workers import TIMER_FIRED, WorkerPool
 from accord.tls.authority import CertificateAuthority, serial_of
 from tests.integration.rpc.test_tls import TlsJudicator
 from tests.support.clock import FakeClock
-from tests.support.judicator_helpers import FakeExecutor, a_task_request
-from tests.support.rpc_helpers import TIMEOUT_SECONDS, a_report, frame, is_closed, receive
+from tests.support.judicator_helpers import FakeExecutor, make_task_request
+from tests.support.rpc_helpers import TIMEOUT_SECONDS, frame, is_closed, make_report, receive
 from tests.support.tls_credentials import issue_credentials
 from tests.support.wire import METHODS
 
@@ -35,10 +35,10 @@ LONG_WAIT_SECONDS = 50.0
 class ParkingHarness:
     """A judicator that parks every poll, and executors that call it over raw connections."""
 
-    def __init__(self, folder: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = FakeClock()
         self.served = TlsJudicator(
-            folder, CertificateAuthority.generate(SystemClock().now()), self.clock
+            directory, CertificateAuthority.generate(SystemClock().now()), self.clock
         )
         self.service = self.served.service
         self.serials: dict[str, str] = {}
@@ -58,8 +58,8 @@ class ParkingHarness:
         stack.callback(self.service.stop)
 
     def _spy_on(self, call: Callable[..., Any], record: Callable[..., None]) -> Callable[..., Any]:
-        def noted(poll: long_poll.LongPoll, *more: Any) -> Any:
-            result = call(poll, *more)
+        def noted(poll: long_poll.LongPoll, *extra: Any) -> Any:
+            result = call(poll, *extra)
             with self._changed:
                 record(poll, result)
                 self._changed.notify_all()
@@ -82,7 +82,9 @@ class ParkingHarness:
         if name not in self._machines:
             self._machines[name] = FakeExecutor(self.service, name)
             self._machines[name].hello()
-        credentials = issue_credentials(self.served.authority, self.served.folder, "executor", name)
+        credentials = issue_credentials(
+            self.served.authority, self.served.directory, "executor", name
+        )
         self.serials[name] = serial_of(credentials.node_pem.read_bytes())
         return self._stack.enter_context(
             tls_dialer(credentials.client_context).open(self.served.server.address, TIMEOUT_SECONDS)
@@ -95,7 +97,9 @@ class ParkingHarness:
         sock = on or self.connect(name)
         self._sequence += 1
         registration = self._machines[name].info.registration
-        poll = a_report(name, registration, poll=True, vacant=1, wait=wait, sequence=self._sequence)
+        poll = make_report(
+            name, registration, poll=True, vacant=1, wait=wait, sequence=self._sequence
+        )
         sock.sendall(frame(METHODS["report"].encode_request(1, [poll])))
         with self._changed:
             assert self._changed.wait_for(lambda: self._sequence in self._parked, TIMEOUT_SECONDS)
@@ -117,7 +121,7 @@ def test_parked_polls_have_no_thread_and_each_gets_work(parking_harness: Parking
     before = threading.active_count()
     socks = [parking_harness.park(f"e{number}") for number in range(40)]
     assert threading.active_count() < before + 20
-    tasks = parking_harness.service.add([a_task_request() for _ in socks])
+    tasks = parking_harness.service.add([make_task_request() for _ in socks])
     assert {read_response(sock).assign[0].task.id for sock in socks} == {task.id for task in tasks}
 
 
@@ -128,7 +132,7 @@ def test_parked_poll_times_out_and_connection_stays_usable(parking_harness: Park
         parking_harness.clock.advance(1.0)
         assert read_response(sock).assign == ()
     parking_harness.park("e1", on=sock)
-    parking_harness.service.add([a_task_request()])
+    parking_harness.service.add([make_task_request()])
     assert read_response(sock).assign
     for _ in range(50):
         sock.sendall(frame(METHODS["ping"].encode_request(2, [])))
@@ -140,14 +144,14 @@ def test_time_spent_unread_counts_as_hold_time(parking_harness: ParkingHarness) 
     parking_harness.connect("e1")
     parking = PollParking(None)
     parking.unread_seconds = 0.25
-    poll = ParkablePoll(**asdict(a_report(poll=True, wait=0.25)), parking=parking)
+    poll = ParkablePoll(**asdict(make_report(poll=True, wait=0.25)), parking=parking)
     assert parking_harness.service.report(poll).held_seconds == 0.25
 
 
 def test_pipelined_call_is_served_after_the_parked_poll(parking_harness: ParkingHarness) -> None:
     sock = parking_harness.park("e1")
     sock.sendall(frame(METHODS["ping"].encode_request(2, [])))
-    parking_harness.service.add([a_task_request()])
+    parking_harness.service.add([make_task_request()])
     assert read_response(sock).assign
     assert METHODS["ping"].decode_response(receive(sock), 2).name
 
@@ -165,14 +169,14 @@ def test_disconnected_executor_gets_no_work(parking_harness: ParkingHarness) -> 
     first.close()
     parking_harness.wait_until_left("e1")
     assert parking_harness.service.context.sessions.disconnected_executors() == [ExecutorName("e1")]
-    parking_harness.service.add([a_task_request()])
+    parking_harness.service.add([make_task_request()])
     assert read_response(second).assign
 
 
 def test_work_skips_an_executor_revoked_while_parked(parking_harness: ParkingHarness) -> None:
     first, second = parking_harness.park("e1"), parking_harness.park("e2")
     parking_harness.served.revoked.add(parking_harness.serials["e1"])
-    parking_harness.service.add([a_task_request()])
+    parking_harness.service.add([make_task_request()])
     with pytest.raises(RemoteError) as raised:
         read_response(first)
     assert isinstance(raised.value.error, Forbidden)

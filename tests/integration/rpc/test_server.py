@@ -21,9 +21,9 @@ from tests.support.rpc_helpers import (
     PING_RESPONSE,
     TIMEOUT_SECONDS,
     ScriptedHandler,
-    a_report,
     frame,
     is_closed,
+    make_report,
     raw_connection,
     receive,
     remote_client,
@@ -39,7 +39,7 @@ HEAD = write("report", CALL, 1, THRIFT_MODULE.Judicator.report_args())[:-1]
 """A report's message up to its arguments."""
 
 
-def a_list(kind: int, count: int, elements: bytes) -> bytes:
+def encode_list(kind: int, count: int, elements: bytes) -> bytes:
     """A frame with a report that holds a list in a field of that number."""
     data = HEAD + b"\x0c\0\x01" + b"\x0f\0\x09" + struct.pack("!bi", kind, count) + elements
     return frame(data)
@@ -80,7 +80,7 @@ def test_client_that_does_not_read_its_response_is_dropped():
     service = ScriptedHandler(explain=lambda id_: "x" * 7_000_000)
     with serving(service, frame_timeout=1.0) as server, raw_connection(server.address) as sock:
         # The service is notified only of connections that have sent a report.
-        sock.sendall(frame(METHODS["report"].encode_request(1, [a_report()])))
+        sock.sendall(frame(METHODS["report"].encode_request(1, [make_report()])))
         receive(sock)
         sock.sendall(frame(METHODS["explain"].encode_request(2, [ID])))
         service.wait_for(lambda: "closed" in [kind for kind, *_ in service.connections])
@@ -117,7 +117,7 @@ def test_client_may_idle_after_its_first_call():
         frame(bytes(range(256)) * 100),
         frame(HEAD + b"\x0c\0\x63" * 20_000),
         frame(b"\x80\x01\x00\x01" + struct.pack("!i", 900_000_000) + b"ping"),
-        a_list(12, 60_000, b""),
+        encode_list(12, 60_000, b""),
         frame(HEAD + b"\x0f\0\x63" + b"\x0f\0\0\0\x01" * 1_468_000),
     ],
     ids=[
@@ -140,7 +140,7 @@ def test_malformed_message_is_dropped_and_others_are_served(data):
 @pytest.mark.parametrize("kind", [2, 11, 12, 13, 15])
 def test_millions_of_empty_elements_are_rejected_and_connection_survives(kind):
     with serving() as server, raw_connection(server.address) as sock:
-        sock.sendall(a_list(kind, 4_000_000, b"\0" * 4_000_000))
+        sock.sendall(encode_list(kind, 4_000_000, b"\0" * 4_000_000))
         with pytest.raises(RemoteError) as raised:
             METHODS["report"].decode_response(receive(sock), 1)
         assert isinstance(raised.value.error, TooLarge)
@@ -251,7 +251,7 @@ def test_two_hundred_long_polls_block_nobody_and_all_return():
     with serving(service) as server, contextlib.ExitStack() as stack:
         socks = [stack.enter_context(raw_connection(server.address)) for _ in range(200)]
         for number, sock in enumerate(socks):
-            report = a_report(f"e{number}", poll=True, wait=5.0, sequence=number)
+            report = make_report(f"e{number}", poll=True, wait=5.0, sequence=number)
             sock.sendall(frame(METHODS["report"].encode_request(number, [report])))
         service.wait_for(lambda: len(service.reports) == 200)
         with remote_client(server.address, response_timeout=TIMEOUT_SECONDS) as client:
@@ -288,8 +288,8 @@ def test_service_is_notified_when_a_reporting_connection_opens_and_closes():
     with serving(service) as server:
         with remote_client(server.address) as client:
             client.ping()
-            client.report(a_report())
-            client.report(a_report(sequence=2))
+            client.report(make_report())
+            client.report(make_report(sequence=2))
             assert service.connections == [("opened", "e1", "s1", "push")]
         service.wait_for(lambda: len(service.connections) == 2)
         assert service.connections[1] == ("closed", "e1", "s1", "push")
@@ -298,8 +298,8 @@ def test_service_is_notified_when_a_reporting_connection_opens_and_closes():
 def test_service_is_notified_when_a_connection_changes_registration():
     service = ScriptedHandler()
     with serving(service) as server, remote_client(server.address) as client:
-        client.report(a_report(poll=True))
-        client.report(a_report(poll=True, registration="s2"))
+        client.report(make_report(poll=True))
+        client.report(make_report(poll=True, registration="s2"))
         assert service.connections == [
             ("opened", "e1", "s1", "poll"),
             ("closed", "e1", "s1", "poll"),
@@ -310,7 +310,7 @@ def test_service_is_notified_when_a_connection_changes_registration():
 def test_disconnect_during_a_long_poll_is_detected():
     service = ScriptedHandler()
     with serving(service) as server, raw_connection(server.address) as sock:
-        report = a_report(poll=True, wait=30.0)
+        report = make_report(poll=True, wait=30.0)
         sock.sendall(frame(METHODS["report"].encode_request(1, [report])))
         service.wait_for(lambda: bool(service.reports))
         sock.close()
@@ -322,7 +322,7 @@ def test_disconnect_during_a_long_poll_is_detected():
 def test_reset_during_a_long_poll_is_detected():
     service = ScriptedHandler()
     with serving(service) as server, raw_connection(server.address) as sock:
-        report = a_report(poll=True, wait=30.0)
+        report = make_report(poll=True, wait=30.0)
         sock.sendall(frame(METHODS["report"].encode_request(1, [report])))
         service.wait_for(lambda: bool(service.reports))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -356,7 +356,7 @@ def test_stop_is_idempotent_frees_the_port_and_closes_connections():
 def test_call_in_flight_completes_before_stop():
     service = ScriptedHandler()
     with serving(service) as server, raw_connection(server.address) as sock:
-        sock.sendall(frame(METHODS["report"].encode_request(1, [a_report(poll=True, wait=9.0)])))
+        sock.sendall(frame(METHODS["report"].encode_request(1, [make_report(poll=True, wait=9.0)])))
         service.wait_for(lambda: bool(service.reports))
         stopping = threading.Thread(target=server.stop)
         stopping.start()
@@ -373,7 +373,7 @@ def test_call_in_flight_completes_before_stop():
 def test_stuck_call_does_not_block_stop():
     service = ScriptedHandler()
     with serving(service) as server, raw_connection(server.address) as sock:
-        sock.sendall(frame(METHODS["report"].encode_request(1, [a_report(poll=True, wait=9.0)])))
+        sock.sendall(frame(METHODS["report"].encode_request(1, [make_report(poll=True, wait=9.0)])))
         service.wait_for(lambda: bool(service.reports))
         server.stop(grace=0.1)
         assert is_closed(sock)

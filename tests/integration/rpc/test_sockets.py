@@ -12,16 +12,19 @@ from accord.core.model.errors import Unavailable
 from tests.support.rpc_helpers import (
     PING_RESPONSE,
     ScriptedHandler,
-    a_report,
+    make_report,
     remote_client,
     serving,
 )
 
 
 def test_socket_path_may_be_as_long_as_a_file_path(tmp_path: Path) -> None:
-    folder = tmp_path / ("a" * 200) / ("b" * 200)
-    folder.mkdir(parents=True)
-    with serving(address=str(folder / "socket")) as server, remote_client(server.address) as client:
+    directory = tmp_path / ("a" * 200) / ("b" * 200)
+    directory.mkdir(parents=True)
+    with (
+        serving(address=str(directory / "socket")) as server,
+        remote_client(server.address) as client,
+    ):
         assert client.ping() == PING_RESPONSE
 
 
@@ -44,7 +47,7 @@ def test_disconnect_during_a_long_poll_is_detected(tmp_path: Path) -> None:
 
         def poll() -> None:
             with contextlib.suppress(Unavailable):
-                client.report(a_report(poll=True, wait=30.0))
+                client.report(make_report(poll=True, wait=30.0))
 
         polling = threading.Thread(target=poll)
         polling.start()

@@ -29,16 +29,16 @@ from accord.tls.authority import CertificateAuthority, serial_of
 from accord.tls.credentials import Credentials, unverified_client_context
 from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_helpers import FakeExecutor, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_task_request
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
 from tests.support.rpc_helpers import (
     TIMEOUT_SECONDS,
     ScriptedHandler,
-    a_report,
     frame,
     is_closed,
+    make_report,
     raw_connection,
     receive,
     remote_client,
@@ -57,14 +57,14 @@ def authority() -> CertificateAuthority:
 class TlsJudicator:
     """A judicator over TLS."""
 
-    def __init__(self, folder: Path, authority: CertificateAuthority, clock: FakeClock) -> None:
+    def __init__(self, directory: Path, authority: CertificateAuthority, clock: FakeClock) -> None:
         self.authority = authority
-        self.folder = folder
+        self.directory = directory
         self.revoked: set[str] = set()
         self.time = OffsetClock()
         self.store, self.blobs = MemoryStore(clock), MemoryBlobs(clock)
         self.service = self.new_service(clock)
-        self.credentials = issue_credentials(authority, folder, "judicator")
+        self.credentials = issue_credentials(authority, directory, "judicator")
         permits = Authorizer(self.service.served.channel, self.store, lambda: self.revoked)
         self.server = RpcServer(
             self.service.served,
@@ -82,13 +82,13 @@ class TlsJudicator:
             ids=FakeIds(),
             signer=StoreSigner(self.store),
             apps=judicator_apps(),
-            spool=self.folder / "uploads",
+            spool=self.directory / "uploads",
         )
 
     @contextmanager
     def node(self, role: str, name: str = "") -> Iterator[RemoteJudicator]:
         """Connect as a node with a certificate for this role."""
-        credentials = issue_credentials(self.authority, self.folder, role, name)
+        credentials = issue_credentials(self.authority, self.directory, role, name)
         with remote_client(
             self.server.address, dial=tls_dialer(credentials.client_context)
         ) as client:
@@ -147,16 +147,19 @@ def test_silent_connections_block_nobody(served: TlsJudicator) -> None:
 
 
 @pytest.mark.parametrize(
-    ("made", "told"),
+    ("issued_offset", "message"),
     [(-2 * DAY_SECONDS, "has expired"), (2 * DAY_SECONDS, "not valid yet")],
 )
 def test_clock_skew_is_distinguished_from_an_untrusted_certificate(
-    served: TlsJudicator, tmp_path: Path, made: float, told: str
+    served: TlsJudicator, tmp_path: Path, issued_offset: float, message: str
 ) -> None:
-    now = SystemClock().now() + made
+    now = SystemClock().now() + issued_offset
     off = issue_credentials(served.authority, tmp_path, "judicator", "off", now)
     served.credentials.install({served.credentials.node_pem: off.node_pem.read_bytes()})
-    with served.node("executor", "e1") as client, pytest.raises(Unavailable, match=told) as raised:
+    with (
+        served.node("executor", "e1") as client,
+        pytest.raises(Unavailable, match=message) as raised,
+    ):
         client.ping()
     assert "Check the clocks" in raised.value.message
 
@@ -216,14 +219,14 @@ def test_a_new_certificate_is_used_from_the_next_connection_on(served: TlsJudica
         with served.node("gateway", "g") as client:
             client.ping()
         sock = tls_dialer(
-            issue_credentials(served.authority, served.folder, "gateway").client_context
+            issue_credentials(served.authority, served.directory, "gateway").client_context
         ).open(served.server.address, TIMEOUT_SECONDS)
         with sock:
             return int(sock.getpeercert()["serialNumber"], 16)  # type: ignore[attr-defined]  # TLS
 
     before = server_serial()
     assert server_serial() == before
-    new = issue_credentials(served.authority, served.folder / "new", "judicator")
+    new = issue_credentials(served.authority, served.directory / "new", "judicator")
     served.credentials.install({served.credentials.node_pem: new.node_pem.read_bytes()})
     assert server_serial() == int(serial_of(new.node_pem.read_bytes()), 16) != before
 
@@ -241,13 +244,13 @@ def test_certificate_expiry_closes_its_connections(
 def test_renewed_node_is_unaffected_when_its_old_certificate_expires(
     served: TlsJudicator,
 ) -> None:
-    credentials = issue_credentials(served.authority, served.folder, "gateway")
+    credentials = issue_credentials(served.authority, served.directory, "gateway")
     dial = tls_dialer(credentials.client_context, lambda: credentials.version)
     with remote_client(served.server.address, dial=dial) as client:
         client.ping()
-        issue_credentials(served.authority, served.folder, "gateway", lifetime=9 * DAY_SECONDS)
+        issue_credentials(served.authority, served.directory, "gateway", lifetime=9 * DAY_SECONDS)
         served.time.ahead = 2 * DAY_SECONDS
-        assert client.add([a_task_request()])
+        assert client.add([make_task_request()])
 
 
 @pytest.mark.parametrize(("first", "calls"), [(2.0, 1), (3 * TIMEOUT_SECONDS, MAX_ANONYMOUS_CALLS)])
@@ -273,7 +276,7 @@ def test_client_without_certificate_cannot_keep_a_connection(
 
 
 def test_executor_can_report_only_for_itself(served: TlsJudicator) -> None:
-    task = served.service.add([a_task_request()])[0]
+    task = served.service.add([make_task_request()])[0]
     with served.node("executor", "e1") as first, served.node("executor", "e2") as second:
         honest, forger = FakeExecutor(first, "e1", "s1"), FakeExecutor(second, "e1", "s1")
         honest.hello()
@@ -286,7 +289,7 @@ def test_executor_can_report_only_for_itself(served: TlsJudicator) -> None:
 
 
 def test_executor_cannot_update_another_executors_replica(served: TlsJudicator) -> None:
-    task = served.service.add([a_task_request()])[0]
+    task = served.service.add([make_task_request()])[0]
     with served.node("executor", "e1") as first, served.node("executor", "e2") as second:
         honest, liar = FakeExecutor(first, "e1", "s1"), FakeExecutor(second, "e2", "s2")
         honest.hello()
@@ -316,7 +319,7 @@ def test_a_forged_report_does_not_count_as_the_executor_s_connection(
             with remote_client(
                 server.address, dial=tls_dialer(credentials.client_context)
             ) as client:
-                client.report(a_report("e1"))
+                client.report(make_report("e1"))
         service.wait_for(lambda: len(service.connections) == 2)
         assert [c[0] for c in service.connections] == ["opened", "closed"]  # of e1's own alone
     finally:
@@ -331,7 +334,7 @@ def test_executor_reads_only_blobs_of_its_assignments(served: TlsJudicator) -> N
 
     inputs = [put(word * 20_000) for word in (b"one", b"two")]
     for blob in inputs:
-        served.service.add([a_task_request(source=Source(files={"a": blob}))])
+        served.service.add([make_task_request(source=Source(files={"a": blob}))])
     with served.node("executor", "e1") as first, served.node("executor", "e2") as second:
         machine = FakeExecutor(first, "e1", "s1")
         machine.hello()
@@ -356,7 +359,7 @@ def test_executor_reads_only_blobs_of_its_assignments(served: TlsJudicator) -> N
 
 def test_executor_reads_only_live_input_of_its_own_tasks(served: TlsJudicator) -> None:
     with served.node("executor", "e1") as own, served.node("executor", "e2") as other:
-        (task,) = served.service.add([a_task_request(live_input=True)])
+        (task,) = served.service.add([make_task_request(live_input=True)])
         served.service.write_input(task.id, -1, b"secret", False)
         machine = FakeExecutor(own)
         machine.hello()
@@ -370,7 +373,7 @@ def test_revoked_node_is_rejected_on_an_open_connection(served: TlsJudicator) ->
     with served.node("executor", "e1") as client:
         machine = FakeExecutor(client, "e1", "s1")
         machine.hello()
-        credentials = Credentials(served.folder / "e1")
+        credentials = Credentials(served.directory / "e1")
         served.revoked.add(serial_of(credentials.node_pem.read_bytes()))
         with pytest.raises(Forbidden, match="was revoked"):
             machine.poll(vacant=1)

@@ -15,7 +15,7 @@ from accord.rpc.binary import CALL, EXCEPTION, UNKNOWN_METHOD
 from accord.rpc.codec import THRIFT_MODULE
 from accord.rpc.dispatch import handle_request
 from accord.rpc.tracing import OBSERVE_METHOD, CallObserver, ObservedPool
-from tests.support.builders import a_task_id
+from tests.support.builders import make_task_id
 from tests.support.rpc_helpers import PING_RESPONSE, ScriptedHandler, remote_client, serving
 from tests.support.thrift_library import read, write
 from tests.support.wire import METHODS, parse
@@ -51,7 +51,7 @@ def test_observed_result_and_error_match_a_plain_call():
     ):
         assert client.ping() == PING_RESPONSE
         with pytest.raises(NotFound):
-            client.explain(a_task_id())
+            client.explain(make_task_id())
     ping, explained = calls
     assert (ping.name, ping.address, ping.result) == ("ping", server.address, PING_RESPONSE)
     assert not ping.error

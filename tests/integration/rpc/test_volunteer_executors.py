@@ -25,7 +25,7 @@ from accord.rpc.pool import tls_dialer
 from accord.rpc.server import RpcServer, ServerTls
 from accord.tls.authority import create_authority
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 from tests.support.tls_credentials import issue_credentials
 
 HIDDEN = CasePackRef(
@@ -37,11 +37,11 @@ TWO_OWNER_QUORUM = Redundancy(min_quorum=2, target_replicas=2, distinct="owner",
 class Lab(JudicatorHarness):
     """A judicator's TLS server, and executors that connect to it."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
-        self._folder = folder
-        self._authority = create_authority(folder / "authority", SystemClock().now())
-        own = issue_credentials(self._authority, folder, "judicator")
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self._folder = directory
+        self._authority = create_authority(directory / "authority", SystemClock().now())
+        own = issue_credentials(self._authority, directory, "judicator")
         permits = Authorizer(self.judicator.served.channel, self.store, tuple)
         security = ServerTls(own.server_context, permits.channel_for)
         self.server = RpcServer(
@@ -104,7 +104,7 @@ def test_quorum_needs_two_distinct_owners(
     assert second.poll(vacant=9).assign == ()
     assert lab.status(task) is not Status.SUCCESS
     liar = lab.connect_executor("eve-1", "eve")
-    liar.finish(*liar.take(), end=a_result(b"wrong\n"))
+    liar.finish(*liar.take(), end=make_result(b"wrong\n"))
     assert lab.status(task) is not Status.SUCCESS
     other = lab.connect_executor("bob-1", "bob")
     other.finish(*other.take())
@@ -133,7 +133,7 @@ def private(lab: Lab) -> Task:
 def test_volunteer_cannot_finish_or_update_an_unassigned_task(lab: Lab, private: Task) -> None:
     liar = lab.connect_executor("ada-pi", "ada")
     before = lab.judicator.get(private.id).task
-    ends: list[dict[str, Any]] = [{"end": a_result()}, {"killed": True}, {"started": False}]
+    ends: list[dict[str, Any]] = [{"end": make_result()}, {"killed": True}, {"started": False}]
     for registration in ("s1", "other"):
         replica_key: dict[str, Any] = {
             "task": private.id,
@@ -202,7 +202,7 @@ def test_volunteer_cannot_fill_the_disk(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"execute": a_step(env={"KEY": Secret(secret="hunter2")})}, "cannot have secrets"),
+        ({"execute": make_step(env={"KEY": Secret(secret="hunter2")})}, "cannot have secrets"),
         (
             {
                 "case_pack": CasePackRef(
@@ -223,7 +223,7 @@ def test_public_task_rejects_secrets_hidden_cases_and_weak_quorum(
 ) -> None:
     with pytest.raises((Invalid, AccordError), match=message):
         lab.judicator.add(
-            [a_task_request(public=True, **{"redundancy": TWO_OWNER_QUORUM, **changes})]
+            [make_task_request(public=True, **{"redundancy": TWO_OWNER_QUORUM, **changes})]
         )
 
 
@@ -251,7 +251,7 @@ def test_volunteer_executor_count_and_info_size_are_limited(
 
 def test_volunteer_result_may_reference_only_its_own_uploads(lab: Lab) -> None:
     data = b"of somebody else" * 999
-    end = a_result(execute=StepResult(exit_code=0, stdout=lab.store_blob(data)))
+    end = make_result(execute=StepResult(exit_code=0, stdout=lab.store_blob(data)))
     lab.add_public_task(user=UserName("eve"))
     guessing, honest = lab.connect_executor("eve-1", "eve"), lab.connect_executor("bob-1", "bob")
     guessing.finish(*guessing.take(), end=end)

@@ -27,7 +27,7 @@ NAMES = (
     b"", b"/", b"a\\b", b"..\\x", b"a\0b", b"\xff\xfe", "ä".encode(), b"x" * 256, b"y" * 4096,
     b"d/" * 40 + b"x", b"..../x", b"a ", b"-rf", b"con", b"\n",
 )  # fmt: skip
-"""``way`` and ``file`` are links that a program has planted, to a folder and a file outside."""
+"""``way`` and ``file`` are links that a program has planted, to a directory and a file outside."""
 MODES = (0, 0o100644, 0o100755, 0o106777, 0o040755, 0o120777, 0o020666, 0o010644, 0o140644)
 FLAGS = (0, 0x800, 0x1, 0x8, 0x40, 0x2000, 0xFFFF)
 
@@ -147,8 +147,10 @@ class _ArchiveFuzzer:
     def corrupt(self, raw: bytes) -> bytes:
         """Occasionally truncate the archive, or change, insert or delete bytes."""
         for _ in range(self.chance.randrange(4) if self.chance.random() < self.rate else 0):
-            at, more = self.chance.randrange(len(raw) + 1), self.chance.randrange(40)
-            raw = raw[:at] + self.chance.randbytes(self.chance.choice((0, 1, more))) + raw[at + 1 :]
+            at, extra = self.chance.randrange(len(raw) + 1), self.chance.randrange(40)
+            raw = (
+                raw[:at] + self.chance.randbytes(self.chance.choice((0, 1, extra))) + raw[at + 1 :]
+            )
         return raw if self.chance.random() >= self.rate / 4 else raw[: -self.chance.randrange(60)]
 
 

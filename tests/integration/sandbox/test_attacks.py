@@ -86,12 +86,12 @@ def provider(request):
 
 
 @pytest.fixture(autouse=True)
-def _only_what_is_so(request):
+def _skip_unsupported(request):
     levels = getattr(request.node, "callspec", None)
     if levels is not None and levels.params.get("provider") == "landlock":
-        why = SKIP_UNDER_LANDLOCK.get(request.node.originalname)
-        if why is not None:
-            pytest.skip(why)
+        reason = SKIP_UNDER_LANDLOCK.get(request.node.originalname)
+        if reason is not None:
+            pytest.skip(reason)
 
 
 @pytest.fixture
@@ -133,7 +133,7 @@ shipping_source = code_bundle.read_source
 
 
 @pytest.mark.parametrize(
-    ("module", "name", "broken", "found"),
+    ("module", "name", "broken", "detected_by"),
     [
         (
             mounts,
@@ -153,14 +153,14 @@ shipping_source = code_bundle.read_source
     ],
     ids=["network", "filter", "init", "files", "processes"],
 )
-def test_leaky_sandbox_fails_the_self_test(module, name, broken, found, monkeypatch):
+def test_leaky_sandbox_fails_the_self_test(module, name, broken, detected_by, monkeypatch):
     monkeypatch.setattr(module, name, broken)
     monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")
     provider = make_provider()
     try:
         with pytest.raises(SandboxError, match="not safe") as raised:
             provider.open(0, MIB)
-        for attack in found:
+        for attack in detected_by:
             assert attack in raised.value.message
     finally:
         provider.close()

@@ -57,10 +57,10 @@ def no_user_namespaces(monkeypatch):
     """A machine like Ubuntu 24.04, or a container."""
     start = BwrapLauncher.start
 
-    def refused(self, *arguments, **more):
+    def refused(self, *arguments, **extra):
         if self.features.user_namespace:
             raise SandboxError("setting up uid map: Permission denied")
-        return start(self, *arguments, **more)
+        return start(self, *arguments, **extra)
 
     monkeypatch.setattr(BwrapLauncher, "start", refused)
 
@@ -205,7 +205,7 @@ def test_sandboxes_die_with_a_killed_executor(scratch):
 def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
     rules = landlock._access_rules
     monkeypatch.setattr(
-        landlock, "_access_rules", lambda *a, **more: [*rules(*a, **more), "write:/"]
+        landlock, "_access_rules", lambda *a, **extra: [*rules(*a, **extra), "write:/"]
     )
     provider = make_provider(backend="landlock")
     try:
@@ -355,9 +355,9 @@ def test_accounting_advice_includes_the_command(machine, command):
 def test_doctor_diagnoses_ubuntu_userns_restriction(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
     monkeypatch.setattr("accord.sandbox.diagnose.inspect_host", lambda: UBUNTU)
-    findings = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    text = "\n".join(f"{finding.topic} {finding.detail} {finding.remedy}" for finding in findings)
-    assert all(finding.ok for finding in findings), text
+    checks = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
+    text = "\n".join(f"{check.topic} {check.detail} {check.remedy}" for check in checks)
+    assert all(check.ok for check in checks), text
     assert "landlock by landlock" in text
     assert "apparmor_restrict_unprivileged_userns=0" in text
 
@@ -368,9 +368,9 @@ def test_doctor_gives_advice_if_no_backend_works(no_user_namespaces, monkeypatch
     monkeypatch.setattr(
         "accord.sandbox.diagnose.inspect_host", lambda: HostFacts(container="Docker")
     )
-    findings = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    assert [finding.topic for finding in findings if not finding.ok] == ["sandbox"]
-    advice = [finding.remedy for finding in findings if finding.topic == "stronger backend"]
+    checks = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
+    assert [check.topic for check in checks if not check.ok] == ["sandbox"]
+    advice = [check.remedy for check in checks if check.topic == "stronger backend"]
     assert any("docker run" in remedy for remedy in advice)
     assert any("landlock" in remedy for remedy in advice)
 

@@ -47,7 +47,7 @@ def provider():
     provider.close()
 
 
-def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
+def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **extra):
     """Run ``python3 main.py``; return its result, stdout and stderr, with memory addresses masked."""
     out, err = bytearray(), bytearray()
     with _readable(stdin) as fd:
@@ -56,22 +56,22 @@ def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **more):
             env=sandbox_env(env),
             limits=LIMITS,
             stdin=fd,
-            **more,
+            **extra,
         )
         ran = sandbox.run(command, out.extend, err.extend, threading.Event())
     streams = [re.sub(r"0x[0-9a-f]+", "0x", text.decode("latin-1")) for text in (out, err)]
     return ran, *streams
 
 
-def run_fresh_and_forked(sandbox, program, *arguments, **more):
+def run_fresh_and_forked(provider, program, *arguments, **extra):
     """Return the outcomes in a fresh interpreter and in a fork, in that order."""
     outcomes = []
     for own in (True, False):
-        box = sandbox.open(0, DISK_BYTES, user="ann")
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
         for name, text in {"main.py": program, "random.py": "x = 6", "helper.py": "y = 7"}.items():
-            box.write(name, [text.encode()])
-        outcomes.append(run_main(box, *arguments, fresh_interpreter=own, **more))
-        box.close()
+            sandbox.write(name, [text.encode()])
+        outcomes.append(run_main(sandbox, *arguments, fresh_interpreter=own, **extra))
+        sandbox.close()
     return outcomes
 
 
@@ -87,22 +87,22 @@ def test_numpy_startup_variables_force_a_fresh_interpreter(provider):
     assert [output[1] for output in outcomes] == ["0\n", "0\n"]
 
 
-@pytest.mark.parametrize("what", PROGRAMS)
-def test_forked_program_behaves_the_same(what, provider):
-    arguments = ("a", "ü b") if what != "command line" else ()
-    fresh, forked = run_fresh_and_forked(provider, PROGRAMS[what], *arguments)
+@pytest.mark.parametrize("scenario", PROGRAMS)
+def test_forked_program_behaves_the_same(scenario, provider):
+    arguments = ("a", "ü b") if scenario != "command line" else ()
+    fresh, forked = run_fresh_and_forked(provider, PROGRAMS[scenario], *arguments)
     assert forked[1:] == fresh[1:]
     assert (forked[0].exit_code, forked[0].signal) == (fresh[0].exit_code, fresh[0].signal)
     assert fresh[1] or fresh[2] or fresh[0].exit_code, "it shows nothing"
 
 
-@pytest.mark.parametrize("what", [what for what in PROGRAMS if what != "modules"])
-def test_forked_program_behaves_the_same_with_a_preloaded_module(what, provider):
+@pytest.mark.parametrize("scenario", [scenario for scenario in PROGRAMS if scenario != "modules"])
+def test_forked_program_behaves_the_same_with_a_preloaded_module(scenario, provider):
     """The module imports threading and random, like numpy, which may not be installed."""
     outcomes = []
     for own in (True, False):
         sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
-        sandbox.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[what]}".encode()])
+        sandbox.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[scenario]}".encode()])
         ran, *output = run_main(sandbox, fresh_interpreter=own)
         sandbox.close()
         outcomes.append((ran.exit_code, ran.signal, *output))
@@ -275,13 +275,15 @@ def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
     usual = LinuxSandbox.run
     test = SelfTest(provider._spawner, provider.python, provider._uid_for_slot(0))
     first = "from __future__ import annotations\n"
-    where = "assert 'ACCORD_LINE' in open('/proc/self/environ').read()\n"
-    source = test._source.replace(first, first + where).encode()
+    probe = "assert 'ACCORD_LINE' in open('/proc/self/environ').read()\n"
+    source = test._source.replace(first, first + probe).encode()
 
-    def as_fork(sandbox, command, *more):
+    def as_fork(sandbox, command, *extra):
         sandbox.write("main.py", [source])
         argv = ("python3", "main.py", *command.argv[4:])
-        return usual(sandbox, msgspec.structs.replace(command, argv=argv, env=sandbox_env()), *more)
+        return usual(
+            sandbox, msgspec.structs.replace(command, argv=argv, env=sandbox_env()), *extra
+        )
 
     monkeypatch.setattr(LinuxSandbox, "run", as_fork)
     with open_sandbox(provider) as sandbox:

@@ -48,15 +48,15 @@ class UnpackTarget:
     def unpack(self, raw: bytes, caps: UnpackLimits = CAPS) -> str:
         """Return the reason for rejection, or an empty string on success."""
         fd = os.memfd_create("archive")
-        folder = os.open(self.into, os.O_RDONLY)
+        directory = os.open(self.into, os.O_RDONLY)
         try:
             os.write(fd, raw)
-            unzip.unpack(fd, SafeDirectory(folder), caps)
+            unzip.unpack(fd, SafeDirectory(directory), caps)
         except BadArchive as error:
             return str(error)
         finally:
             os.close(fd)
-            os.close(folder)
+            os.close(directory)
         return ""
 
     def check(self, caps: UnpackLimits = CAPS) -> None:

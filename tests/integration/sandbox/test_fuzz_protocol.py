@@ -46,7 +46,7 @@ WORDS = (
 )  # fmt: skip
 
 
-def a_frame(rng: Random) -> tuple[bytes, ...]:
+def random_frame(rng: Random) -> tuple[bytes, ...]:
     """Return protocol words in random order."""
     return tuple(rng.choice(WORDS) for _ in range(rng.randrange(7)))
 
@@ -59,7 +59,7 @@ def send_fuzzed(
     """
     kind = rng.randrange(12)
     if kind == 0:
-        end.send(*a_frame(rng), fds=rng.sample(fds, rng.randrange(len(fds) + 1)))
+        end.send(*random_frame(rng), fds=rng.sample(fds, rng.randrange(len(fds) + 1)))
     elif kind == 1:
         end.socket.sendall(rng.randbytes(rng.randrange(1, 40)))
     elif kind == 2:
@@ -86,12 +86,14 @@ def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
 class Descriptors:
     """Descriptors of every type, for an init that sends unexpected ones."""
 
-    def __init__(self, folder: Path) -> None:
-        (folder / "file").write_bytes(b"x")
-        os.mkfifo(folder / "fifo")
+    def __init__(self, directory: Path) -> None:
+        (directory / "file").write_bytes(b"x")
+        os.mkfifo(directory / "fifo")
         self.pair = socket.socketpair()
-        opened = [os.open(path, os.O_RDONLY) for path in (folder / "file", folder, "/dev/zero")]
-        fifo = os.open(folder / "fifo", os.O_RDONLY | os.O_NONBLOCK)
+        opened = [
+            os.open(path, os.O_RDONLY) for path in (directory / "file", directory, "/dev/zero")
+        ]
+        fifo = os.open(directory / "fifo", os.O_RDONLY | os.O_NONBLOCK)
         self.own = [*opened, fifo, os.eventfd(0)]
         self.all = (*self.own, *(end.fileno() for end in self.pair))
 
@@ -160,7 +162,7 @@ def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
         thread = threading.Thread(target=serve_fuzzed_responses, args=(seed, liar, descriptors.all))
         thread.start()
         try:
-            for operation in sandbox_operations(liar.box):
+            for operation in sandbox_operations(liar.sandbox):
                 try:
                     msgspec.msgpack.encode(operation())  # the result must be serializable
                     counts["well"] += 1
@@ -204,7 +206,7 @@ def test_endless_file_list_does_not_exhaust_memory():
     thread = threading.Thread(target=lie)
     thread.start()
     with pytest.raises(SandboxError, match="file list is too long"):
-        list(liar.box.collect(["*"], 10, 1000))
+        list(liar.sandbox.collect(["*"], 10, 1000))
     liar.close()
     thread.join(HANG_TIMEOUT_SECONDS)
 
@@ -225,7 +227,7 @@ def test_trickled_response_times_out(monkeypatch):
     thread = threading.Thread(target=lie)
     thread.start()
     with pytest.raises(SandboxError, match="too slowly"):
-        list(liar.box.collect(["*"], 10, 1000))
+        list(liar.sandbox.collect(["*"], 10, 1000))
     stop.set()
     liar.close()
     thread.join(HANG_TIMEOUT_SECONDS)
@@ -245,7 +247,7 @@ def test_extra_pipe_is_not_mistaken_for_the_requested_file(tmp_path):
 
     thread = threading.Thread(target=lie)
     thread.start()
-    assert list(liar.box.collect(["*"], 10, 1000)) == ["a"]
+    assert list(liar.sandbox.collect(["*"], 10, 1000)) == ["a"]
     thread.join(HANG_TIMEOUT_SECONDS)
     liar.close()
     for fd in (file, reading, writing):
@@ -262,27 +264,27 @@ def provider() -> Iterator[LinuxSandboxProvider]:
     provider.close()
 
 
-def fuzz_host(seeds: range, sandbox: LinuxSandboxProvider) -> None:
+def fuzz_host(seeds: range, provider: LinuxSandboxProvider) -> None:
     """Send random frames to a real init. It must respond or exit, its sandbox must close, and the next
     sandbox must work.
     """
     for seed in seeds:
         rng = Random(seed)
-        with open_sandbox(sandbox) as box:
-            assert isinstance(box, LinuxSandbox)
-            end = box._running.started.connection
+        with open_sandbox(provider) as sandbox:
+            assert isinstance(sandbox, LinuxSandbox)
+            end = sandbox._running.started.connection
             end.socket.settimeout(0.02)
             with Path("/dev/null").open("rb") as null:
                 try:
                     for _ in range(rng.randrange(1, 12)):
-                        send_fuzzed(rng, end, *a_frame(rng), fds=(null.fileno(),) * 3)
+                        send_fuzzed(rng, end, *random_frame(rng), fds=(null.fileno(),) * 3)
                         end.recv().close()
                 except (ConnectionBroken, OSError):
                     pass
             start = time.monotonic()  # noqa: TID251
         assert time.monotonic() - start < HANG_TIMEOUT_SECONDS, seed  # noqa: TID251
-    with open_sandbox(sandbox) as box:
-        assert bash(box, "echo well").out == b"well\n"
+    with open_sandbox(provider) as sandbox:
+        assert bash(sandbox, "echo well").out == b"well\n"
 
 
 def test_init_responds_or_exits_on_garbage(provider):
@@ -348,10 +350,10 @@ STREAM_ABUSES = {
 }
 
 
-@pytest.mark.parametrize("what", STREAM_ABUSES)
-def test_abusing_standard_streams_does_not_break_the_sandbox(what, provider):
+@pytest.mark.parametrize("scenario", STREAM_ABUSES)
+def test_abusing_standard_streams_does_not_break_the_sandbox(scenario, provider):
     with open_sandbox(provider) as sandbox:
-        ran = bash(sandbox, STREAM_ABUSES[what], stdin=b"input\n" * 1000).ran
+        ran = bash(sandbox, STREAM_ABUSES[scenario], stdin=b"input\n" * 1000).ran
         assert (ran.exit_code, ran.limit) == (0, None)
         assert bash(sandbox, "echo well").out == b"well\n"
 
@@ -360,7 +362,7 @@ def test_abusing_standard_streams_does_not_break_the_sandbox(what, provider):
 
 
 @pytest.fixture(scope="module")
-def by_fork() -> Iterator[LinuxSandboxProvider]:
+def forking_provider() -> Iterator[LinuxSandboxProvider]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bwrap, "open_native_library", lambda: None)
         provider = LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID + 10)
@@ -368,18 +370,18 @@ def by_fork() -> Iterator[LinuxSandboxProvider]:
     provider.close()
 
 
-def a_word(rng: Random) -> str:
+def random_word(rng: Random) -> str:
     """Return any bytes except NUL, including invalid UTF-8."""
     data = bytes(rng.randrange(1, 256) for _ in range(rng.choice((0, 1, 5, 300))))
     return os.fsdecode(data)
 
 
-def a_command(rng: Random) -> tuple[list[str], dict[str, str]]:
+def random_command(rng: Random) -> tuple[list[str], dict[str, str]]:
     """It prints its own arguments and environment, unless it cannot be started."""
     program = rng.choice(("cat", "/bin/cat", "./cat", "/", "/etc", "nowhere/cat", "c" * 300))
-    words = [a_word(rng) for _ in range(rng.choice((0, 1, 3, 200)))]
-    names = {a_word(rng).replace("=", "") for _ in range(rng.choice((0, 1, 50)))} - {""}
-    env = {name: a_word(rng) for name in names}
+    words = [random_word(rng) for _ in range(rng.choice((0, 1, 3, 200)))]
+    names = {random_word(rng).replace("=", "") for _ in range(rng.choice((0, 1, 50)))} - {""}
+    env = {name: random_word(rng) for name in names}
     path = rng.choice((PATH, "", ":", "/nowhere:/usr/bin", "x" * 5000 + ":/bin", None))
     if path is not None:
         env["PATH"] = path
@@ -387,13 +389,13 @@ def a_command(rng: Random) -> tuple[list[str], dict[str, str]]:
     return [program, "--", "/proc/self/cmdline", "/proc/self/environ", *words], env
 
 
-def test_native_and_fork_launchers_start_commands_identically(provider, by_fork):
+def test_native_and_fork_launchers_start_commands_identically(provider, forking_provider):
     if shutil.which("cc") is None:
         skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     rng = Random(1)
-    with open_sandbox(provider) as one, open_sandbox(by_fork) as other:
+    with open_sandbox(provider) as one, open_sandbox(forking_provider) as other:
         for _ in range(50):
-            argv, env = a_command(rng)
+            argv, env = random_command(rng)
             first, second = (execute(sandbox, *argv, env=env) for sandbox in (one, other))
             assert first.out == second.out, (argv, env)
             assert (first.ran.exit_code, first.err) == (second.ran.exit_code, second.err), argv
@@ -412,12 +414,14 @@ FAKE_BWRAP_SCRIPTS = {
 }
 
 
-@pytest.mark.parametrize("what", FAKE_BWRAP_SCRIPTS)
-def test_fake_bubblewrap_is_an_error(what, tmp_path, monkeypatch):
+@pytest.mark.parametrize("scenario", FAKE_BWRAP_SCRIPTS)
+def test_fake_bubblewrap_is_an_error(scenario, tmp_path, monkeypatch):
     monkeypatch.setattr(bwrap, "_HELLO_TIMEOUT_SECONDS", 1.0)
     program = tmp_path / "bwrap"
     program.write_text(
-        f"#!/bin/bash\n{FAKE_BWRAP_SCRIPTS[what]} 2>/dev/null\n".replace(">&2 2>/dev/null", ">&2")
+        f"#!/bin/bash\n{FAKE_BWRAP_SCRIPTS[scenario]} 2>/dev/null\n".replace(
+            ">&2 2>/dev/null", ">&2"
+        )
     )
     program.chmod(0o755)
     settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), backend=BWRAP_USERNS)

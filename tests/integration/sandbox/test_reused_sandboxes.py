@@ -68,7 +68,7 @@ def provider():
 
 
 @pytest.fixture
-def own():
+def dedicated_provider():
     provider = make_provider()
     yield provider
     provider.close()
@@ -150,30 +150,30 @@ def probe_state(sandbox):
 
 
 @pytest.fixture(scope="module")
-def as_new(provider):
+def fresh_state(provider):
     with open_sandbox(provider) as sandbox:
         return probe_state(sandbox)
 
 
-@pytest.mark.parametrize("what", LEFTOVERS)
-def test_leftover_is_visible_without_the_wipe(what, provider, as_new):
-    if what in NEEDS_CGROUP and provider.isolation().level == "bwrap+poll":
+@pytest.mark.parametrize("scenario", LEFTOVERS)
+def test_leftover_is_visible_without_the_wipe(scenario, provider, fresh_state):
+    if scenario in NEEDS_CGROUP and provider.isolation().level == "bwrap+poll":
         pytest.skip(
             "without cgroups the seccomp filter refuses to create it, so nothing can be left"
         )
     with open_sandbox(provider) as sandbox:
-        ran = python(sandbox, PREFIX + LEFTOVERS[what])
+        ran = python(sandbox, PREFIX + LEFTOVERS[scenario])
         assert ran.ran.exit_code == 0, ran.err
-        assert probe_state(sandbox) != as_new
+        assert probe_state(sandbox) != fresh_state
 
 
-@pytest.mark.parametrize("what", LEFTOVERS)
-def test_leftover_is_invisible_to_the_next_task(what, provider, as_new):
+@pytest.mark.parametrize("scenario", LEFTOVERS)
+def test_leftover_is_invisible_to_the_next_task(scenario, provider, fresh_state):
     reused = SingleUserProvider(provider)
     with open_sandbox(reused) as sandbox:
-        python(sandbox, PREFIX + LEFTOVERS[what], last=True)
+        python(sandbox, PREFIX + LEFTOVERS[scenario], last=True)
     with open_sandbox(reused) as sandbox:
-        assert probe_state(sandbox) == as_new
+        assert probe_state(sandbox) == fresh_state
 
 
 PROCESSES = {
@@ -192,17 +192,17 @@ PROCESSES = {
 }
 
 
-@pytest.mark.parametrize("what", PROCESSES)
-def test_no_process_or_process_state_survives(what, provider, as_new):
-    program = PREFIX + "import signal, threading, time\n" + PROCESSES[what]
+@pytest.mark.parametrize("scenario", PROCESSES)
+def test_no_process_or_process_state_survives(scenario, provider, fresh_state):
+    program = PREFIX + "import signal, threading, time\n" + PROCESSES[scenario]
     reused = SingleUserProvider(provider)
     with open_sandbox(reused) as sandbox:
         python(sandbox, program, last=True)
     with open_sandbox(reused) as sandbox:
-        assert probe_state(sandbox) == as_new
+        assert probe_state(sandbox) == fresh_state
 
 
-def test_program_cannot_alter_limits_or_devices_of_the_next(provider, as_new):
+def test_program_cannot_alter_limits_or_devices_of_the_next(provider, fresh_state):
     program = """
 import os, resource
 for path in ("/dev", "/dev/pts", "/dev/pts/ptmx", "/dev/mqueue", "/dev/null"):
@@ -223,7 +223,7 @@ for path in ("oom_score_adj", "autogroup", "timerslack_ns", "coredump_filter", "
     with open_sandbox(reused) as sandbox:
         python(sandbox, program)
     with open_sandbox(reused) as sandbox:
-        assert probe_state(sandbox) == as_new
+        assert probe_state(sandbox) == fresh_state
         assert (
             bash(sandbox, "for i in 1 2 3 4 5 6; do sleep 0.01 & done; wait; echo ok").out
             == b"ok\n"
@@ -277,21 +277,21 @@ os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 
 
 @pytest.fixture
-def any_kind(provider):
+def any_backend_provider(provider):
     """For tests that hold without namespaces too. The system tier gives them the other backends."""
     return provider
 
 
-@pytest.mark.parametrize("what", CHANGES)
-def test_next_case_sees_unmodified_files(what, any_kind, tmp_path):
+@pytest.mark.parametrize("scenario", CHANGES)
+def test_next_case_sees_unmodified_files(scenario, any_backend_provider, tmp_path):
     saved = tmp_path / "saved"
-    with open_sandbox(any_kind) as sandbox:
+    with open_sandbox(any_backend_provider) as sandbox:
         bash(sandbox, "mkdir lib; echo -n text > main; echo -n part > lib/part; ln -s main link")
         saved.write_bytes(b"".join(sandbox.save(10, MIB)))
     outputs = []
-    for program in ("", PREFIX + "import mmap\n" + CHANGES[what], ""):
+    for program in ("", PREFIX + "import mmap\n" + CHANGES[scenario], ""):
         with saved.open("rb") as file:
-            sandbox = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+            sandbox = any_backend_provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
         outputs.append(python(sandbox, FILES + program, last=True).out)
         sandbox.close()
     assert outputs[0].count(b"\n") >= 8, outputs
@@ -323,9 +323,9 @@ while libc.readdir(folder):
     assert outputs[0] == outputs[2] != b""
 
 
-def test_untouched_files_are_not_copied_again(any_kind, tmp_path, monkeypatch):
+def test_untouched_files_are_not_copied_again(any_backend_provider, tmp_path, monkeypatch):
     saved = tmp_path / "saved"
-    with open_sandbox(any_kind) as sandbox:
+    with open_sandbox(any_backend_provider) as sandbox:
         bash(sandbox, "echo text > main")
         saved.write_bytes(b"".join(sandbox.save(10, MIB)))
     copies: list[None] = []
@@ -339,41 +339,45 @@ def test_untouched_files_are_not_copied_again(any_kind, tmp_path, monkeypatch):
         ("", 2),
     ):
         with saved.open("rb") as file:
-            sandbox = any_kind.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
+            sandbox = any_backend_provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
         bash(sandbox, script, last=True)
         sandbox.close()
         assert len(copies) == copied
-    with open_sandbox(SingleUserProvider(any_kind)) as sandbox:
+    with open_sandbox(SingleUserProvider(any_backend_provider)) as sandbox:
         assert bash(sandbox, "ls").out == b""
 
 
 # -- when a sandbox is not reused ------------------------------------------------------------
 
 
-def consecutive_init_pids(sandbox, between=lambda box: None, **other):
+def consecutive_init_pids(provider, between=lambda sandbox: None, **other):
     """Open two sandboxes in turn and return the pids of their inits."""
     defaults = {"slot": 0, "disk": DISK_BYTES, "mounts": (), "user": USER}
     pids = []
-    for more in ({}, other):
-        box = sandbox.open(**{**defaults, **more})
-        pids.append((box._started.pid, box._started.pidfd))
-        between(box)
-        box.close()
+    for extra in ({}, other):
+        sandbox = provider.open(**{**defaults, **extra})
+        pids.append((sandbox._started.pid, sandbox._started.pidfd))
+        between(sandbox)
+        sandbox.close()
     return pids[0][0], pids[1][0]
 
 
-def test_sandbox_is_reused_for_the_same_user(own):
-    first, second = consecutive_init_pids(own)
+def test_sandbox_is_reused_for_the_same_user(dedicated_provider):
+    first, second = consecutive_init_pids(dedicated_provider)
     assert first == second
 
 
-def test_last_program_without_directories_needs_no_separate_wipe(own, monkeypatch):
+def test_last_program_without_directories_needs_no_separate_wipe(dedicated_provider, monkeypatch):
     if shutil.which("cc") is None:
         skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     monkeypatch.setattr(RunningSandbox, "_request_wipe", lambda _: False)
-    first, second = consecutive_init_pids(own, lambda sandbox: execute(sandbox, "echo", last=True))
+    first, second = consecutive_init_pids(
+        dedicated_provider, lambda sandbox: execute(sandbox, "echo", last=True)
+    )
     assert first == second
-    first, second = consecutive_init_pids(own, lambda sandbox: bash(sandbox, "mkdir x", last=True))
+    first, second = consecutive_init_pids(
+        dedicated_provider, lambda sandbox: bash(sandbox, "mkdir x", last=True)
+    )
     assert first != second
 
 
@@ -388,41 +392,43 @@ def test_last_program_without_directories_needs_no_separate_wipe(own, monkeypatc
     ],
     ids=["another user", "nobody", "another disk", "another slot", "another mount"],
 )
-def test_sandbox_is_not_reused_with_different_options(other, own):
-    first, second = consecutive_init_pids(own, **other)
+def test_sandbox_is_not_reused_with_different_options(other, dedicated_provider):
+    first, second = consecutive_init_pids(dedicated_provider, **other)
     assert first != second
 
 
-def test_sandbox_without_user_is_not_reused(own):
+def test_sandbox_without_user_is_not_reused(dedicated_provider):
     pids = []
     for _ in range(2):
-        sandbox = own.open(0, DISK_BYTES)
+        sandbox = dedicated_provider.open(0, DISK_BYTES)
         pids.append(sandbox._started.pid)
         sandbox.close()
     assert pids[0] != pids[1]
 
 
-def test_replaced_mount_prevents_reuse(own, tmp_path):
+def test_replaced_mount_prevents_reuse(dedicated_provider, tmp_path):
     outputs = []
     for text in ("before", "after"):
-        folder = tmp_path / "tools"
-        if folder.exists():
-            folder.rename(tmp_path / "old")
-        folder.mkdir()
+        directory = tmp_path / "tools"
+        if directory.exists():
+            directory.rename(tmp_path / "old")
+        directory.mkdir()
         tmp_path.chmod(0o755)
-        (folder / "text").write_text(text)
-        sandbox = own.open(0, DISK_BYTES, [Mount(source=str(folder), target="/opt/t")], user=USER)
+        (directory / "text").write_text(text)
+        sandbox = dedicated_provider.open(
+            0, DISK_BYTES, [Mount(source=str(directory), target="/opt/t")], user=USER
+        )
         outputs.append(bash(sandbox, "cat /opt/t/text").out)
         sandbox.close()
     assert outputs == [b"before", b"after"]
 
 
-def test_killed_sandbox_is_not_reused(own):
-    first, second = consecutive_init_pids(own, lambda sandbox: sandbox.kill())
+def test_killed_sandbox_is_not_reused(dedicated_provider):
+    first, second = consecutive_init_pids(dedicated_provider, lambda sandbox: sandbox.kill())
     assert first != second
 
 
-def test_sandbox_whose_output_sink_failed_is_not_reused(own):
+def test_sandbox_whose_output_sink_failed_is_not_reused(dedicated_provider):
     def fail(data):
         raise ValueError(data)
 
@@ -430,7 +436,7 @@ def test_sandbox_whose_output_sink_failed_is_not_reused(own):
         with pytest.raises(ValueError, match="x"):
             execute_into(sandbox, fail)
 
-    first, second = consecutive_init_pids(own, run)
+    first, second = consecutive_init_pids(dedicated_provider, run)
     assert first != second
 
 
@@ -439,14 +445,14 @@ def execute_into(sandbox, sink):
     return sandbox.run(command, sink, sink, threading.Event())
 
 
-@pytest.mark.parametrize("what", sorted(FORCES_DISCARD - {"very many files"}))
-def test_sandbox_that_cannot_be_wiped_is_discarded(what, own):
-    if what in NEEDS_CGROUP and own.isolation().level == "bwrap+poll":
+@pytest.mark.parametrize("scenario", sorted(FORCES_DISCARD - {"very many files"}))
+def test_sandbox_that_cannot_be_wiped_is_discarded(scenario, dedicated_provider):
+    if scenario in NEEDS_CGROUP and dedicated_provider.isolation().level == "bwrap+poll":
         pytest.skip(
             "without cgroups the seccomp filter refuses to create it, so nothing can be left"
         )
     first, second = consecutive_init_pids(
-        own, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[what])
+        dedicated_provider, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[scenario])
     )
     assert first != second
 
@@ -466,49 +472,53 @@ def test_sandbox_with_slow_wipe_is_discarded():
         provider.close()
 
 
-@pytest.mark.parametrize("what", [what for what in LEFTOVERS if what not in FORCES_DISCARD])
-def test_wipeable_sandbox_is_reused(what, provider):
+@pytest.mark.parametrize(
+    "scenario", [scenario for scenario in LEFTOVERS if scenario not in FORCES_DISCARD]
+)
+def test_wipeable_sandbox_is_reused(scenario, provider):
     first, second = consecutive_init_pids(
-        provider, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[what])
+        provider, lambda sandbox: python(sandbox, PREFIX + LEFTOVERS[scenario])
     )
     assert first == second
 
 
-def test_deleted_but_open_file_prevents_reuse(own):
-    sandbox = own.open(0, DISK_BYTES, user=USER)
+def test_deleted_but_open_file_prevents_reuse(dedicated_provider):
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     bash(sandbox, "echo secret > hidden")
     files = sandbox.collect(["hidden"], 1, 100)
     next(files)  # whose descriptor keeps the file
     pid = sandbox._started.pid
     sandbox.close()
     files.close()
-    sandbox = own.open(0, DISK_BYTES, user=USER)
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     assert sandbox._started.pid != pid
     sandbox.close()
 
 
-def test_init_claim_of_a_clean_sandbox_is_verified(own, monkeypatch):
-    sandbox = own.open(0, DISK_BYTES, user=USER)
+def test_init_claim_of_a_clean_sandbox_is_verified(dedicated_provider, monkeypatch):
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     monkeypatch.setattr(sandbox._running, "_empty_usage", [(0, 0)] * 3)
     pid = sandbox._started.pid
     sandbox.close()
-    sandbox = own.open(0, DISK_BYTES, user=USER)
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     assert sandbox._started.pid != pid
     sandbox.close()
 
 
-def test_killing_a_closed_sandbox_does_not_affect_the_next_task(own):
-    before = own.open(0, DISK_BYTES, user=USER)
+def test_killing_a_closed_sandbox_does_not_affect_the_next_task(dedicated_provider):
+    before = dedicated_provider.open(0, DISK_BYTES, user=USER)
     before.close()
-    now = own.open(0, DISK_BYTES, user=USER)
+    now = dedicated_provider.open(0, DISK_BYTES, user=USER)
     before.kill()
     before.close()
     assert execute(now, "echo", "lives").out == b"lives\n"
     now.close()
 
 
-def test_sandbox_is_reused_after_a_timeout(own):
-    first, second = consecutive_init_pids(own, lambda sandbox: bash(sandbox, "sleep 60", wall=0.1))
+def test_sandbox_is_reused_after_a_timeout(dedicated_provider):
+    first, second = consecutive_init_pids(
+        dedicated_provider, lambda sandbox: bash(sandbox, "sleep 60", wall=0.1)
+    )
     assert first == second
 
 
@@ -523,14 +533,14 @@ def wait_for_spare(sandbox, slot=0):
         return pool._spares[slot].sandbox
 
 
-def test_a_spare_is_made_for_the_next_user(own):
-    own.open(0, DISK_BYTES, user=USER).close()
-    spare = wait_for_spare(own)
-    sandbox = own.open(0, DISK_BYTES, user="bob")
+def test_a_spare_is_made_for_the_next_user(dedicated_provider):
+    dedicated_provider.open(0, DISK_BYTES, user=USER).close()
+    spare = wait_for_spare(dedicated_provider)
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user="bob")
     assert sandbox._running is spare
     assert probe_state(sandbox)
     sandbox.close()
-    assert wait_for_spare(own) is not spare
+    assert wait_for_spare(dedicated_provider) is not spare
 
 
 def test_idle_sandboxes_are_closed():
@@ -583,30 +593,30 @@ def test_closing_the_provider_closes_every_sandbox():
     assert not provider._pool._worker.is_alive()
 
 
-def test_failure_to_create_a_spare_does_not_fail_the_task(own, monkeypatch):
-    own.open(0, DISK_BYTES, user=USER).close()
-    wait_for_spare(own)
-    started, failed = own._backends.launcher.start, threading.Event()
+def test_failure_to_create_a_spare_does_not_fail_the_task(dedicated_provider, monkeypatch):
+    dedicated_provider.open(0, DISK_BYTES, user=USER).close()
+    wait_for_spare(dedicated_provider)
+    started, failed = dedicated_provider._backends.launcher.start, threading.Event()
 
-    def fail(uid, disk, mounts, **more):
+    def fail(uid, disk, mounts, **extra):
         if threading.current_thread().name == "sandbox-pool":
             failed.set()
             raise OSError(24, "Too many open files")
-        return started(uid, disk, mounts, **more)
+        return started(uid, disk, mounts, **extra)
 
-    monkeypatch.setattr(own._backends.launcher, "start", fail)
-    own.open(0, DISK_BYTES, user="bob").close()
+    monkeypatch.setattr(dedicated_provider._backends.launcher, "start", fail)
+    dedicated_provider.open(0, DISK_BYTES, user="bob").close()
     assert failed.wait(10.0)
-    sandbox = own.open(0, DISK_BYTES, user="eve")
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user="eve")
     assert execute(sandbox, "echo", "runs").out == b"runs\n"
     sandbox.close()
-    assert own._pool._worker.is_alive()
+    assert dedicated_provider._pool._worker.is_alive()
 
 
 # -- how a program is started ----------------------------------------------------------------
 
 
-def test_program_waits_until_attached_to_its_meter(own, monkeypatch):
+def test_program_waits_until_attached_to_its_meter(dedicated_provider, monkeypatch):
     attached = []
 
     def attach(meter, pid):
@@ -672,12 +682,12 @@ def test_oversized_arguments_are_reported(provider):
         assert execute(sandbox, "echo", "usable").out == b"usable\n"
 
 
-def test_oom_killed_init_is_a_memory_limit(own, monkeypatch):
+def test_oom_killed_init_is_a_memory_limit(dedicated_provider, monkeypatch):
     """The kernel's OOM killer may pick the smallest process of a cgroup."""
     total = UsageTotal(
         cpu=0.1, peak_memory=MIB, processes=1, out_of_memory=True, hit_process_limit=False
     )
-    sandbox = own.open(0, DISK_BYTES, user=USER)
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     meter = type(sandbox._running.account.create_meter(LIMITS))
     monkeypatch.setattr(meter, "finish", lambda _: total)
     command = Command(argv=("bash", "-c", "echo; sleep 60"), env={"PATH": PATH}, limits=LIMITS)

@@ -69,9 +69,9 @@ def test_sandbox_contract(promise, any_sandbox):
 @pytest.fixture
 def private_directory(tmp_path):
     """A directory that no other user may enter."""
-    folder = tmp_path / "shut"
-    folder.mkdir(mode=0o700)
-    return folder
+    directory = tmp_path / "shut"
+    directory.mkdir(mode=0o700)
+    return directory
 
 
 def test_bubblewrap_may_be_in_a_private_directory(private_directory):
@@ -359,15 +359,15 @@ def test_unknown_cgroup_mode_is_rejected():
 
 
 def test_the_diagnosis_names_every_step():
-    findings = diagnose(SETTINGS, SystemClock(), FIRST_UID)
-    assert [finding.topic for finding in findings if not finding.topic.startswith("attack")] == [
+    checks = diagnose(SETTINGS, SystemClock(), FIRST_UID)
+    assert [check.topic for check in checks if not check.topic.startswith("attack")] == [
         *("init", "accounting", "backend", "sandbox", "users")
     ]
-    assert all(finding.ok for finding in findings)
+    assert all(check.ok for check in checks)
     broken = msgspec.structs.replace(SETTINGS, bwrap="/no/such")
-    *_, finding = diagnose(broken, SystemClock(), FIRST_UID)
-    assert (finding.topic, finding.ok) == ("sandbox", False)
-    assert "sandbox.bwrap" in finding.remedy
+    *_, check = diagnose(broken, SystemClock(), FIRST_UID)
+    assert (check.topic, check.ok) == ("sandbox", False)
+    assert "sandbox.bwrap" in check.remedy
 
 
 CONNECT = """

@@ -232,16 +232,16 @@ def test_only_regular_files_are_opened_and_never_through_a_link(tmp_path):
     (tmp_path / "round").symlink_to(tmp_path / "folder")
     (tmp_path / "folder" / "inner").write_bytes(b"x")
     os.mkfifo(tmp_path / "pipe")
-    folder = safe_paths.SafeDirectory(os.open(tmp_path, os.O_RDONLY))
+    directory = safe_paths.SafeDirectory(os.open(tmp_path, os.O_RDONLY))
     try:
-        fd, size = folder.open_file([b"good"])
+        fd, size = directory.open_file([b"good"])
         os.close(fd)
         assert size == 2
         for name in (b"link", b"folder", b"pipe", b"missing", b"round/inner"):
             with pytest.raises(safe_paths.BadPath):
-                folder.open_file(name.split(b"/"))
+                directory.open_file(name.split(b"/"))
     finally:
-        os.close(folder.fd)
+        os.close(directory.fd)
 
 
 def test_unsupported_architecture_is_rejected(monkeypatch):
@@ -257,10 +257,10 @@ def test_what_zipfile_writes_is_read(tmp_path):
         archive.mkdir("empty")
     out = tmp_path / "out"
     out.mkdir()
-    folder = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
+    directory = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
     with target.open("rb") as file:
-        unzip.unpack(file.fileno(), folder, unzip.UnpackLimits(MIB, 10, 8))
-    os.close(folder.fd)
+        unzip.unpack(file.fileno(), directory, unzip.UnpackLimits(MIB, 10, 8))
+    os.close(directory.fd)
     assert (out / "a" / "b").read_bytes() == b"1" * 1000
     assert (out / "empty").is_dir()
 
@@ -273,13 +273,13 @@ def unpacked(tmp_path):
         packed = tmp_path / "x.zip"
         packed.write_bytes(make_zip(files))
         out = Path(tempfile.mkdtemp(dir=tmp_path))
-        folder = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
+        directory = safe_paths.SafeDirectory(os.open(out, os.O_RDONLY))
         program = unzip.ExpectedFiles(file, suffixes)
         try:
             with packed.open("rb") as opened:
-                unzip.unpack(opened.fileno(), folder, unzip.UnpackLimits(MIB, 100, 8), program)
+                unzip.unpack(opened.fileno(), directory, unzip.UnpackLimits(MIB, 100, 8), program)
         finally:
-            os.close(folder.fd)
+            os.close(directory.fd)
         return {str(p.relative_to(out)): p for p in out.rglob("*") if p.is_file()}
 
     return unpack
@@ -289,7 +289,7 @@ PROJECT = {"app/main.py": b"1", "app/lib/a.py": b"2", "__MACOSX/app/._main.py": 
 
 
 @pytest.mark.parametrize(
-    ("files", "expected", "found"),
+    ("files", "expected", "extracted"),
     [
         (PROJECT, (b"main.py", (b".py",)), {"main.py", "lib/a.py"}),
         (PROJECT, (), {"app/main.py", "app/lib/a.py"}),
@@ -303,8 +303,8 @@ PROJECT = {"app/main.py": b"1", "app/lib/a.py": b"2", "__MACOSX/app/._main.py": 
         ({"lib\\a.c": b"1", "./b.c": b"2", "./": b""}, (b"", (b".c",)), {"lib/a.c", "b.c"}),
     ],
 )
-def test_single_top_level_directory_is_stripped(unpacked, files, expected, found):
-    assert unpacked(files, *expected).keys() == found
+def test_single_top_level_directory_is_stripped(unpacked, files, expected, extracted):
+    assert unpacked(files, *expected).keys() == extracted
 
 
 def test_missing_main_file_error_lists_the_archive(unpacked):
@@ -444,7 +444,7 @@ class FakeInit:
         )
         self.running = RunningSandbox(started, "0", ProcAccounting("a test"))
         settings, clock = SandboxSettings(), SystemClock()
-        self.box = LinuxSandbox(
+        self.sandbox = LinuxSandbox(
             self.running, lambda: False, settings, clock, CpuAllocator(), has_cgroup=False
         )
 
@@ -466,7 +466,7 @@ class FakeInit:
     def close(self):
         self.process.kill()
         self.process.wait()
-        self.box.close()
+        self.sandbox.close()
         self.connection.socket.close()
 
 
@@ -478,7 +478,7 @@ def liar():
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "frames",
     [
         [(b"nonsense",)],
         [(b"file",)],
@@ -488,10 +488,10 @@ def liar():
         [(b"done", b"0", b"0", b"0", b"0", b"0")],
     ],
 )
-def test_malformed_file_list_is_an_error(answer, liar):
-    thread = liar.respond_with(*answer)
+def test_malformed_file_list_is_an_error(frames, liar):
+    thread = liar.respond_with(*frames)
     with pytest.raises(SandboxError):
-        list(liar.box.collect(["*"], 10, 1000))
+        list(liar.sandbox.collect(["*"], 10, 1000))
     thread.join()
 
 
@@ -501,16 +501,16 @@ def test_collection_stops_once_the_sandbox_is_killed(cancelled, liar):
         liar.connection.recv()
         liar.connection.send(b"file", b"a", b"3", b"33188")
         if cancelled:
-            liar.box.kill()
+            liar.sandbox.kill()
         liar.connection.send(b"end")
 
     thread = threading.Thread(target=lie)
     thread.start()
     if cancelled:
         with pytest.raises(SandboxError, match="closed"):
-            list(liar.box.collect(["*"], 0, 0))
+            list(liar.sandbox.collect(["*"], 0, 0))
     else:
-        assert list(liar.box.collect(["*"], 0, 0)) == ["a"]
+        assert list(liar.sandbox.collect(["*"], 0, 0)) == ["a"]
     thread.join()
 
 
@@ -531,7 +531,7 @@ def test_only_regular_files_of_the_reported_size_are_collected(liar):
             thread = threading.Thread(target=lie)
             thread.start()
             before = sum(1 for _ in Path("/proc/self/fd").iterdir())
-            assert list(liar.box.collect(["*"], 10, 1000)) == ["a"]
+            assert list(liar.sandbox.collect(["*"], 10, 1000)) == ["a"]
             thread.join()
             assert sum(1 for _ in Path("/proc/self/fd").iterdir()) == before
     os.close(reading)
@@ -552,7 +552,7 @@ def test_malformed_result_numbers_are_an_error(numbers, liar):
     command = Command(argv=("true",), env={}, limits=Limits())
     thread = liar.respond_with((b"ready",), (b"done", *numbers), fds=[liar.running.started.pidfd])
     with pytest.raises(SandboxError):
-        liar.box.run(command, lambda _: None, lambda _: None, threading.Event())
+        liar.sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()
 
 
@@ -560,7 +560,7 @@ def test_impossible_cpu_time_is_capped(liar):
     command = Command(argv=("true",), env={}, limits=Limits())
     done = (b"done", b"0", b"999999999999999", b"0", b"0", b"0")
     thread = liar.respond_with((b"ready",), done, fds=[liar.running.started.pidfd])
-    ran = liar.box.run(command, lambda _: None, lambda _: None, threading.Event())
+    ran = liar.sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()
     assert ran.cpu_time <= (ran.wall_time + 1) * (os.cpu_count() or 1)
 
@@ -573,7 +573,7 @@ def test_frames_larger_than_any_request_are_not_read(liar):
     thread = threading.Thread(target=lie)
     thread.start()
     with pytest.raises(SandboxError):
-        list(liar.box.collect(["*"], 10, 1000))
+        list(liar.sandbox.collect(["*"], 10, 1000))
     thread.join()
 
 
@@ -583,10 +583,10 @@ def test_directories_locked_during_a_scan_are_rescanned(tmp_path, monkeypatch):
     disk = disk_usage.WalkingDiskMeter(os.getpid(), MIB, in_memory=False)
     below, errors = disk_usage._walk, [PermissionError()] * 3
 
-    def racing(folder, depth, *, unlock):
+    def racing(directory, depth, *, unlock):
         if errors:
             raise errors.pop()
-        yield from below(folder, depth, unlock=unlock)
+        yield from below(directory, depth, unlock=unlock)
 
     monkeypatch.setattr(disk_usage, "_walk", racing)
     try:

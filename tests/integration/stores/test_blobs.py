@@ -40,17 +40,17 @@ class RacingPutBlobs(FileBlobStore):
 
 class TestFileBlobs(BlobsSuite):
     def setup_method(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
+        self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
         super().setup_method()
 
     def teardown_method(self):
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def open_blobs(self, clock):
-        return FileBlobStore(self.folder / "blobs", clock)
+        return FileBlobStore(self.directory / "blobs", clock)
 
     def files(self):
-        root = self.folder / "blobs"
+        root = self.directory / "blobs"
         return {str(p.relative_to(root)) for p in root.rglob("*") if p.is_file()} - {"lock"}
 
     def test_a_blob_is_one_file_in_two_levels_of_directories(self):
@@ -68,7 +68,7 @@ class TestFileBlobs(BlobsSuite):
         assert self.files() == set()
 
     def test_leftovers_of_a_crashed_put_are_swept_after_the_grace_period(self):
-        leftover = self.folder / "blobs" / "tmp" / "left"
+        leftover = self.directory / "blobs" / "tmp" / "left"
         leftover.write_bytes(b"half of it")
         os.utime(leftover, (self.clock.now(), self.clock.now()))
         self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
@@ -79,9 +79,9 @@ class TestFileBlobs(BlobsSuite):
     def test_a_put_under_way_keeps_its_temporary_file_however_old_it_is(self):
         def chunks():
             yield b"slow "
-            for path in (self.folder / "blobs" / "tmp").iterdir():
+            for path in (self.directory / "blobs" / "tmp").iterdir():
                 os.utime(path, (0, 0))
-            other = FileBlobStore(self.folder / "blobs", self.clock)
+            other = FileBlobStore(self.directory / "blobs", self.clock)
             assert other.sweep([], self.clock.now(), GRACE_SECONDS) == 0
             assert len(self.files()) == 1
             yield b"upload"
@@ -92,19 +92,19 @@ class TestFileBlobs(BlobsSuite):
     def test_a_blob_that_is_renewed_before_it_can_be_removed_is_kept(self):
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS + 1)
-        late = RacingPutBlobs(self.folder / "blobs", self.clock)
+        late = RacingPutBlobs(self.directory / "blobs", self.clock)
         assert late.sweep([], self.clock.now(), GRACE_SECONDS) == 0
         assert self.blobs.size(digest) == 5
 
     def test_unknown_files_are_left_alone(self):
-        unknown = self.folder / "blobs" / "README"
+        unknown = self.directory / "blobs" / "README"
         unknown.write_bytes(b"")
         self.blobs.sweep([], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
         assert self.files() == {"README"}
 
     def test_blobs_survive_a_restart(self):
         digest = self.put(b"hello")
-        reopened = FileBlobStore(self.folder / "blobs", FakeClock())
+        reopened = FileBlobStore(self.directory / "blobs", FakeClock())
         assert b"".join(reopened.read(digest)) == b"hello"
 
     def test_full_disk_raises_unavailable(self):
@@ -123,7 +123,7 @@ try:
 except Unavailable as error:
     print(error)
 """
-        command = [sys.executable, "-c", code, str(self.folder / "blobs")]
+        command = [sys.executable, "-c", code, str(self.directory / "blobs")]
         completed = subprocess.run(command, capture_output=True, text=True, check=True)
         assert completed.stdout == "The blob store cannot write: File too large.\n"
         assert self.files() == set()
@@ -148,7 +148,7 @@ for number in range(1_000_000):
     digest, _ = blobs.put([b"%d " % number * 1000] * 20)
     print(digest, flush=True)
 """
-        command = [sys.executable, "-c", code, str(self.folder / "blobs")]
+        command = [sys.executable, "-c", code, str(self.directory / "blobs")]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
             assert writer.stdout
             digests = [writer.stdout.readline().strip() for _ in range(20)]
@@ -159,7 +159,7 @@ for number in range(1_000_000):
             assert digest_of(b"".join(self.blobs.read(Digest(digest)))) == digest
         for path in self.files():
             if not path.startswith("tmp/"):
-                data = (self.folder / "blobs" / path).read_bytes()
+                data = (self.directory / "blobs" / path).read_bytes()
                 assert digest_of(data) == Path(path).name
 
 

@@ -112,8 +112,8 @@ def test_counters_stay_correct_under_concurrent_writers(stores):
         store = stores[number % 3]
         for n in range(20):
             current = store.get([batch_task_id(BATCH_ID, n)])[batch_task_id(BATCH_ID, n)]
-            to = (running(f"e{number}"),) if current.version % 2 else (Replica(number=0),)
-            store.apply([msgspec.structs.replace(current, replicas=to)])
+            new_replicas = (running(f"e{number}"),) if current.version % 2 else (Replica(number=0),)
+            store.apply([msgspec.structs.replace(current, replicas=new_replicas)])
 
     run_concurrently([partial(work, number) for number in range(6)])
     counts = stores[1].batches([BATCH_ID])[BATCH_ID][1].counts

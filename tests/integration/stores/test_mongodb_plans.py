@@ -63,9 +63,9 @@ class PopulatedStore:
     """A store with many tasks, and the commands that it sends."""
 
     def __init__(self, addresses: list[str]) -> None:
-        self.heard = CommandRecorder()
+        self.recorder = CommandRecorder()
         self.client: pymongo.MongoClient[dict[str, Any]] = pymongo.MongoClient(
-            addresses, replicaSet=REPLICA_SET_NAME, event_listeners=[self.heard]
+            addresses, replicaSet=REPLICA_SET_NAME, event_listeners=[self.recorder]
         )
         self.client.drop_database(NAME)
         self._fill(Database(self.client, NAME))
@@ -102,9 +102,9 @@ class PopulatedStore:
 
     def explain_commands(self, call: Callable[[], object]) -> Iterator[dict[str, Any]]:
         """Yield the execution plan of each command that the call sends."""
-        self.heard.commands.clear()
+        self.recorder.commands.clear()
         call()
-        commands, self.heard.commands = self.heard.commands, []
+        commands, self.recorder.commands = self.recorder.commands, []
         assert commands
         for command in commands:
             for several in ("updates", "deletes"):

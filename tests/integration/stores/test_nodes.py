@@ -69,17 +69,19 @@ CERTIFICATE_LIFETIME_DAYS = 90.0
 class JudicatorServer:
     """A judicator that serves RPC over TLS."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.clock = OffsetClock()
-        self.authority = create_authority(folder / "authority", self.clock.now())
-        self.folder = folder
-        self.credentials = issue_credentials(self.authority, folder, "judicator", "j1")
+        self.authority = create_authority(directory / "authority", self.clock.now())
+        self.directory = directory
+        self.credentials = issue_credentials(self.authority, directory, "judicator", "j1")
         store = MemoryStore(self.clock)
         self.entries = self.make_entries(store)
-        self.roll = NodeRecords(self.entries, self.authority, self.clock)
+        self.records = NodeRecords(self.entries, self.authority, self.clock)
         me = Peer(role="judicator", name="j1")
-        self.vigil = RevocationWatcher(self.roll, self.authority, self.credentials, me, self.clock)
-        self.vigil.poll()
+        self.watcher = RevocationWatcher(
+            self.records, self.authority, self.credentials, me, self.clock
+        )
+        self.watcher.poll()
         self.service = JudicatorService(
             store=store,
             blobs=MemoryBlobs(self.clock),
@@ -88,12 +90,12 @@ class JudicatorServer:
             ids=SystemIds(),
             signer=StoreSigner(store),
             apps=judicator_apps(),
-            spool=folder / "uploads",
+            spool=directory / "uploads",
             nodes=CertificateIssuer(
-                self.authority, self.roll, self.clock, CERTIFICATE_LIFETIME_DAYS, self.members
+                self.authority, self.records, self.clock, CERTIFICATE_LIFETIME_DAYS, self.members
             ),
         )
-        permits = Authorizer(self.service.served.channel, store, lambda: self.vigil.revoked)
+        permits = Authorizer(self.service.served.channel, store, lambda: self.watcher.revoked)
         security = ServerTls(self.credentials.server_context, permits.channel_for)
         self.server = RpcServer(self.service.served, "127.0.0.1:0", self.clock, security=security)
         self.server.start()
@@ -118,7 +120,7 @@ class JudicatorServer:
     ) -> NodeCertificateManager:
         """Return the certificate manager of a starting node."""
         node = NodeSettings(role=role, name=name, host="127.0.0.1", join=join)
-        settings = Settings(data=str(self.folder / (data or name)), node=node)
+        settings = Settings(data=str(self.directory / (data or name)), node=node)
         if role == "executor":
             from accord.boot.services import with_node_defaults
 
@@ -133,11 +135,11 @@ class JudicatorServer:
         certificate_manager = self.node_certificate(name, join, role, data)
         certificate_manager.start()
         certificate_manager.stop()
-        return Credentials(self.folder / (data or name) / "node")
+        return Credentials(self.directory / (data or name) / "node")
 
     def renew(self, name: str) -> None:
         """Request an executor's next certificate, as the executor would."""
-        credentials = Credentials(self.folder / name / "node")
+        credentials = Credentials(self.directory / name / "node")
         client = RemoteJudicator(
             lambda: [self.server.address], dial=tls_dialer(credentials.client_context)
         )
@@ -167,7 +169,7 @@ class JudicatorServerWithEtcd(JudicatorServer):
     """The same in a cluster, with its etcd."""
 
     def make_entries(self, store: MemoryStore) -> ExpiringMap:  # a cluster has them elsewhere
-        self.etcd_server = EtcdServer(self.folder, self.credentials)
+        self.etcd_server = EtcdServer(self.directory, self.credentials)
         self.etcd = EtcdClient(self.etcd_server.address, credentials=self.credentials)
         return EtcdExpiringMap(self.etcd, self.clock)
 
@@ -207,7 +209,7 @@ def test_a_node_joins_by_a_token_and_starts_again_without_one(cluster: Judicator
     before = credentials.node_pem.read_bytes()
     assert cluster.start("e1").node_pem.read_bytes() == before
     assert not credentials.ca_key.exists()
-    assert find_node(cluster.roll, "e1") == Peer(role="executor", name="e1")
+    assert find_node(cluster.records, "e1") == Peer(role="executor", name="e1")
 
 
 def test_joined_judicator_can_admit_other_nodes(with_etcd: JudicatorServerWithEtcd) -> None:
@@ -230,13 +232,13 @@ def test_token_is_single_use_unless_reusable(cluster: JudicatorServer) -> None:
 def test_join_can_be_repeated_after_a_lost_response(cluster: JudicatorServer) -> None:
     token = cluster.token()
     certificate_manager = cluster.node_certificate("lost", token)
-    folder = cluster.folder / "lost" / "node"
-    key = folder / "joining.key"
+    directory = cluster.directory / "lost" / "node"
+    key = directory / "joining.key"
     certificate_manager.start()
     certificate_manager.stop()
-    used = folder.joinpath("node.pem").read_bytes()
+    used = directory.joinpath("node.pem").read_bytes()
     key.write_bytes(used[: used.index(b"-----BEGIN CERTIFICATE")])  # as if the response was lost
-    folder.joinpath("node.pem").unlink()
+    directory.joinpath("node.pem").unlink()
     cluster.ping(cluster.start("lost", token))
 
 
@@ -256,7 +258,7 @@ def test_expired_or_wrong_role_token_is_rejected(
 
 def test_revoked_token_is_rejected(cluster: JudicatorServer) -> None:
     token = cluster.token(reusable=True)
-    cluster.roll.revoke_token(join_token.decode_unverified(token))
+    cluster.records.revoke_token(join_token.decode_unverified(token))
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.start("too-late", token)
 
@@ -285,7 +287,7 @@ def test_volunteer_node_is_named_after_its_owner_and_keeps_that_owner(
     assert certificate_peer(credentials.node_pem.read_bytes()) == Peer(
         role="executor", name="ada-pi", owner="ada"
     )
-    (node,) = (one for one in cluster.roll.nodes() if one.name == "ada-pi")
+    (node,) = (one for one in cluster.records.nodes() if one.name == "ada-pi")
     assert node.owner == "ada"
     with pytest.raises(Forbidden, match="does not allow ping"):
         cluster.ping(credentials)
@@ -306,7 +308,7 @@ def test_two_nodes_cannot_have_one_name_until_the_first_is_revoked(
     cluster.start("twin", cluster.token())
     with pytest.raises(NameTaken, match="accord node revoke twin"):
         cluster.start("twin", cluster.token(), data="other")
-    cluster.roll.revoke(find_node(cluster.roll, "twin"))
+    cluster.records.revoke(find_node(cluster.records, "twin"))
     cluster.ping(cluster.start("twin", cluster.token(), data="other"))
 
 
@@ -316,15 +318,15 @@ def test_revoked_node_is_rejected_until_it_rejoins_with_a_new_token(
     token = cluster.token()
     credentials = cluster.start("bad", token)
     cluster.ping(credentials)
-    cluster.roll.revoke(find_node(cluster.roll, "executor/bad"))
-    cluster.vigil.poll()
+    cluster.records.revoke(find_node(cluster.records, "executor/bad"))
+    cluster.watcher.poll()
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.ping(credentials)
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.ping(cluster.start("bad", token))  # that token was its former one
     cluster.ping(cluster.start("bad", cluster.token()))
     with pytest.raises(NotFound, match=r"executor/bad"):
-        find_node(cluster.roll, "nobody")
+        find_node(cluster.records, "nobody")
 
 
 def test_revoked_node_cannot_renew_before_the_revocation_propagates(
@@ -332,35 +334,35 @@ def test_revoked_node_cannot_renew_before_the_revocation_propagates(
 ) -> None:
     cluster.start("hasty", cluster.token())
     cluster.renew("hasty")
-    cluster.roll.revoke(find_node(cluster.roll, "hasty"))
+    cluster.records.revoke(find_node(cluster.records, "hasty"))
     with pytest.raises(Forbidden, match="was revoked"):
         cluster.renew("hasty")
     with pytest.raises(NotFound):
-        find_node(cluster.roll, "hasty")
+        find_node(cluster.records, "hasty")
 
 
 def test_certificate_issued_during_revocation_is_revoked_too(
     cluster: JudicatorServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = cluster.start("racing", cluster.token()).node_pem.read_bytes()
-    peer = find_node(cluster.roll, "racing")
-    second = issue_credentials(cluster.authority, cluster.folder / "new", "executor", "racing")
+    peer = find_node(cluster.records, "racing")
+    second = issue_credentials(cluster.authority, cluster.directory / "new", "executor", "racing")
     put = cluster.entries.put
 
     def renewed_meanwhile(*arguments: Any) -> None:
         monkeypatch.undo()
         new = second.node_pem.read_bytes()
-        cluster.roll.record_certificate(
+        cluster.records.record_certificate(
             peer, new, certificate_key_fingerprint(new), renewed_serial=serial_of(first)
         )
         put(*arguments)
 
     monkeypatch.setattr(cluster.entries, "put", renewed_meanwhile)
-    cluster.roll.revoke(peer)
+    cluster.records.revoke(peer)
     assert {
         serial_of(first),
         serial_of(second.node_pem.read_bytes()),
-    } <= cluster.roll.revocations().keys()
+    } <= cluster.records.revocations().keys()
 
 
 def test_revocation_survives_conversion_to_a_cluster(
@@ -368,19 +370,19 @@ def test_revocation_survives_conversion_to_a_cluster(
 ) -> None:
     credentials = machine.start("old", machine.token())
     machine.start("good", machine.token())
-    machine.roll.revoke(find_node(machine.roll, "old"))
+    machine.records.revoke(find_node(machine.records, "old"))
     assert isinstance(machine.entries, StoreExpiringMap)
     machine.entries.copy_to(with_etcd.entries)
     moved = NodeRecords(with_etcd.entries, machine.authority, machine.clock)
     assert serial_of(credentials.node_pem.read_bytes()) in moved.revocations()
-    assert find_node(moved, "good") == find_node(machine.roll, "good")
+    assert find_node(moved, "good") == find_node(machine.records, "good")
 
 
 def test_revoked_node_cannot_reuse_its_token(cluster: JudicatorServer) -> None:
     token = cluster.token()
     credentials = cluster.start("sly", token)
     key = credentials.node_pem.read_bytes().partition(b"-----BEGIN CERTIFICATE")[0]
-    assert not cluster.roll.revoke(find_node(cluster.roll, "sly"))
+    assert not cluster.records.revoke(find_node(cluster.records, "sly"))
     credentials.node_pem.unlink()
     # The one that the token was for.
     credentials.install({credentials.directory / "joining.key": key})
@@ -391,38 +393,40 @@ def test_revoked_node_cannot_reuse_its_token(cluster: JudicatorServer) -> None:
 def test_revoke_returns_tokens_that_would_readmit_the_node(cluster: JudicatorServer) -> None:
     token = cluster.token(reusable=True, lasting=365 * DAY_SECONDS)
     cluster.start("many-1", token)
-    peer = find_node(cluster.roll, "many-1")
+    peer = find_node(cluster.records, "many-1")
     for days in (
         0,
         CERTIFICATE_LIFETIME_DAYS + 1,
     ):  # until the certificate that was given for the token has expired
         cluster.clock.ahead = days * DAY_SECONDS
         new = issue_credentials(
-            cluster.authority, cluster.folder / "new", "executor", lifetime=200 * DAY_SECONDS
+            cluster.authority, cluster.directory / "new", "executor", lifetime=200 * DAY_SECONDS
         )
         certificate = new.node_pem.read_bytes()
-        cluster.roll.record_certificate(peer, certificate, certificate_key_fingerprint(certificate))
+        cluster.records.record_certificate(
+            peer, certificate, certificate_key_fingerprint(certificate)
+        )
     cluster.clock.ahead = 0.0
     cluster.start("many-2", token)
-    (live_token,) = cluster.roll.revoke(peer)
+    (live_token,) = cluster.records.revoke(peer)
     assert cluster.authority.sign_join_token(live_token) == token
-    cluster.roll.revoke_token(live_token)
-    assert not cluster.roll.revoke(find_node(cluster.roll, "many-2"))
+    cluster.records.revoke_token(live_token)
+    assert not cluster.records.revoke(find_node(cluster.records, "many-2"))
 
 
 def test_what_an_earlier_version_wrote_down_can_be_read(with_etcd: JudicatorServerWithEtcd) -> None:
     cluster = with_etcd
     peer = Peer(role="executor", name="old")
-    prefix = cluster.roll._nodes_prefix  # other tests leave keys of other authorities
+    prefix = cluster.records._nodes_prefix  # other tests leave keys of other authorities
     entry = {
         "role": "executor",
         "name": "old",
         "certificates": [{"serial": "0A", "expires_at": 2**33, "key_fingerprint": "k"}],
     }
     cluster.etcd.put(f"{prefix}executor/old", json.dumps(entry).encode())
-    assert find_node(cluster.roll, "old") == peer
-    assert not cluster.roll.revoke(peer)
-    assert "0A" in cluster.roll.revocations()
+    assert find_node(cluster.records, "old") == peer
+    assert not cluster.records.revoke(peer)
+    assert "0A" in cluster.records.revocations()
 
 
 def test_certificates_per_node_are_limited(cluster: JudicatorServer) -> None:
@@ -463,12 +467,12 @@ def test_token_and_revocation_records_outlast_clock_skew(
 
     monkeypatch.setattr(cluster.etcd, "grant_lease", noted)
     token = join_token.decode_unverified(cluster.token(lasting=60.0))
-    cluster.roll.redeem(token, "k")
-    cluster.roll.revoke_token(token)
+    cluster.records.redeem(token, "k")
+    cluster.records.revoke_token(token)
     assert min(leases.values()) > DAY_SECONDS
     credentials = cluster.start("brief", cluster.token())
     leases.clear()
-    cluster.roll.revoke(find_node(cluster.roll, "brief"))
+    cluster.records.revoke(find_node(cluster.records, "brief"))
     assert (
         max(leases.values())
         > validity_period(credentials.node_pem.read_bytes())[1]
@@ -485,7 +489,7 @@ def test_new_token_does_not_replace_a_valid_certificate(cluster: JudicatorServer
 
 
 def test_node_with_valid_certificate_needs_no_token_file(cluster: JudicatorServer) -> None:
-    token = cluster.folder / "token"
+    token = cluster.directory / "token"
     token.write_text(cluster.token())
     credentials = cluster.start("tidy", str(token))
     token.unlink()
@@ -511,8 +515,8 @@ def test_a_certificate_is_renewed_after_two_thirds_of_its_time(cluster: Judicato
         cluster.clock.ahead = days * DAY_SECONDS
         certificate_manager.renew_if_due()
         assert (serial_of(credentials.node_pem.read_bytes()) != before) is renewed
-    cluster.roll.revoke(find_node(cluster.roll, "lasting"))  # the former one with it
-    assert before in cluster.roll.revocations()
+    cluster.records.revoke(find_node(cluster.records, "lasting"))  # the former one with it
+    assert before in cluster.records.revocations()
 
 
 def test_node_with_expired_certificate_needs_a_new_token(cluster: JudicatorServer) -> None:
@@ -537,8 +541,8 @@ def test_etcd_admits_judicators_and_gateways_until_revoked(
 
     assert reads(gateway)
     assert not reads(cluster.start("e9", cluster.token()))
-    cluster.roll.revoke(find_node(cluster.roll, "g1"))
-    cluster.vigil.poll()
+    cluster.records.revoke(find_node(cluster.records, "g1"))
+    cluster.watcher.poll()
     assert not reads(gateway)
 
 

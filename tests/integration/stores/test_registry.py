@@ -28,14 +28,14 @@ class TestMemoryRegistry(SharedRegistrySuite):
 
 class TestFixedRegistry(RegistrySuite):
     def setup_method(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
+        self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
         super().setup_method()
 
     def teardown_method(self):
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def open_registry(self, clock):
-        return StaticRegistry([MEMBER], self.folder / "store" / "term")
+        return StaticRegistry([MEMBER], self.directory / "store" / "term")
 
     def test_the_members_are_those_of_the_configuration(self):
         self.registry.announce(
@@ -62,13 +62,13 @@ class TestFixedRegistry(RegistrySuite):
         assert StaticRegistry([]).leader() is None
 
     def test_non_numeric_term_file_raises_corrupt(self):
-        (self.folder / "store").mkdir()
-        (self.folder / "store" / "term").write_text("many\n")
+        (self.directory / "store").mkdir()
+        (self.directory / "store" / "term").write_text("many\n")
         with pytest.raises(Corrupt, match="must hold the number"):
             self.campaign()
 
     def test_unwritable_term_file_raises_unavailable(self):
-        (self.folder / "store").write_text("a file where a directory is wanted")
+        (self.directory / "store").write_text("a file where a directory is wanted")
         with pytest.raises(Unavailable, match="term"):
             self.campaign()
 

@@ -95,11 +95,11 @@ def test_acknowledged_writes_survive_a_kill(path):
         lines += [line for line in writer.stdout if line.endswith("\n")]
     assert len(lines) >= 300
     store = SqliteStore(path, FakeClock())
-    acknowledged = [(what, TaskId(id_)) for what, id_ in map(str.split, lines)]
+    acknowledged = [(operation, TaskId(id_)) for operation, id_ in map(str.split, lines)]
     tasks = store.get([id_ for _, id_ in acknowledged])
-    for what, id_ in acknowledged:
-        assert tasks[id_].version >= (1 if what == "added" else 2), (what, id_)
-        if what == "output":
+    for operation, id_ in acknowledged:
+        assert tasks[id_].version >= (1 if operation == "added" else 2), (operation, id_)
+        if operation == "output":
             assert store.output(id_, 0, "stdout", 0, 9) == b"hello"
     assert_consistent(store, path)
     store.close()
@@ -115,8 +115,8 @@ def assert_consistent(store, path):
     assert (
         held == db.execute("SELECT id FROM tasks WHERE held_by IS NOT NULL ORDER BY id").fetchall()
     )
-    labelled = db.execute("SELECT task FROM labels ORDER BY task").fetchall()
-    assert labelled == db.execute("SELECT id FROM tasks ORDER BY id").fetchall()
+    labeled = db.execute("SELECT task FROM labels ORDER BY task").fetchall()
+    assert labeled == db.execute("SELECT id FROM tasks ORDER BY id").fetchall()
     db.close()
 
 
@@ -324,8 +324,8 @@ def test_live_output_counts_as_stored_until_it_is_dropped(path):
 class FullDiskBallast(Ballast):
     """Simulates a full disk: the database can grow only once the ballast is released."""
 
-    def __init__(self, folder, db):
-        super().__init__(folder)
+    def __init__(self, directory, db):
+        super().__init__(directory)
         self.db = db
         pages = db.execute("PRAGMA page_count").fetchone()[0]
         db.execute(f"PRAGMA max_page_count={pages}")

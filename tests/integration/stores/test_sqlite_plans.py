@@ -258,10 +258,10 @@ def test_an_update_finds_its_rows_by_id(db):
     assert not any(re.match(r"SCAN tasks", step) for step in steps), steps
 
 
-@pytest.mark.parametrize("whose", [None, UserName("alice")])
-def test_scores_are_read_from_their_index_alone(db, whose):
-    query = search.attempts_sql(ScoresQuery(problems=(), user=whose))
-    values = ["[]"] if whose is None else ["[]", whose]
+@pytest.mark.parametrize("owner", [None, UserName("alice")])
+def test_scores_are_read_from_their_index_alone(db, owner):
+    query = search.attempts_sql(ScoresQuery(problems=(), user=owner))
+    values = ["[]"] if owner is None else ["[]", owner]
     assert_indexed(db, query, values)
     assert any("COVERING INDEX tasks_problem" in step for step in plan(db, query, values))
 

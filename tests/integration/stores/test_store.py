@@ -28,18 +28,18 @@ class TestMemoryStore(StoreSuite):
 
 class TestSqliteStore(DurableStoreSuite):
     def setup_method(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
+        self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
         super().setup_method()
 
     def teardown_method(self):
         super().teardown_method()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def open_store(self, clock, feed_capacity):
-        return SqliteStore(self.folder / "accord.db", clock, feed_capacity)
+        return SqliteStore(self.directory / "accord.db", clock, feed_capacity)
 
     def miscount(self, target_id, counters):
-        db = connect(self.folder / "accord.db", writable=True)
+        db = connect(self.directory / "accord.db", writable=True)
         db.execute(
             "UPDATE counters SET open = ?, pending = ?, document = ? WHERE batch = ?",
             (counters.open, counters.pending, encode(counters), target_id),
@@ -67,8 +67,8 @@ class TestMongoStore(DurableStoreSuite):
 
     def miscount(self, target_id, counters):
         shares = self.replica_set.client["store"]["counters"]
-        of = {"counter": BATCH_COUNTER_PREFIX + target_id}
-        shares.delete_many({**of, "counts": {"$exists": True}})
+        counter_key = {"counter": BATCH_COUNTER_PREFIX + target_id}
+        shares.delete_many({**counter_key, "counts": {"$exists": True}})
         counts = {status.value: number for status, number in counters.counts.items()}
         ended = {f"{bucket:012d}": number for bucket, number in counters.ended.items()}
-        shares.insert_one({**of, "counts": counts, "ended": ended})
+        shares.insert_one({**counter_key, "counts": counts, "ended": ended})

@@ -74,8 +74,8 @@ def replicas(draw):
 
 
 @st.composite
-def tasks(draw, of=st.none() | BATCHES.map(batch_id)):
-    batch = draw(of)
+def tasks(draw, batch_query=st.none() | BATCHES.map(batch_id)):
+    batch = draw(batch_query)
     number = draw(PLACES if batch else NUMBERS)
     drawn_replicas, canonical = draw(replicas())
     return task(
@@ -161,15 +161,15 @@ class SideBySide(RuleBasedStateMachine):
     def __init__(self):
         super().__init__()
         self.clock = FakeClock()
-        self.folder = tempfile.TemporaryDirectory(prefix="accord-", dir=TMPFS_DIRECTORY)
-        sqlite = SqliteStore(Path(self.folder.name) / "accord.db", self.clock)
+        self.directory = tempfile.TemporaryDirectory(prefix="accord-", dir=TMPFS_DIRECTORY)
+        sqlite = SqliteStore(Path(self.directory.name) / "accord.db", self.clock)
         self.stores = (MemoryStore(self.clock), sqlite)
         self.feeds = [store.feed() for store in self.stores]
 
     def teardown(self):
         for store in self.stores:
             store.close()
-        self.folder.cleanup()
+        self.directory.cleanup()
 
     def on_both_stores(self, call):
         memory, sqlite = (call(store) for store in self.stores)
@@ -198,10 +198,10 @@ class SideBySide(RuleBasedStateMachine):
         changed: list[Task] = []
         for stored in self.draw_stored_tasks(data):
             like, stale = data.draw(st.tuples(tasks(), STALE))
-            more = {f: getattr(like, f) for f in fields}
+            extra = {f: getattr(like, f) for f in fields}
             again = sum(before.id == stored.id for before in changed)
             version = stored.version + again - stale
-            changed.append(msgspec.structs.replace(stored, version=version, **more))
+            changed.append(msgspec.structs.replace(stored, version=version, **extra))
         self.on_both_stores(lambda store: store.apply(changed))
 
     @rule(data=st.data(), by=st.sampled_from([None, task_id(9), task_id(9)]))
@@ -345,12 +345,12 @@ class SideBySide(RuleBasedStateMachine):
     def lists_of_a_batch_are_equal(self):
         two = (Status.RUNNING, Status.PENDING)
         for id_ in EVERY_BATCH:
-            of = partial(TaskQuery, batch=id_, limit=2)
+            batch_query = partial(TaskQuery, batch=id_, limit=2)
             queries = [
-                of(),
-                of(status=two),
-                of(slowest_first=True),
-                of(status=two, oldest_first=True),
+                batch_query(),
+                batch_query(status=two),
+                batch_query(slowest_first=True),
+                batch_query(status=two, oldest_first=True),
             ]
             self.on_both_stores(
                 lambda store, queries=queries: [store.search(query) for query in queries]

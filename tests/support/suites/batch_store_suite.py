@@ -62,15 +62,15 @@ def indexes_of(tasks: list[Task]) -> list[int]:
     return [index_and_attempt(item.id)[0] for item in tasks]
 
 
-def a_replica_lasting(wall: float) -> Replica:
+def make_replica_lasting(wall: float) -> Replica:
     """A replica that ran for so many seconds."""
     step = StepResult(exit_code=0, wall_time=wall)
     return ended(0, Result(verdict=Verdict.OK, execute=step))
 
 
-def a_task_lasting(wall: float) -> Task:
+def make_task_lasting(wall: float) -> Task:
     """A task of batch 1 that ran for ``wall`` seconds, which is also its index."""
-    return succeeded(int(wall), batch=BATCH_ID, replicas=(a_replica_lasting(wall),))
+    return succeeded(int(wall), batch=BATCH_ID, replicas=(make_replica_lasting(wall),))
 
 
 class BatchStoreSuite:
@@ -360,8 +360,10 @@ class BatchStoreSuite:
 
         def move() -> None:
             for version in range(1, 21):
-                to = (RUNNING, (Replica(number=0),))[version % 2]
-                moved = [task(n, batch=BATCH_ID, replicas=to, version=version) for n in numbers]
+                new_replicas = (RUNNING, (Replica(number=0),))[version % 2]
+                moved = [
+                    task(n, batch=BATCH_ID, replicas=new_replicas, version=version) for n in numbers
+                ]
                 self.store.apply(moved)
             done.set()
 
@@ -677,11 +679,11 @@ class BatchStoreSuite:
 
     def test_slowest_first_lists_only_finished_tasks_of_the_batch(self) -> None:
         self.store_batch(
-            *map(a_task_lasting, [2.0, 9.0, 4.0, 6.5]),
+            *map(make_task_lasting, [2.0, 9.0, 4.0, 6.5]),
             task(20, batch=BATCH_ID),
             task(21, batch=BATCH_ID, replicas=RUNNING),
             task(
-                22, batch=BATCH_ID, replicas=(a_replica_lasting(8.0), Replica(number=1))
+                22, batch=BATCH_ID, replicas=(make_replica_lasting(8.0), Replica(number=1))
             ),  # waits for another run
         )
         self.store.add([succeeded(30, batch=batch_id(2))])

@@ -24,9 +24,9 @@ from tests.support.judicator_helpers import (
     UNKNOWN_TASK_ID,
     BackgroundCall,
     FakeExecutor,
-    a_result,
-    a_step,
-    a_task_request,
+    make_result,
+    make_step,
+    make_task_request,
 )
 
 UNKNOWN_BATCH_ID = BatchId(UNKNOWN_TASK_ID)
@@ -37,18 +37,20 @@ WAIT_SECONDS = 7.5
 _IMPOSSIBLE_QUORUM = Redundancy(min_quorum=3, target_replicas=2)
 
 
-def a_batch(source: BatchSource = BatchSource.LIST, **changes: Any) -> NewBatch:
+def make_batch(source: BatchSource = BatchSource.LIST, **changes: Any) -> NewBatch:
     """A batch to create."""
     return NewBatch(**{"user": UserName("alice"), "source": source, **changes})
 
 
-def a_sweep(count: int = 3, **changes: Any) -> NewBatch:
+def make_sweep(count: int = 3, **changes: Any) -> NewBatch:
     """A template that is filled with the numbers from 0."""
     fields: dict[str, Any] = {
-        "template": a_task_request(name="n={n}", execute=a_step(command=("/bin/echo", "{n}"))),
+        "template": make_task_request(
+            name="n={n}", execute=make_step(command=("/bin/echo", "{n}"))
+        ),
         "axes": (RangeAxis(name="n", start=0, stop=count),),
     }
-    return a_batch(BatchSource.TEMPLATE, **fields | changes)
+    return make_batch(BatchSource.TEMPLATE, **fields | changes)
 
 
 def wait_for_assignments(machine: FakeExecutor, count: int) -> list[Assignment]:
@@ -78,8 +80,10 @@ def result_lines(judicator: Judicator, batch_id: BatchId, limit: int = 100) -> l
 
 def create_closed_batch(judicator: Judicator, count: int = 3, **changes: Any) -> BatchId:
     """Create a closed batch of ``count`` tasks and return its id."""
-    batch = judicator.create_batch(a_batch(**changes))
-    judicator.extend_batch(batch.id, 0, [a_task_request(name=str(n)) for n in range(count)], True)
+    batch = judicator.create_batch(make_batch(**changes))
+    judicator.extend_batch(
+        batch.id, 0, [make_task_request(name=str(n)) for n in range(count)], True
+    )
     return batch.id
 
 
@@ -87,13 +91,13 @@ class BatchSuite:
     # -- creating and extending ----------------------------------------------------------
 
     def test_tasks_of_a_list_are_added_closed_and_counted(self, judicator: Judicator) -> None:
-        batch = judicator.create_batch(a_batch(name="mine", labels={"a": "b"}))
+        batch = judicator.create_batch(make_batch(name="mine", labels={"a": "b"}))
         assert judicator.batch(batch.id).status is BatchStatus.RECEIVING
         batch = judicator.extend_batch(
-            batch.id, 0, [a_task_request(name="x"), a_task_request(name="y")], False
+            batch.id, 0, [make_task_request(name="x"), make_task_request(name="y")], False
         )
         assert (batch.total, batch.closed) == (2, None)
-        batch = judicator.extend_batch(batch.id, 2, [a_task_request(name="z")], True)
+        batch = judicator.extend_batch(batch.id, 2, [make_task_request(name="z")], True)
         assert batch.total == 3
         assert batch.closed is not None
         view = judicator.batch(batch.id)
@@ -111,8 +115,8 @@ class BatchSuite:
         assert [index_and_attempt(item.id) for item in rest.items] == [(3, 0), (4, 0)]
 
     def test_a_repeated_addition_adds_nothing(self, judicator: Judicator) -> None:
-        batch = judicator.create_batch(a_batch())
-        tasks = [a_task_request(name=str(n)) for n in range(4)]
+        batch = judicator.create_batch(make_batch())
+        tasks = [make_task_request(name=str(n)) for n in range(4)]
         judicator.extend_batch(batch.id, 0, tasks[:3], False)
         assert judicator.extend_batch(batch.id, 0, tasks, True).total == 4
         assert judicator.extend_batch(batch.id, 2, tasks[2:], True).total == 4
@@ -121,73 +125,73 @@ class BatchSuite:
     def test_different_tasks_at_used_indexes_are_rejected(self, judicator: Judicator) -> None:
         batch_id = create_closed_batch(judicator, 2)
         with pytest.raises(KeyReused):
-            judicator.extend_batch(batch_id, 0, [a_task_request(name="other")], True)
+            judicator.extend_batch(batch_id, 0, [make_task_request(name="other")], True)
 
     def test_a_gap_is_refused(self, judicator: Judicator) -> None:
-        batch = judicator.create_batch(a_batch())
+        batch = judicator.create_batch(make_batch())
         with pytest.raises(Invalid, match="next index is 0"):
-            judicator.extend_batch(batch.id, 1, [a_task_request()], True)
+            judicator.extend_batch(batch.id, 1, [make_task_request()], True)
 
     def test_index_minus_one_appends(self, judicator: Judicator) -> None:
-        batch = judicator.create_batch(a_batch(stays_open=True))
+        batch = judicator.create_batch(make_batch(stays_open=True))
         for name in ("x", "y"):
-            judicator.extend_batch(batch.id, -1, [a_task_request(name=name)], False)
+            judicator.extend_batch(batch.id, -1, [make_task_request(name=name)], False)
         assert judicator.extend_batch(batch.id, -1, [], True).total == 2
         assert judicator.extend_batch(batch.id, -1, [], True).closed is not None
 
     def test_a_closed_batch_takes_no_more(self, judicator: Judicator) -> None:
         batch_id = create_closed_batch(judicator)
         with pytest.raises(AlreadyDone, match="closed"):
-            judicator.extend_batch(batch_id, -1, [a_task_request()], False)
+            judicator.extend_batch(batch_id, -1, [make_task_request()], False)
 
     def test_all_tasks_of_a_call_are_added_or_none(self, judicator: Judicator) -> None:
-        batch = judicator.create_batch(a_batch())
+        batch = judicator.create_batch(make_batch())
         with pytest.raises(Invalid) as refused:
             judicator.extend_batch(
-                batch.id, 0, [a_task_request(), a_task_request(priority=500)], True
+                batch.id, 0, [make_task_request(), make_task_request(priority=500)], True
             )
         assert refused.value.fields["index"] == 1
         with pytest.raises(Invalid):
-            judicator.extend_batch(batch.id, 0, [a_task_request()] * 101, True)
+            judicator.extend_batch(batch.id, 0, [make_task_request()] * 101, True)
         with pytest.raises(Invalid, match="key"):
-            judicator.extend_batch(batch.id, 0, [a_task_request(key="k")], True)
+            judicator.extend_batch(batch.id, 0, [make_task_request(key="k")], True)
         with pytest.raises(Invalid, match="owner"):
-            judicator.extend_batch(batch.id, 0, [a_task_request(user=UserName("bob"))], True)
+            judicator.extend_batch(batch.id, 0, [make_task_request(user=UserName("bob"))], True)
         assert judicator.batch(batch.id).batch.total == 0
 
     def test_the_same_key_with_the_same_content_gives_the_same_batch(
         self, judicator: Judicator
     ) -> None:
-        new = a_batch(key="k", fingerprint="f")
+        new = make_batch(key="k", fingerprint="f")
         first = judicator.create_batch(new)
         assert judicator.create_batch(new) == first
         with pytest.raises(KeyReused):
-            judicator.create_batch(a_batch(key="k", fingerprint="other"))
-        assert judicator.create_batch(a_batch(key="k", user=UserName("bob"))).id != first.id
+            judicator.create_batch(make_batch(key="k", fingerprint="other"))
+        assert judicator.create_batch(make_batch(key="k", user=UserName("bob"))).id != first.id
 
     @pytest.mark.parametrize(
         ("new", "field"),
         [
-            (a_batch(name="a\nb"), "name"),
-            (a_batch(labels={"": "x"}), "labels"),
-            (a_batch(key=""), "key"),
-            (a_batch(BatchSource.TEMPLATE), "template"),
-            (a_sweep(cushion=0), "cushion"),
-            (a_sweep(0), "parameters.n"),
-            (a_sweep(axes=(RangeAxis(name="n", start=0, stop=1, step=0),)), "parameters.n"),
-            (a_sweep(axes=(ListAxis(name="n", values=()),)), "parameters.n"),
-            (a_sweep(axes=(ListAxis(name="1", values=(1,)),)), "parameters"),
-            (a_sweep(axes=(ListAxis(name="n", values=(1,)),) * 2), "parameters"),
-            (a_sweep(200_000_000), "parameters"),
-            (a_sweep(template=a_task_request(priority=500)), "priority"),
-            (a_batch(reduce=a_task_request(data=inline_content(b""))), "reduce.data"),
-            (a_batch(reduce=a_task_request(outputs=("../*",))), "outputs"),
+            (make_batch(name="a\nb"), "name"),
+            (make_batch(labels={"": "x"}), "labels"),
+            (make_batch(key=""), "key"),
+            (make_batch(BatchSource.TEMPLATE), "template"),
+            (make_sweep(cushion=0), "cushion"),
+            (make_sweep(0), "parameters.n"),
+            (make_sweep(axes=(RangeAxis(name="n", start=0, stop=1, step=0),)), "parameters.n"),
+            (make_sweep(axes=(ListAxis(name="n", values=()),)), "parameters.n"),
+            (make_sweep(axes=(ListAxis(name="1", values=(1,)),)), "parameters"),
+            (make_sweep(axes=(ListAxis(name="n", values=(1,)),) * 2), "parameters"),
+            (make_sweep(200_000_000), "parameters"),
+            (make_sweep(template=make_task_request(priority=500)), "priority"),
+            (make_batch(reduce=make_task_request(data=inline_content(b""))), "reduce.data"),
+            (make_batch(reduce=make_task_request(outputs=("../*",))), "outputs"),
             (
-                a_sweep(template=a_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
+                make_sweep(template=make_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
                 "redundancy.min_quorum",
             ),
             (
-                a_batch(reduce=a_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
+                make_batch(reduce=make_task_request(redundancy=_IMPOSSIBLE_QUORUM)),
                 "redundancy.min_quorum",
             ),
         ],
@@ -203,7 +207,7 @@ class BatchSuite:
 
     def test_unknown_assimilator_is_rejected(self, judicator: Judicator) -> None:
         with pytest.raises(Invalid, match="Choose one of: none"):
-            judicator.add([a_task_request(assimilate=Assimilation(handler="nobody"))])
+            judicator.add([make_task_request(assimilate=Assimilation(handler="nobody"))])
 
     # -- templates -----------------------------------------------------------------------
 
@@ -211,10 +215,11 @@ class BatchSuite:
         machine = FakeExecutor(judicator)
         machine.hello()
         axes = (RangeAxis(name="n", start=0, stop=2), ListAxis(name="c", values=("a b", 0.5)))
-        template = a_task_request(
-            name="{n}{c}", execute=a_step(command="echo {n} ${n}", args=("{c}",), env={"X": "{n}"})
+        template = make_task_request(
+            name="{n}{c}",
+            execute=make_step(command="echo {n} ${n}", args=("{c}",), env={"X": "{n}"}),
         )
-        batch = judicator.create_batch(a_sweep(template=template, axes=axes))
+        batch = judicator.create_batch(make_sweep(template=template, axes=axes))
         assert (batch.total, batch.closed is None) == (4, False)
         assignments = sorted(wait_for_assignments(machine, 4), key=lambda a: a.task.id)
         assert [assignment.task.parameters for assignment in assignments] == [
@@ -232,7 +237,9 @@ class BatchSuite:
         machine = FakeExecutor(judicator)
         machine.hello()
         rows = TableAxis(names=("n", "m"), rows=inline_content(b'["1","x"]\n["2","y"]\n'), size=2)
-        batch = judicator.create_batch(a_sweep(axes=(rows, RangeAxis(name="k", start=0, stop=2))))
+        batch = judicator.create_batch(
+            make_sweep(axes=(rows, RangeAxis(name="k", start=0, stop=2)))
+        )
         assignments = sorted(wait_for_assignments(machine, 4), key=lambda a: a.task.id)
         assert [tuple(assignment.task.parameters.values()) for assignment in assignments] == [
             ("1", "x", 0),
@@ -245,9 +252,9 @@ class BatchSuite:
     def test_a_combination_that_gives_no_valid_task_fails_alone(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        template = a_task_request(outputs=("{p}",))
+        template = make_task_request(outputs=("{p}",))
         axes = (ListAxis(name="p", values=("fine", "../bad")),)
-        batch = judicator.create_batch(a_sweep(template=template, axes=axes))
+        batch = judicator.create_batch(make_sweep(template=template, axes=axes))
         machine.finish(*wait_for_assignments(machine, 1))
         view = wait_until_done(judicator, batch.id)
         assert view.counters.counts == {Status.SUCCESS: 1, Status.FAILED: 1}
@@ -270,8 +277,8 @@ class BatchSuite:
     def test_an_open_batch_is_not_done(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        batch = judicator.create_batch(a_batch(stays_open=True))
-        judicator.extend_batch(batch.id, 0, [a_task_request()], False)
+        batch = judicator.create_batch(make_batch(stays_open=True))
+        judicator.extend_batch(batch.id, 0, [make_task_request()], False)
         machine.finish(*wait_for_assignments(machine, 1))
         assert judicator.batch(batch.id).status is BatchStatus.RECEIVING
         judicator.extend_batch(batch.id, -1, [], True)
@@ -280,12 +287,12 @@ class BatchSuite:
     def test_reduce_task_gets_the_results_as_its_data(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        reduce = a_task_request(name="sum up")
-        batch = judicator.create_batch(a_sweep(2, reduce=reduce))
+        reduce = make_task_request(name="sum up")
+        batch = judicator.create_batch(make_sweep(2, reduce=reduce))
         assignments = sorted(wait_for_assignments(machine, 2), key=lambda a: a.task.id)
         output_files = {"out/a.txt": inline_content(b"kept")}
-        machine.finish(assignments[0], end=a_result(b"zero\n", output_files=output_files))
-        machine.finish(assignments[1], end=a_result(b"", verdict=Verdict.RUNTIME_ERROR))
+        machine.finish(assignments[0], end=make_result(b"zero\n", output_files=output_files))
+        machine.finish(assignments[1], end=make_result(b"", verdict=Verdict.RUNTIME_ERROR))
         (reduce_run,) = wait_for_assignments(machine, 1)
         assert reduce_run.task.name == "sum up"
         assert reduce_run.task.reduces == batch.id
@@ -311,7 +318,7 @@ class BatchSuite:
         machine.hello()
         batch_id = create_closed_batch(judicator, 5)
         first = min(wait_for_assignments(machine, 5), key=lambda a: a.task.id)
-        machine.finish(first, end=a_result(b"first"))
+        machine.finish(first, end=make_result(b"first"))
         rows = result_lines(judicator, batch_id, limit=2)
         assert [(line["index"], line["name"]) for line in rows] == [(n, str(n)) for n in range(5)]
         assert (rows[0]["stdout"], rows[0]["exit_code"]) == ("first", 0)
@@ -326,7 +333,7 @@ class BatchSuite:
         jobs = wait_for_assignments(machine, 3)
         clock.advance(9)
         for seconds, assignment in zip((2.0, 9.0, 4.0), jobs, strict=True):
-            machine.finish(assignment, end=_a_result_lasting(seconds))
+            machine.finish(assignment, end=_make_result_lasting(seconds))
         page = judicator.search(TaskQuery(batch=batch_id, slowest_first=True, limit=2))
         assert [item.wall_time for item in page.items] == [9.0, 4.0]
         with pytest.raises(Invalid):
@@ -337,7 +344,7 @@ class BatchSuite:
     def test_cancelling_ends_all_of_its_tasks(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        batch = judicator.create_batch(a_sweep(4, cushion=2))
+        batch = judicator.create_batch(make_sweep(4, cushion=2))
         (running,) = wait_for_assignments(machine, 1)
         view = judicator.cancel_batch(batch.id)
         assert view.status is BatchStatus.CANCELLING
@@ -361,10 +368,10 @@ class BatchSuite:
     def test_failed_task_is_retried_at_the_same_index(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        batch = judicator.create_batch(a_sweep(3, reduce=a_task_request()))
+        batch = judicator.create_batch(make_sweep(3, reduce=make_task_request()))
         assignments = sorted(wait_for_assignments(machine, 3), key=lambda a: a.task.id)
         machine.finish(assignments[0], assignments[2])
-        machine.finish(assignments[1], end=a_result(verdict=Verdict.RUNTIME_ERROR))
+        machine.finish(assignments[1], end=make_result(verdict=Verdict.RUNTIME_ERROR))
         machine.finish(*wait_for_assignments(machine, 1))
         wait_until_done(judicator, batch.id)
         view = judicator.retry_batch(batch.id)
@@ -391,7 +398,7 @@ class BatchSuite:
     def test_retry_resumes_a_cancelled_sweep(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        batch = judicator.create_batch(a_sweep(6, cushion=2))
+        batch = judicator.create_batch(make_sweep(6, cushion=2))
         judicator.cancel_batch(batch.id)
         wait_until_done(judicator, batch.id)
         judicator.retry_batch(batch.id)
@@ -414,7 +421,7 @@ class BatchSuite:
     # -- lists ---------------------------------------------------------------------------
 
     def test_batches_are_paginated_newest_first(self, judicator: Judicator) -> None:
-        batch_ids = [judicator.create_batch(a_batch(name=f"b{n}")).id for n in range(3)]
+        batch_ids = [judicator.create_batch(make_batch(name=f"b{n}")).id for n in range(3)]
         page = judicator.batches(BatchQuery(limit=2))
         assert [view.batch.id for view in page.items] == batch_ids[:0:-1]
         rest = judicator.batches(BatchQuery(limit=2, cursor=page.next))
@@ -429,7 +436,7 @@ class BatchSuite:
         for call in (
             lambda: judicator.batch(UNKNOWN_BATCH_ID),
             lambda: judicator.batch(UNKNOWN_BATCH_ID, WAIT_SECONDS),
-            lambda: judicator.extend_batch(UNKNOWN_BATCH_ID, 0, [a_task_request()], True),
+            lambda: judicator.extend_batch(UNKNOWN_BATCH_ID, 0, [make_task_request()], True),
             lambda: judicator.cancel_batch(UNKNOWN_BATCH_ID),
             lambda: judicator.retry_batch(UNKNOWN_BATCH_ID),
             lambda: judicator.purge_batch(UNKNOWN_BATCH_ID),
@@ -439,7 +446,7 @@ class BatchSuite:
                 call()
 
 
-def _a_result_lasting(seconds: float) -> Result:
+def _make_result_lasting(seconds: float) -> Result:
     return Result(verdict=Verdict.OK, execute=StepResult(exit_code=0, wall_time=seconds))
 
 

@@ -97,9 +97,9 @@ from tests.support.judicator_helpers import (
     UNKNOWN_TASK_ID,
     BackgroundCall,
     FakeExecutor,
-    a_result,
-    a_step,
-    a_task_request,
+    make_result,
+    make_step,
+    make_task_request,
     task_names,
 )
 from tests.support.suites.batch_suite import BatchSuite
@@ -119,8 +119,8 @@ def _comparator_fields(comparator: Comparator, **changes: Any) -> dict[str, Any]
     return {"outputs": ("**",), **_redundancy_fields(comparator=comparator), **changes}
 
 
-def _a_program_comparator(**step: Any) -> ProgramComparator:
-    return ProgramComparator(execute=a_step(**step))
+def _make_program_comparator(**step: Any) -> ProgramComparator:
+    return ProgramComparator(execute=make_step(**step))
 
 
 class _Adding:
@@ -131,12 +131,12 @@ class _Adding:
     def test_a_new_task_is_pending_and_reads_back_as_it_was_sent(
         self, judicator: Judicator
     ) -> None:
-        new = a_task_request(
+        new = make_task_request(
             name="first",
             labels={"app": "x"},
             priority=7,
             source=Source(files={"src/main.py": inline_content(b"\xff\x00bytes")}),
-            execute=a_step(
+            execute=make_step(
                 command="cat", args=("-n",), env={"A": "1"}, stdin=inline_content(b"in")
             ),
         )
@@ -153,14 +153,14 @@ class _Adding:
         )
 
     def test_tasks_are_added_in_order_with_rising_ids(self, judicator: Judicator) -> None:
-        tasks = judicator.add([a_task_request(name=str(i)) for i in range(100)])
+        tasks = judicator.add([make_task_request(name=str(i)) for i in range(100)])
         assert task_names(tasks) == [str(i) for i in range(100)]
         assert [t.id for t in tasks] == sorted({t.id for t in tasks})
 
     def test_add_accepts_zero_tasks_but_not_101(self, judicator: Judicator) -> None:
         assert judicator.add([]) == []
         with pytest.raises(Invalid):
-            judicator.add([a_task_request()] * 101)
+            judicator.add([make_task_request()] * 101)
 
     @pytest.mark.parametrize(
         ("changes", "field"),
@@ -176,13 +176,13 @@ class _Adding:
             ({"labels": {"k": "v" * 129}}, "labels.k"),
             ({"key": ""}, "key"),
             ({"language": "cobol"}, "language"),
-            ({"execute": a_step(command=())}, "execute.command"),
-            ({"execute": a_step(command="")}, "execute.command"),
-            ({"execute": a_step(args=("a\0b",))}, "execute.args.0"),
-            ({"execute": a_step(env={"A=B": ""})}, "execute.env"),
+            ({"execute": make_step(command=())}, "execute.command"),
+            ({"execute": make_step(command="")}, "execute.command"),
+            ({"execute": make_step(args=("a\0b",))}, "execute.args.0"),
+            ({"execute": make_step(env={"A=B": ""})}, "execute.env"),
             (
                 {
-                    "execute": a_step(
+                    "execute": make_step(
                         limits=msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=float("nan"))
                     )
                 },
@@ -190,13 +190,13 @@ class _Adding:
             ),
             (
                 {
-                    "execute": a_step(
+                    "execute": make_step(
                         limits=msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, memory=1 << 50)
                     )
                 },
                 "execute.limits.memory",
             ),
-            ({"compile": a_step(command="")}, "compile.command"),
+            ({"compile": make_step(command="")}, "compile.command"),
             ({"source": Source(files={"../x": inline_content(b"")})}, "source.files"),
             ({"source": Source(files={"/etc/x": inline_content(b"")})}, "source.files"),
             ({"source": Source(files={"a//b": inline_content(b"")})}, "source.files"),
@@ -217,7 +217,7 @@ class _Adding:
                 {"language": "python", "requires": Requirements(language_version=">=3")},
                 "requires.language_version",
             ),
-            ({"execute": a_step(env=TOO_MANY_SECRETS)}, "execute.env"),
+            ({"execute": make_step(env=TOO_MANY_SECRETS)}, "execute.env"),
             ({"deadline": -1.0}, "deadline"),
             ({"redundancy": Redundancy(distinct="planet")}, "redundancy.distinct"),
             ({"redundancy": Redundancy(max_error_replicas=0)}, "redundancy.max_error_replicas"),
@@ -231,7 +231,7 @@ class _Adding:
             (_redundancy_fields(delay_bound=0.0), "redundancy.delay_bound"),
             (_redundancy_fields(delay_bound=59.5), "redundancy.delay_bound"),
             (
-                {**_redundancy_fields(delay_bound=119.5), "compile": a_step()},
+                {**_redundancy_fields(delay_bound=119.5), "compile": make_step()},
                 "redundancy.delay_bound",
             ),
             (_redundancy_fields(homogeneous="planet"), "redundancy.homogeneous"),
@@ -242,7 +242,7 @@ class _Adding:
             ({"check": (CsvFormat(columns=()),)}, "check.0.columns"),
             ({"expected": ExpectedLines()}, "expected.text"),
             (
-                {"expected": CustomChecker(execute=a_step(command=""))},
+                {"expected": CustomChecker(execute=make_step(command=""))},
                 "expected.execute.command",
             ),
             ({"cases": (Case(),) * 101}, "cases"),
@@ -271,65 +271,67 @@ class _Adding:
                 "redundancy.comparator.paths",
             ),
             (
-                _comparator_fields(_a_program_comparator(command="")),
+                _comparator_fields(_make_program_comparator(command="")),
                 "redundancy.comparator.execute.command",
             ),
             (
-                _comparator_fields(_a_program_comparator(env={"A=": ""})),
+                _comparator_fields(_make_program_comparator(env={"A=": ""})),
                 "redundancy.comparator.execute.env",
             ),
             (
                 _comparator_fields(
-                    _a_program_comparator(
+                    _make_program_comparator(
                         limits=msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=1e9)
                     )
                 ),
                 "redundancy.comparator.execute.limits.wall",
             ),
             (
-                _comparator_fields(ProgramComparator(execute=a_step(), compile=a_step(command=()))),
+                _comparator_fields(
+                    ProgramComparator(execute=make_step(), compile=make_step(command=()))
+                ),
                 "redundancy.comparator.compile.command",
             ),
             (
                 _comparator_fields(
                     ProgramComparator(
-                        execute=a_step(),
+                        execute=make_step(),
                         source=Source(files={"results/0/stdout": inline_content(b"mine")}),
                     )
                 ),
                 "redundancy.comparator.source.files",
             ),
             (
-                _comparator_fields(ProgramComparator(execute=a_step(), language="cobol")),
+                _comparator_fields(ProgramComparator(execute=make_step(), language="cobol")),
                 "redundancy.comparator.language",
             ),
             (
                 _comparator_fields(
                     ProgramComparator(
-                        execute=a_step(), source=Source(files={"/x": inline_content(b"")})
+                        execute=make_step(), source=Source(files={"/x": inline_content(b"")})
                     )
                 ),
                 "redundancy.comparator.source.files",
             ),
             (
                 _comparator_fields(
-                    _a_program_comparator(
+                    _make_program_comparator(
                         stdin=Content(digest=Digest("0" * 64), size=1, inline=b"x")
                     ),
                 ),
                 "redundancy.comparator.execute.stdin",
             ),
             (
-                _comparator_fields(_a_program_comparator(stdin=inline_content(b"x" * 200_000))),
+                _comparator_fields(_make_program_comparator(stdin=inline_content(b"x" * 200_000))),
                 "spec",
             ),
             (
-                _comparator_fields(_a_program_comparator(args=("x" * 200_000,))),
+                _comparator_fields(_make_program_comparator(args=("x" * 200_000,))),
                 "redundancy.comparator.execute",
             ),
-            ({"execute": a_step(stdin=inline_content(b"x" * 200_000))}, "spec"),
+            ({"execute": make_step(stdin=inline_content(b"x" * 200_000))}, "spec"),
             (
-                {"execute": a_step(stdin=Content(digest=Digest("0" * 64), size=1, inline=b"x"))},
+                {"execute": make_step(stdin=Content(digest=Digest("0" * 64), size=1, inline=b"x"))},
                 "execute.stdin",
             ),
         ],
@@ -338,7 +340,7 @@ class _Adding:
         self, judicator: Judicator, changes: dict[str, Any], field: str
     ) -> None:
         with pytest.raises(Invalid) as refused:
-            judicator.add([a_task_request(**changes)])
+            judicator.add([make_task_request(**changes)])
         assert refused.value.fields["field"] == field
         assert judicator.counts() == {}
 
@@ -354,8 +356,8 @@ class _Adding:
             ProgramComparator(
                 language="python",
                 source=Source(files={"main.py": inline_content(b"\xff")}),
-                compile=a_step(command="true"),
-                execute=a_step(command=("python3", "main.py"), stdin=inline_content(b"in")),
+                compile=make_step(command="true"),
+                execute=make_step(command=("python3", "main.py"), stdin=inline_content(b"in")),
             ),
         ],
         ids=lambda comparator: type(comparator).__name__,
@@ -367,7 +369,7 @@ class _Adding:
             comparator=comparator, target_replicas=3, distinct="none", homogeneous="os+cpu",
             delay_bound=60.0,
         ))  # fmt: skip
-        (task,) = judicator.add([a_task_request(**requested)])
+        (task,) = judicator.add([make_task_request(**requested)])
         assert judicator.get(task.id).task == task
         assert task.spec.redundancy == requested["redundancy"]
         assert [replica.number for replica in task.replicas] == [0, 1, 2]
@@ -376,46 +378,48 @@ class _Adding:
         self, judicator: Judicator
     ) -> None:
         FakeExecutor(judicator).hello()
-        (task,) = judicator.add([a_task_request(language="rust")])
+        (task,) = judicator.add([make_task_request(language="rust")])
         assert "rust" in judicator.explain(task.id)
 
     def test_missing_blob_is_named_in_the_error(self, judicator: Judicator) -> None:
         missing = Digest(hashlib.sha256(b"missing").hexdigest())
         with pytest.raises(NotFound, match=missing):
-            judicator.add([a_task_request(data=Content(digest=missing, size=7))])
-        reads = a_step(stdin=Content(digest=missing, size=7))
+            judicator.add([make_task_request(data=Content(digest=missing, size=7))])
+        reads = make_step(stdin=Content(digest=missing, size=7))
         comparators = {
             "execute": ProgramComparator(execute=reads),
-            "compile": ProgramComparator(execute=a_step(), compile=reads),
+            "compile": ProgramComparator(execute=make_step(), compile=reads),
         }
         for step, comparator in comparators.items():
             with pytest.raises(NotFound) as refused:
-                judicator.add([a_task_request(**_comparator_fields(comparator))])
+                judicator.add([make_task_request(**_comparator_fields(comparator))])
             assert refused.value.fields["field"] == f"redundancy.comparator.{step}.stdin"
 
     def test_all_are_added_or_none(self, judicator: Judicator) -> None:
         with pytest.raises(Invalid) as refused:
-            judicator.add([a_task_request(), a_task_request(priority=500)])
+            judicator.add([make_task_request(), make_task_request(priority=500)])
         assert refused.value.fields["index"] == 1
         assert judicator.counts() == {}
 
     def test_the_same_key_with_the_same_content_gives_the_same_task(
         self, judicator: Judicator
     ) -> None:
-        (first,) = judicator.add([a_task_request(key="k")])
-        (again,) = judicator.add([a_task_request(key="k")])
-        (another,) = judicator.add([a_task_request(key="k", user=UserName("bob"))])
+        (first,) = judicator.add([make_task_request(key="k")])
+        (again,) = judicator.add([make_task_request(key="k")])
+        (another,) = judicator.add([make_task_request(key="k", user=UserName("bob"))])
         assert again == first
         assert another.id != first.id
 
     def test_the_same_key_with_other_content_is_refused_and_nothing_added(
         self, judicator: Judicator
     ) -> None:
-        judicator.add([a_task_request(key="k")])
+        judicator.add([make_task_request(key="k")])
         with pytest.raises(KeyReused):
-            judicator.add([a_task_request(), a_task_request(key="k", name="other")])
+            judicator.add([make_task_request(), make_task_request(key="k", name="other")])
         with pytest.raises(KeyReused):
-            judicator.add([a_task_request(key="new"), a_task_request(key="new", name="other")])
+            judicator.add(
+                [make_task_request(key="new"), make_task_request(key="new", name="other")]
+            )
         assert sum(judicator.counts().values()) == 1
 
 
@@ -425,7 +429,7 @@ class _Listing:
     ) -> None:
         ann, bob = UserName("ann"), UserName("bob")
         judicator.add(
-            [a_task_request(user=bob), a_task_request(user=ann), a_task_request(user=ann)]
+            [make_task_request(user=bob), make_task_request(user=ann), make_task_request(user=ann)]
         )
         clock.advance(1)
         report = judicator.storage("")
@@ -450,7 +454,7 @@ class _Listing:
                 call()
 
     def test_tasks_are_listed_newest_first_in_pages(self, judicator: Judicator) -> None:
-        judicator.add([a_task_request(name=str(i)) for i in range(5)])
+        judicator.add([make_task_request(name=str(i)) for i in range(5)])
         first = judicator.search(TaskQuery(limit=3))
         rest = judicator.search(TaskQuery(limit=3, cursor=first.next))
         assert [s.name for s in first.items] == ["4", "3", "2"]
@@ -467,14 +471,16 @@ class _Listing:
     def test_counts_are_by_status(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request() for _ in range(3)])
+        judicator.add([make_task_request() for _ in range(3)])
         machine.finish(machine.take()[0])
         machine.take()
         assert judicator.counts() == {Status.SUCCESS: 1, Status.RUNNING: 1, Status.PENDING: 1}
 
     def test_stats_report_tasks_queues_and_executors(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)  # of two slots
-        judicator.add([a_task_request(), a_task_request(), a_task_request(language="rust")])
+        judicator.add(
+            [make_task_request(), make_task_request(), make_task_request(language="rust")]
+        )
         machine.hello()
         machine.take()
         assert judicator.cluster_stats() == ClusterStats(
@@ -487,7 +493,7 @@ class _Listing:
     def test_activity_reports_running_and_finished_replicas(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        ended, running = judicator.add([a_task_request(), a_task_request()])
+        ended, running = judicator.add([make_task_request(), make_task_request()])
         machine.finish(machine.take()[0])
         machine.take()
         runs = {run.task: run for run in judicator.activity(True).runs}
@@ -500,7 +506,7 @@ class _Listing:
     def test_backlog_reports_pending_tasks_per_user_and_whether_they_are_stuck(
         self, judicator: Judicator
     ) -> None:
-        first, _ = judicator.add([a_task_request(), a_task_request()])
+        first, _ = judicator.add([make_task_request(), make_task_request()])
         (entry,) = judicator.backlog().groups
         assert (entry.user, entry.count, entry.stuck) == (first.user, 2, True)
         assert "There is no executor" in entry.explanation
@@ -510,7 +516,7 @@ class _Listing:
     def test_retry_makes_a_new_task_of_the_same_content(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request(name="n", key="k", labels={"a": "b"})])
+        (task,) = judicator.add([make_task_request(name="n", key="k", labels={"a": "b"})])
         with pytest.raises(NotDone):
             judicator.retry_task(task.id)
         machine.finish(machine.take()[0])
@@ -526,7 +532,7 @@ class _Listing:
         assert judicator.get(again.id).status is Status.PENDING
 
     def test_purge_removes_a_done_task_for_good(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         with pytest.raises(NotDone):
             judicator.purge(task.id)
         judicator.cancel(task.id)
@@ -541,7 +547,7 @@ class _Working:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         assert (assignment.task.id, assignment.task.spec, assignment.registration) == (
             task.id,
@@ -560,25 +566,25 @@ class _Working:
             view = judicator.get(task.id)
             assert (view.status, view.phases) == (status, {assignment.number: phase})
         clock.advance(1)
-        response = machine.finish(assignment, end=a_result(b"out"))
+        response = machine.finish(assignment, end=make_result(b"out"))
         assert response.acknowledged == ((task.id, assignment.number),)
         view = judicator.get(task.id)
         assert view.status is Status.SUCCESS
         replica = view.task.replica(assignment.number)
         assert replica is not None
-        assert replica.result == a_result(b"out")
+        assert replica.result == make_result(b"out")
 
     def test_higher_priority_first_then_the_oldest(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
         for name, priority in (("a", 0), ("b", 5), ("c", 0), ("d", 5)):
-            judicator.add([a_task_request(name=name, priority=priority)])
+            judicator.add([make_task_request(name=name, priority=priority)])
         assert [machine.take()[0].task.name for _ in range(4)] == ["b", "d", "a", "c"]
 
     def test_executor_gets_no_more_replicas_than_it_asks_for(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request() for _ in range(5)])
+        judicator.add([make_task_request() for _ in range(5)])
         assert len(machine.poll(vacant=2).assign) == 2
         assert len(machine.poll(vacant=0).assign) == 0
         assert len(machine.poll(vacant=9).assign) == 3
@@ -588,9 +594,9 @@ class _Working:
         tagged = FakeExecutor(judicator, "tagged", tags=("gpu",))
         weak.hello()
         tagged.hello()
-        judicator.add([a_task_request(requires=Requirements(tags=("gpu",)))])
-        judicator.add([a_task_request(spec=spec_from_preset("python", inline_content(b"1")))])
-        judicator.add([a_task_request(requires=Requirements(isolation="none"), name="anywhere")])
+        judicator.add([make_task_request(requires=Requirements(tags=("gpu",)))])
+        judicator.add([make_task_request(spec=spec_from_preset("python", inline_content(b"1")))])
+        judicator.add([make_task_request(requires=Requirements(isolation="none"), name="anywhere")])
         assert [a.task.name for a in weak.poll(vacant=9).assign] == ["anywhere"]
         assert len(tagged.poll(vacant=9).assign) == 2
 
@@ -602,7 +608,7 @@ class _Working:
         new.hello()
         for version in ("3.12", "3.9", "3.1"):
             requested = Requirements(language_version=version)
-            judicator.add([a_task_request(language="python", requires=requested, name=version)])
+            judicator.add([make_task_request(language="python", requires=requested, name=version)])
         assert [a.task.name for a in old.poll(vacant=9).assign] == ["3.9"]
         assert [a.task.name for a in new.poll(vacant=9).assign] == ["3.12"]
 
@@ -610,7 +616,7 @@ class _Working:
         machines = [FakeExecutor(judicator, f"e{i}") for i in range(4)]
         for machine in machines:
             machine.hello()
-        added = judicator.add([a_task_request() for _ in range(40)])
+        added = judicator.add([make_task_request() for _ in range(40)])
         calls = [BackgroundCall(partial(machine.poll, vacant=40)) for machine in machines]
         assigned = [a.task.id for call in calls for a in call.result().assign]
         remaining = [a.task.id for machine in machines for a in machine.poll(vacant=40).assign]
@@ -619,7 +625,7 @@ class _Working:
     def test_retried_dead_letter_leaves_its_group(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request(retry={"internal_fail": RetryRule(attempts=0)})])
+        (task,) = judicator.add([make_task_request(retry={"internal_fail": RetryRule(attempts=0)})])
         fault = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="The disk is full.")
         machine.finish(machine.take()[0], end=fault)
         (group,) = judicator.dead_letters("").groups
@@ -632,7 +638,7 @@ class _Working:
     def test_an_infrastructure_fault_makes_another_attempt(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         fault = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="The disk is full.")
         machine.finish(assignment, end=fault)
@@ -642,7 +648,7 @@ class _Working:
     def test_a_program_that_fails_is_a_result(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         step = StepResult(exit_code=1)
         machine.finish(machine.take()[0], end=Result(verdict=Verdict.RUNTIME_ERROR, execute=step))
         assert judicator.get(task.id).status is Status.RUN_FAILED
@@ -652,7 +658,7 @@ class _Working:
         other = FakeExecutor(judicator, "e2")
         machine.hello()
         other.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         machine.finish(machine.take()[0], started=False)
         assert other.take()[0].task.id == task.id
 
@@ -665,7 +671,7 @@ class _LongPolling:
         machine.hello()
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         assert [a.task.id for a in poll.result().assign] == [task.id]
 
     def test_long_poll_returns_empty_on_timeout(
@@ -683,7 +689,7 @@ class _LongPolling:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request() for _ in range(5)])
+        judicator.add([make_task_request() for _ in range(5)])
         response = machine.poll(vacant=2 * machine.info.slots)
         assert len(response.assign) == 2 * machine.info.slots
         assert response.held_seconds < LONG_POLL_SECONDS / 2
@@ -699,9 +705,9 @@ class _LongPolling:
                 BackgroundCall(partial(machine.poll, vacant=2, wait=LONG_POLL_SECONDS + number))
             )
             clock.wait_for_wait(LONG_POLL_SECONDS + number)
-        judicator.add([a_task_request(), a_task_request()])
+        judicator.add([make_task_request(), make_task_request()])
         assert len(calls[0].result().assign) == 2
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         assert len(calls[1].result().assign) == 1
         clock.wait_for_wait(LONG_POLL_SECONDS + 2)
         clock.advance(LONG_POLL_SECONDS + 2)
@@ -717,7 +723,7 @@ class _LongPolling:
         newer = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS + 1))
         with pytest.raises(Superseded):
             older.result()
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         assert len(newer.result().assign) == 1
 
     def test_long_poll_returns_as_soon_as_a_task_is_cancelled(
@@ -725,7 +731,7 @@ class _LongPolling:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         poll = BackgroundCall(lambda: machine.poll(wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
@@ -737,7 +743,7 @@ class _LongPolling:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         judicator.cancel(task.id)
         assert machine.poll().cancel == ((task.id, assignment.number),)
@@ -749,7 +755,7 @@ class _LongPolling:
 
 class _Cancelling:
     def test_pending_task_is_cancelled_immediately(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         assert judicator.cancel(task.id).status is Status.CANCELLED
         assert judicator.cancel(task.id).status is Status.CANCELLED
         machine = FakeExecutor(judicator)
@@ -761,7 +767,7 @@ class _Cancelling:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         assert judicator.cancel(task.id).status is Status.CANCELLING
         assert judicator.cancel(task.id).status is Status.CANCELLING
@@ -775,7 +781,7 @@ class _Cancelling:
     def test_finished_task_cannot_be_cancelled(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         machine.finish(machine.take()[0])
         with pytest.raises(AlreadyDone):
             judicator.cancel(task.id)
@@ -783,7 +789,7 @@ class _Cancelling:
     def test_undelivered_assignment_is_cancelled_without_a_kill(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         machine.take()
         judicator.cancel(task.id)
         machine.held.clear()  # the response was lost
@@ -795,7 +801,7 @@ class _Cancelling:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         judicator.cancel(task.id)
         machine.finish(assignment, killed=True)
@@ -812,7 +818,7 @@ class _Idempotency:
     def test_assignment_is_resent_after_a_lost_response(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         (assignment,) = machine.take()
         machine.held.clear()
         (again,) = machine.poll(vacant=1).assign
@@ -824,24 +830,24 @@ class _Idempotency:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         clock.advance(1)
-        first = machine.finish(assignment, end=a_result(b"first"))
-        second = machine.finish(assignment, end=a_result(b"second"))
+        first = machine.finish(assignment, end=make_result(b"first"))
+        second = machine.finish(assignment, end=make_result(b"second"))
         assert first.acknowledged == second.acknowledged == ((task.id, assignment.number),)
         replica = judicator.get(task.id).task.replica(assignment.number)
         assert replica is not None
-        assert replica.result == a_result(b"first")
+        assert replica.result == make_result(b"first")
 
     def test_result_in_concurrent_reports_is_stored_once(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request() for _ in range(20)])
+        judicator.add([make_task_request() for _ in range(20)])
         assignments = machine.take(20)
         calls = [
             BackgroundCall(
-                partial(machine.finish, *assignments, end=a_result(str(number).encode()))
+                partial(machine.finish, *assignments, end=make_result(str(number).encode()))
             )
             for number in range(4)
         ]
@@ -863,7 +869,7 @@ class _Idempotency:
         machine = FakeExecutor(judicator)
         machine.hello()
         finished = FinishedReplica(
-            task=UNKNOWN_TASK_ID, number=0, registration=RegistrationId("s1"), end=a_result()
+            task=UNKNOWN_TASK_ID, number=0, registration=RegistrationId("s1"), end=make_result()
         )
         assert machine.report(poll=False, finished=(finished,)).acknowledged == (
             (UNKNOWN_TASK_ID, 0),
@@ -874,9 +880,9 @@ class _Idempotency:
         other = FakeExecutor(judicator, "e2")
         machine.hello()
         other.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
-        other.finish(assignment, end=a_result(b"forged"))
+        other.finish(assignment, end=make_result(b"forged"))
         assert judicator.get(task.id).status is Status.RUNNING
         chunk = Chunk(
             task=task.id, number=assignment.number, stream="stdout", offset=0, data=b"forged"
@@ -889,7 +895,7 @@ class _Idempotency:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request(), a_task_request()])
+        judicator.add([make_task_request(), make_task_request()])
         spooled, gone = machine.take(2)
         restarted = FakeExecutor(judicator, registration="s2")
         key = (spooled.task.id, spooled.number)
@@ -913,7 +919,7 @@ class _Fencing:
 
     def test_poll_can_register_and_receive_work_in_one_call(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         assert len(machine.poll(vacant=1, hello=machine.info).assign) == 1
 
     def test_duplicate_executor_name_is_rejected_while_the_first_is_alive(
@@ -977,7 +983,7 @@ class _ExecutorAdministration:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (first, _) = judicator.add([a_task_request(), a_task_request()])
+        (first, _) = judicator.add([make_task_request(), make_task_request()])
         (assignment,) = machine.take()
         assert judicator.drain_executor(machine.info.name).state is ExecutorState.DRAINING
         assert machine.poll(vacant=5).assign == ()
@@ -989,7 +995,7 @@ class _ExecutorAdministration:
     def test_an_executor_that_drains_itself_gets_no_work(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         assert machine.poll(vacant=1, draining=True).assign == ()
         assert [e.state for e in judicator.executors()] == [ExecutorState.DRAINING]
         restarted = FakeExecutor(judicator, registration="s2")
@@ -1000,7 +1006,7 @@ class _ExecutorAdministration:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         assert judicator.quarantine_executor(machine.info.name).manually_quarantined
         restarted = FakeExecutor(judicator, registration="s2")
         assert restarted.poll(vacant=1, hello=restarted.info).assign == ()
@@ -1013,7 +1019,7 @@ class _ExecutorAdministration:
         machine = FakeExecutor(judicator)
         machine.hello()
         judicator.quarantine_executor(machine.info.name)
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         judicator.release_executor(machine.info.name)
@@ -1027,7 +1033,7 @@ class _ExecutorAdministration:
         poll = BackgroundCall(lambda: machine.poll(vacant=1, wait=LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         judicator.drain_executor(machine.info.name)
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         clock.wait_for_wait(LONG_POLL_SECONDS)
         clock.advance(LONG_POLL_SECONDS)
         assert poll.result().assign == ()
@@ -1059,13 +1065,13 @@ class _Reputation:
         machine.hello()
         judicator.add(
             [
-                a_task_request(labels={"app": "seti"}),
-                a_task_request(spec=spec_from_preset("c", inline_content(b""))),
+                make_task_request(labels={"app": "seti"}),
+                make_task_request(spec=spec_from_preset("c", inline_content(b""))),
             ]
         )
         first, second = machine.take(2)
         clock.advance(1.5)
-        machine.finish(first, end=_a_result_with_cpu_time(1.5))
+        machine.finish(first, end=_make_result_with_cpu_time(1.5))
         machine.finish(second, end=Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no"))
         (executor,) = judicator.executors()
         c, seti = executor.standings
@@ -1080,14 +1086,14 @@ class _Reputation:
         machine = FakeExecutor(judicator)
         machine.hello()
         for _ in range(5):
-            judicator.add([a_task_request()])
+            judicator.add([make_task_request()])
             (sent,) = machine.take()
             machine.finish(sent, end=Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no"))
             judicator.cancel(sent.task.id)
         judicator.add(
             [
-                a_task_request(name="next"),
-                a_task_request(name="c", spec=spec_from_preset("c", inline_content(b""))),
+                make_task_request(name="next"),
+                make_task_request(name="c", spec=spec_from_preset("c", inline_content(b""))),
             ]
         )
         assert task_names([a.task for a in machine.poll(vacant=2).assign]) == ["c"]
@@ -1103,7 +1109,7 @@ class _Reputation:
         for machine in (bad, good):
             machine.hello()
         for _ in range(5):
-            judicator.add([a_task_request()])
+            judicator.add([make_task_request()])
             (sent,) = bad.take()
             bad.finish(sent, end=Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no"))
             judicator.cancel(sent.task.id)
@@ -1118,7 +1124,7 @@ class _Reputation:
         for machine in (greedy, other):
             machine.hello()
         max_held = 2 * (1 + MAX_PREFETCH_PER_SLOT)
-        judicator.add([a_task_request() for _ in range(max_held + 6)])
+        judicator.add([make_task_request() for _ in range(max_held + 6)])
         while greedy.poll(vacant=40, memory=1 << 60).assign:
             pass
         assert len(greedy.held) == max_held
@@ -1140,10 +1146,10 @@ class _Reputation:
         assert judicator.credit() == Credit()
         machine = FakeExecutor(judicator, owner="lab")
         machine.hello()
-        judicator.add([a_task_request()])
+        judicator.add([make_task_request()])
         (assignment,) = machine.take()
         clock.advance(1.5)
-        machine.finish(assignment, end=_a_result_with_cpu_time(1.5))
+        machine.finish(assignment, end=_make_result_with_cpu_time(1.5))
         judicator.release_executor(machine.info.name)  # flushes the reliability records
         assert judicator.credit() == Credit(users={"alice": 1.5}, owners={"lab": 1.5})
 
@@ -1152,7 +1158,7 @@ class _Reputation:
     ) -> None:
         machine = FakeExecutor(judicator, cores=2)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         clock.advance(10)
         step = StepResult(exit_code=0, wall_time=1e300, cpu_time=1e300)
@@ -1164,7 +1170,7 @@ class _Reputation:
         assert replica.result.execute.wall_time == 10.0
 
 
-def _a_result_with_cpu_time(seconds: float) -> Result:
+def _make_result_with_cpu_time(seconds: float) -> Result:
     step = StepResult(exit_code=0, cpu_time=seconds)
     return Result(verdict=Verdict.OK, execute=step)
 
@@ -1173,7 +1179,7 @@ class _Waiting:
     def test_a_get_waits_for_the_end(self, judicator: Judicator, clock: FakeClock) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         waiting = BackgroundCall(lambda: judicator.get(task.id, LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         machine.finish(machine.take()[0])
@@ -1183,7 +1189,7 @@ class _Waiting:
     def test_get_returns_the_current_state_on_timeout(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         waiting = BackgroundCall(lambda: judicator.get(task.id, LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         clock.advance(LONG_POLL_SECONDS)
@@ -1192,7 +1198,7 @@ class _Waiting:
     def test_a_get_notices_a_purge(self, judicator: Judicator, clock: FakeClock) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         follow = BackgroundCall(
             lambda: judicator.follow(task.id, self._cursor(judicator, task.id), LONG_POLL_SECONDS)
         )
@@ -1236,7 +1242,7 @@ class Reader:
 
 class _LiveInput:
     def test_input_is_read_from_any_offset_until_it_ends(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request(live_input=True)])
+        (task,) = judicator.add([make_task_request(live_input=True)])
         assert judicator.read_input(task.id, 0, 0.0) == LiveInput()
         assert judicator.write_input(task.id, -1, b"one ", False) == 4
         assert judicator.write_input(task.id, -1, b"two", True) == 7
@@ -1245,7 +1251,7 @@ class _LiveInput:
         assert judicator.read_input(task.id, 7, 0.0) == LiveInput(ended=True)
 
     def test_repeated_input_is_added_once(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request(live_input=True)])
+        (task,) = judicator.add([make_task_request(live_input=True)])
         for _ in range(2):
             assert judicator.write_input(task.id, 0, b"abc", False) == 3
         for _ in range(2):
@@ -1255,21 +1261,21 @@ class _LiveInput:
     def test_input_write_wakes_a_waiting_reader(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:
-        (task,) = judicator.add([a_task_request(live_input=True)])
+        (task,) = judicator.add([make_task_request(live_input=True)])
         waiting = BackgroundCall(lambda: judicator.read_input(task.id, 0, 0.3))
         clock.wait_for_wait(0.3)
         judicator.write_input(task.id, -1, b"now", False)
         assert waiting.result().data == b"now"
 
     def test_input_ends_with_its_task(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request(live_input=True)])
+        (task,) = judicator.add([make_task_request(live_input=True)])
         judicator.cancel(task.id)
         assert judicator.read_input(task.id, 0, 0.0).ended
         with pytest.raises(AlreadyDone):
             judicator.write_input(task.id, -1, b"late", False)
 
     def test_invalid_input_writes_are_rejected(self, judicator: Judicator) -> None:
-        other, task = judicator.add([a_task_request(), a_task_request(live_input=True)])
+        other, task = judicator.add([make_task_request(), make_task_request(live_input=True)])
         with pytest.raises(Invalid, match="live_input"):
             judicator.write_input(other.id, -1, b"x", False)
         with pytest.raises(Invalid):
@@ -1284,9 +1290,9 @@ class _LiveInput:
     @pytest.mark.parametrize(
         "other",
         [
-            {"execute": a_step(stdin=inline_content(b"in"))},
+            {"execute": make_step(stdin=inline_content(b"in"))},
             {"cases": (Case(stdin=inline_content(b"in")),)},
-            {"expected": CustomChecker(execute=a_step())},
+            {"expected": CustomChecker(execute=make_step())},
             _redundancy_fields(),
         ],
     )
@@ -1294,7 +1300,7 @@ class _LiveInput:
         self, judicator: Judicator, other: dict[str, Any]
     ) -> None:
         with pytest.raises(Invalid, match="live_input"):
-            judicator.add([a_task_request(live_input=True, **other)])
+            judicator.add([make_task_request(live_input=True, **other)])
 
 
 class _Following:
@@ -1303,7 +1309,7 @@ class _Following:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         reader = Reader(judicator, task.id)
         reader.read_all()
         assert reader.statuses == [Status.PENDING]
@@ -1326,7 +1332,7 @@ class _Following:
         machine.report(poll=False, progress=(held,))
         assert waiting.result()
         assert reader.statuses == [Status.PENDING, Status.RUNNING, Status.COMPILING]
-        machine.finish(assignment, end=a_result(b"one two"))
+        machine.finish(assignment, end=make_result(b"one two"))
         reader.read_all()
         assert reader.done
         assert reader.streams == {(0, "stdout"): b"one two"}
@@ -1335,8 +1341,8 @@ class _Following:
     def test_late_follower_gets_everything(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
-        machine.finish(machine.take()[0], end=a_result(b"all of it"))
+        (task,) = judicator.add([make_task_request()])
+        machine.finish(machine.take()[0], end=make_result(b"all of it"))
         reader = Reader(judicator, task.id)
         reader.read_all()
         assert reader.done
@@ -1348,7 +1354,7 @@ class _Following:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         stdout = bytes(range(256)) * 4096
         digest = self._upload(judicator, stdout)
         step = StepResult(exit_code=0, stdout=Content(digest=digest, size=len(stdout)))
@@ -1362,7 +1368,7 @@ class _Following:
     def test_repeated_or_overlapping_chunk_is_read_once(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         for offset, data in ((0, b"abc"), (0, b"abc"), (2, b"cdef")):
             machine.report(poll=False, output=(self._chunk(assignment, offset, data),))
@@ -1373,17 +1379,17 @@ class _Following:
     def test_a_cursor_outlives_its_reader(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         machine.report(poll=False, output=(self._chunk(assignment, 0, b"first"),))
         reader = Reader(judicator, task.id)
         reader.read_all()
-        machine.finish(assignment, end=a_result(b"first second"))
+        machine.finish(assignment, end=make_result(b"first second"))
         resumed = judicator.follow(task.id, reader.cursor, 0.0)
         assert [(c.offset, c.data) for c in resumed.chunks] == [(5, b" second")]
 
     def test_invalid_follow_cursor_is_rejected(self, judicator: Judicator) -> None:
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         with pytest.raises(Invalid):
             judicator.follow(task.id, "nonsense", 0.0)
 
@@ -1392,7 +1398,7 @@ class _Following:
     ) -> None:
         machine = FakeExecutor(judicator)
         machine.hello()
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         (assignment,) = machine.take()
         machine.report(poll=False, output=(self._chunk(assignment, 0, b"so far"),))
         judicator.cancel(task.id)
@@ -1471,10 +1477,10 @@ class _Blobs:
     def test_task_may_reference_only_its_users_blobs(self, judicator: Judicator) -> None:
         judicator.write_blob("u", 0, b"one")
         digest, size = judicator.commit_blob("u", "ann")
-        spec = a_task_request().spec
+        spec = make_task_request().spec
         step = msgspec.structs.replace(spec.execute, stdin=Content(digest=digest, size=size))
         for user in ("bob", "ann"):
-            new = a_task_request(
+            new = make_task_request(
                 user=UserName(user), spec=msgspec.structs.replace(spec, execute=step)
             )
             if user == "ann":
@@ -1640,7 +1646,7 @@ class _Attestations:
     def _run_task(self, judicator: Judicator, end: Result | Failure) -> TaskId:
         machine = FakeExecutor(judicator, owner="lab")
         machine.hello()
-        judicator.add([a_task_request(name="sum")])
+        judicator.add([make_task_request(name="sum")])
         (assignment,) = machine.take()
         machine.finish(assignment, end=end)
         return assignment.task.id
@@ -1648,7 +1654,7 @@ class _Attestations:
     def test_attestation_is_signed_with_the_cluster_key(
         self, judicator: Judicator, clock: FakeClock
     ) -> None:
-        task_id = self._run_task(judicator, a_result(b"42\n"))
+        task_id = self._run_task(judicator, make_result(b"42\n"))
         clock.advance(5)
         key = public_key_from_pem(judicator.public_key())
         statement = verify_attestation(judicator.attestation(task_id), key, verify)
@@ -1663,7 +1669,7 @@ class _Attestations:
         assert judicator.public_key() == judicator.public_key()
 
     def test_failed_program_has_an_attestation(self, judicator: Judicator) -> None:
-        end = a_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3))
+        end = make_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3))
         data = judicator.attestation(self._run_task(judicator, end))
         key = public_key_from_pem(judicator.public_key())
         assert verify_attestation(data, key, verify).verdict is Verdict.RUNTIME_ERROR
@@ -1673,7 +1679,7 @@ class _Attestations:
             judicator.attestation(UNKNOWN_TASK_ID)
         with pytest.raises(NotFound):
             judicator.attestation(TaskId("../etc/passwd"))
-        (task,) = judicator.add([a_task_request()])
+        (task,) = judicator.add([make_task_request()])
         with pytest.raises(NotDone, match="pending"):
             judicator.attestation(task.id)
         judicator.cancel(task.id)
@@ -1693,7 +1699,7 @@ def _assert_next_task_skips(
     """Assert that the next task goes to ``other``, although the long poll ``first`` is older."""
     second = BackgroundCall(partial(other.poll, vacant=1, wait=LONG_POLL_SECONDS + 1))
     clock.wait_for_wait(LONG_POLL_SECONDS + 1)
-    judicator.add([a_task_request(name="next")])
+    judicator.add([make_task_request(name="next")])
     assert task_names([a.task for a in second.result().assign]) == ["next"]
     clock.wait_for_wait(LONG_POLL_SECONDS)
     clock.advance(LONG_POLL_SECONDS)
@@ -1703,7 +1709,7 @@ def _assert_next_task_skips(
 TINA, SAM = UserName("tina"), UserName("sam")
 
 
-def a_version(judicator: Judicator, name: str = "sum", **changes: Any) -> ProblemVersion:
+def make_version(judicator: Judicator, name: str = "sum", **changes: Any) -> ProblemVersion:
     """A problem version to store, whose test cases have been uploaded as a blob."""
     upload = f"user/{TINA}/{name}"
     judicator.write_blob(upload, 0, f"tests of {name}".encode())
@@ -1721,9 +1727,9 @@ def a_version(judicator: Judicator, name: str = "sum", **changes: Any) -> Proble
     return ProblemVersion(**fields | changes)
 
 
-def a_submission(version: ProblemVersion, user: UserName = SAM) -> NewTask:
+def make_submission(version: ProblemVersion, user: UserName = SAM) -> NewTask:
     """A program that is submitted to that version."""
-    new = a_task_request(user=user, outputs=())
+    new = make_task_request(user=user, outputs=())
     return msgspec.structs.replace(new, spec=apply_problem(new.spec, version))
 
 
@@ -1731,14 +1737,14 @@ class _Problems:
     def test_versions_of_a_problem_are_numbered_and_the_newest_is_used(
         self, judicator: Judicator
     ) -> None:
-        first = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="One"))
+        first = ProblemStub(judicator.channel).put_problem(make_version(judicator, title="One"))
         assert (first.number, first.case_pack.problem, first.case_pack.version) == (1, "sum", 1)
-        second = ProblemStub(judicator.channel).put_problem(a_version(judicator, title="Two"))
+        second = ProblemStub(judicator.channel).put_problem(make_version(judicator, title="Two"))
         assert ProblemStub(judicator.channel).get_problem("sum", 0, "") == second
         assert ProblemStub(judicator.channel).get_problem("sum", 1, "") == first
         assert ProblemStub(judicator.channel).activate_version("sum", 1).version == 1
         assert ProblemStub(judicator.channel).get_problem("sum", 0, "") == first
-        assert ProblemStub(judicator.channel).put_problem(a_version(judicator)).number == 3
+        assert ProblemStub(judicator.channel).put_problem(make_version(judicator)).number == 3
         for call in (
             lambda: ProblemStub(judicator.channel).get_problem("sum", 9, ""),
             lambda: ProblemStub(judicator.channel).activate_version("sum", 9),
@@ -1749,7 +1755,7 @@ class _Problems:
                 call()
 
     def test_a_problem_needs_its_tests_and_a_free_name(self, judicator: Judicator) -> None:
-        version = a_version(judicator)
+        version = make_version(judicator)
         lost = msgspec.structs.replace(
             version.case_pack, pack=Content(digest=Digest("0" * 64), size=1)
         )
@@ -1768,8 +1774,8 @@ class _Problems:
     def test_a_deleted_problem_is_gone_and_what_was_submitted_to_it_stays(
         self, judicator: Judicator
     ) -> None:
-        version = ProblemStub(judicator.channel).put_problem(a_version(judicator))
-        (task,) = judicator.add([a_submission(version)])
+        version = ProblemStub(judicator.channel).put_problem(make_version(judicator))
+        (task,) = judicator.add([make_submission(version)])
         ProblemStub(judicator.channel).delete_problem("sum")
         with pytest.raises(NotFound):
             ProblemStub(judicator.channel).get_problem("sum", 0, "")
@@ -1781,7 +1787,7 @@ class _Problems:
     def test_visible_problems_are_listed_by_name(self, judicator: Judicator) -> None:
         for name in ("c", "a", "b"):
             hidden = {"audience": Audience(users=(SAM,))} if name == "b" else {}
-            ProblemStub(judicator.channel).put_problem(a_version(judicator, name, **hidden))
+            ProblemStub(judicator.channel).put_problem(make_version(judicator, name, **hidden))
         page = ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=2))
         assert ([problem.name for problem in page.items], page.next) == (["a", "b"], "b")
         rest = ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=2, cursor="b"))
@@ -1795,16 +1801,16 @@ class _Problems:
             ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=0))
 
     def test_submissions_are_scored_and_rejudged_once(self, judicator: Judicator) -> None:
-        version = ProblemStub(judicator.channel).put_problem(a_version(judicator))
-        (task,) = judicator.add([a_submission(version)])
+        version = ProblemStub(judicator.channel).put_problem(make_version(judicator))
+        (task,) = judicator.add([make_submission(version)])
         query = ScoresQuery(problems=(version.name,), versions=True)
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.user, score.score, score.attempts) == (SAM, None, 1)
         assert ProblemStub(judicator.channel).rejudge("sum", "", "", "") == RejudgeProgress()
         machine = FakeExecutor(judicator)
         machine.hello()
-        machine.finish(*machine.take(), end=a_result(points=2.0))
-        ProblemStub(judicator.channel).put_problem(a_version(judicator))
+        machine.finish(*machine.take(), end=make_result(points=2.0))
+        ProblemStub(judicator.channel).put_problem(make_version(judicator))
         assert ProblemStub(judicator.channel).rejudge("sum", "eve", "", "") == RejudgeProgress()
         rejudged = ProblemStub(judicator.channel).rejudge("sum", SAM, "", "")
         assert (rejudged.next, judicator.batch(rejudged.batch or BatchId("")).batch.user) == (
@@ -1813,7 +1819,7 @@ class _Problems:
         )
         (again,) = machine.take()
         assert (again.task.user, again.task.retry_of) == (SAM, task.id)
-        machine.finish(again, end=a_result(points=5.0))
+        machine.finish(again, end=make_result(points=5.0))
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.score, score.version, score.attempts) == (5.0, 2, 1)
         assert score.versions == {1: 2.0, 2: 5.0}

@@ -31,8 +31,8 @@ from tests.support.judicator_helpers import (
     LONG_POLL_SECONDS,
     BackgroundCall,
     FakeExecutor,
-    a_result,
-    a_task_request,
+    make_result,
+    make_task_request,
 )
 
 LARGE_OUTPUT = b"1.0 " * 3000
@@ -51,7 +51,7 @@ def register_executors(judicator: Judicator, *names: str, **info_fields: Any) ->
 def add_redundant_task(judicator: Judicator, quorum: int = 2, **policy: Any) -> Task:
     """Add a task that needs ``quorum`` matching results."""
     redundancy = Redundancy(**{"min_quorum": quorum, "target_replicas": quorum, **policy})
-    return judicator.add([a_task_request(redundancy=redundancy)])[0]
+    return judicator.add([make_task_request(redundancy=redundancy)])[0]
 
 
 def upload_blob(judicator: Judicator, data: bytes) -> Any:
@@ -61,24 +61,26 @@ def upload_blob(judicator: Judicator, data: bytes) -> Any:
     return inline_content(data).__class__(digest=digest, size=size)
 
 
-def a_large_result(judicator: Judicator, data: bytes) -> Result:
+def make_large_result(judicator: Judicator, data: bytes) -> Result:
     """A result whose output is too large for a document."""
-    small = a_result()
+    small = make_result()
     assert small.execute is not None
     step = small.execute.__class__(exit_code=0, stdout=upload_blob(judicator, data))
     return Result(verdict=Verdict.OK, execute=step)
 
 
-def a_comparison_result(groups: Sequence[Sequence[int]], unreadable: Sequence[int] = ()) -> Result:
+def make_comparison_result(
+    groups: Sequence[Sequence[int]], unreadable: Sequence[int] = ()
+) -> Result:
     """The result of a comparison run that found these groups of equal results."""
     stdout = json.dumps({"groups": groups, "unreadable": unreadable}).encode()
-    return a_result(stdout)
+    return make_result(stdout)
 
 
 def run_replica(machine: FakeExecutor, output: bytes | Result) -> Assignment:
     """Take the only available replica and finish it with this output."""
     (assignment,) = machine.take()
-    machine.finish(assignment, end=output if isinstance(output, Result) else a_result(output))
+    machine.finish(assignment, end=output if isinstance(output, Result) else make_result(output))
     return assignment
 
 
@@ -93,8 +95,8 @@ def add_task_awaiting_comparison(
     """Add a task and give it two results that need a comparison run."""
     policy = {"comparator": NumbersComparator(rel=1e-3), **policy}
     task = add_redundant_task(judicator, **policy)
-    run_replica(executors[0], a_large_result(judicator, LARGE_OUTPUT))
-    run_replica(executors[1], a_large_result(judicator, LARGE_OUTPUT + b" "))
+    run_replica(executors[0], make_large_result(judicator, LARGE_OUTPUT))
+    run_replica(executors[1], make_large_result(judicator, LARGE_OUTPUT + b" "))
     return task
 
 
@@ -143,7 +145,7 @@ class RedundancySuite:
         for _ in range(30):
             add_redundant_task(judicator)
             run_replica(first, b"x")
-        later = judicator.add([a_task_request(name="later")])[0]
+        later = judicator.add([make_task_request(name="later")])[0]
         (assignment,) = first.take()
         assert assignment.task.id == later.id
 
@@ -186,7 +188,7 @@ class RedundancySuite:
     def test_identical_program_failures_agree(self, judicator: Judicator) -> None:
         first, second = register_executors(judicator, "e1", "e2")
         task = add_redundant_task(judicator)
-        failed = a_result(b"", verdict=Verdict.RUNTIME_ERROR)
+        failed = make_result(b"", verdict=Verdict.RUNTIME_ERROR)
         run_replica(first, failed)
         run_replica(second, failed)
         assert judicator.get(task.id).status is Status.RUN_FAILED
@@ -230,7 +232,7 @@ class RedundancySuite:
         assert assignment.number == -1
         assert judicator.get(task.id).task.comparison is not None
         assert "The comparison runs on e3" in judicator.explain(task.id)
-        third.finish(assignment, end=a_comparison_result([[0, 1]]))
+        third.finish(assignment, end=make_comparison_result([[0, 1]]))
         ended = judicator.get(task.id)
         assert ended.status is Status.SUCCESS
         assert validities(ended.task) == ["valid", "valid"]
@@ -261,7 +263,7 @@ class RedundancySuite:
             language="python",
         )
         task = add_redundant_task(judicator, comparator=program)
-        run_replica(first, a_result(b"a", output_files={"x/y": inline_content(b"kept")}))
+        run_replica(first, make_result(b"a", output_files={"x/y": inline_content(b"kept")}))
         run_replica(second, b"b")
         (assignment,) = third.take()
         spec = assignment.task.spec
@@ -273,7 +275,7 @@ class RedundancySuite:
             "results/1/stdout",
         ]
         assert (spec.language, spec.execute.args) == ("python", ("-v", "0", "1"))
-        third.finish(assignment, end=a_comparison_result([[1, 0]]))
+        third.finish(assignment, end=make_comparison_result([[1, 0]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
     def test_only_capable_executors_get_a_comparison_run(self, judicator: Judicator) -> None:
@@ -294,26 +296,26 @@ class RedundancySuite:
         first, second, third = register_executors(judicator, "e1", "e2", "e3")
         task = add_task_awaiting_comparison(judicator, (first, second))
         (assignment,) = third.take()
-        third.finish(assignment, end=a_comparison_result([[0], [1]]))
+        third.finish(assignment, end=make_comparison_result([[0], [1]]))
         assert validities(judicator.get(task.id).task) == ["inconclusive", "inconclusive", "init"]
-        run_replica(third, a_large_result(judicator, LARGE_OUTPUT))
+        run_replica(third, make_large_result(judicator, LARGE_OUTPUT))
         assert judicator.get(task.id).status is Status.SUCCESS
 
     def test_unreadable_result_is_a_validate_error(self, judicator: Judicator) -> None:
         first, second, third = register_executors(judicator, "e1", "e2", "e3")
         task = add_task_awaiting_comparison(judicator, (first, second), comparator=JsonComparator())
         (assignment,) = third.take()
-        third.finish(assignment, end=a_comparison_result([[1]], [0]))
+        third.finish(assignment, end=make_comparison_result([[1]], [0]))
         replica = judicator.get(task.id).task.replicas[0]
         assert (replica.outcome, replica.validity) == (Outcome.VALIDATE_ERROR, Validity.INVALID)
 
     @pytest.mark.parametrize(
         "end",
         [
-            a_result(b"nonsense"),
-            a_result(b'{"groups": "all"}'),
-            a_result(b'{"groups": [[0]], "comment": 1}'),
-            a_result(b'{"groups": [[0, 1]]}', verdict=Verdict.RUNTIME_ERROR),
+            make_result(b"nonsense"),
+            make_result(b'{"groups": "all"}'),
+            make_result(b'{"groups": [[0]], "comment": 1}'),
+            make_result(b'{"groups": [[0, 1]]}', verdict=Verdict.RUNTIME_ERROR),
             Failure(error_class=ErrorClass.RESOURCE_FAIL, message="The disk is full."),
         ],
         ids=["nonsense", "no groups", "more than asked", "failed", "not run"],
@@ -337,7 +339,7 @@ class RedundancySuite:
         clock.advance(1.5)
         (assignment,) = again.result().assign
         assert assignment.number == -2
-        third.finish(assignment, end=a_comparison_result([[0, 1]]))
+        third.finish(assignment, end=make_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
     def test_failed_comparison_prefers_another_executor(
@@ -355,7 +357,7 @@ class RedundancySuite:
         clock.advance(1.5)
         (assignment,) = other.result().assign
         assert assignment.number == -2
-        good.finish(assignment, end=a_comparison_result([[0, 1]]))
+        good.finish(assignment, end=make_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
         clock.advance(LONG_POLL_SECONDS)
         assert again.result().assign == ()
@@ -392,9 +394,9 @@ class RedundancySuite:
         first, second, third = register_executors(judicator, "e1", "e2", "e3")
         task = add_task_awaiting_comparison(judicator, (first, second))
         (assignment,) = third.take()
-        third.finish(assignment, end=a_comparison_result([[0, 1]]))
+        third.finish(assignment, end=make_comparison_result([[0, 1]]))
         version = judicator.get(task.id).task.version
-        response = third.finish(assignment, end=a_comparison_result([[0], [1]]))
+        response = third.finish(assignment, end=make_comparison_result([[0], [1]]))
         assert response.acknowledged == ((task.id, -1),)
         assert judicator.get(task.id).task.version == version
 
@@ -413,7 +415,7 @@ class RedundancySuite:
             judicator, (only_executor, only_executor), distinct="none", comparator=LinesComparator()
         )
         (assignment,) = only_executor.take()
-        only_executor.finish(assignment, end=a_comparison_result([[0, 1]]))
+        only_executor.finish(assignment, end=make_comparison_result([[0, 1]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 
     def test_result_arriving_during_a_comparison_is_compared_afterwards(
@@ -424,16 +426,16 @@ class RedundancySuite:
             judicator, target_replicas=3, comparator=NumbersComparator(rel=1e-3)
         )
         (late,) = third.take()
-        run_replica(first, a_large_result(judicator, LARGE_OUTPUT))
-        run_replica(second, a_large_result(judicator, LARGE_OUTPUT + b" "))
+        run_replica(first, make_large_result(judicator, LARGE_OUTPUT))
+        run_replica(second, make_large_result(judicator, LARGE_OUTPUT + b" "))
         (assignment,) = fourth.take()
-        third.finish(late, end=a_large_result(judicator, LARGE_OUTPUT + b"\n"))
-        fourth.finish(assignment, end=a_comparison_result([[1, 2]]))
+        third.finish(late, end=make_large_result(judicator, LARGE_OUTPUT + b"\n"))
+        fourth.finish(assignment, end=make_comparison_result([[1, 2]]))
         replicas = judicator.get(task.id).task.replicas
         assert [r.state for r in replicas] == [ReplicaState.OVER] * 3
         (assignment,) = fourth.take()
         assert assignment.task.spec.execute.args == ("0", "1", "2")
-        fourth.finish(assignment, end=a_comparison_result([[0, 1, 2]]))
+        fourth.finish(assignment, end=make_comparison_result([[0, 1, 2]]))
         ended = judicator.get(task.id)
         assert ended.status is Status.SUCCESS
         assert validities(ended.task) == ["valid"] * 3

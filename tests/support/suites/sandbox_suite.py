@@ -120,7 +120,7 @@ def execute(
     stdin: bytes | None = None,
     last: bool = False,
     recorded: bool = False,
-    processors: int = 0,
+    cpus: int = 0,
     **limits: float,
 ) -> Outcome:
     """Run a command to completion."""
@@ -133,7 +133,7 @@ def execute(
             stdin=fd,
             is_last=last,
             record_crash=recorded,
-            processors=processors,
+            processors=cpus,
         )
         result = sandbox.run(command, out.extend, err.extend, threading.Event())
     assert (result.exit_code is None) != (result.signal is None), result
@@ -158,7 +158,7 @@ def bash(
         stdin=stdin,
         last=last,
         recorded=False,
-        processors=0,
+        cpus=0,
         **limits,
     )
 
@@ -181,7 +181,7 @@ def python(
         stdin=stdin,
         last=last,
         recorded=False,
-        processors=0,
+        cpus=0,
         **limits,
     )
 
@@ -320,7 +320,7 @@ def streamed_archive_is_unpacked(provider: SandboxProvider) -> None:
 @promise
 def hostile_archives_are_refused_with_the_reason(provider: SandboxProvider) -> None:
     archives = hostile_archives()
-    fitting = {what: archives.pop(what) for what in list(archives) if "disk" not in what}
+    fitting = {name: archives.pop(name) for name in list(archives) if "disk" not in name}
     _assert_all_rejected(provider, 64 * MIB, fitting)
     _assert_all_rejected(provider, DISK_BYTES, archives)
 
@@ -833,7 +833,7 @@ def process_limit_is_reported_even_after_a_timeout(provider: SandboxProvider) ->
 @promise
 def a_program_sees_as_many_processors_as_it_may_use(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
-        counts = [int(execute(sandbox, "nproc", processors=limit).out) for limit in (1, 0, 1)]
+        counts = [int(execute(sandbox, "nproc", cpus=limit).out) for limit in (1, 0, 1)]
     assert counts == [1, len(os.sched_getaffinity(0)), 1], counts
 
 

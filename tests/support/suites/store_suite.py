@@ -66,7 +66,7 @@ FEED_CAPACITY = 50
 """The minimum number of notices that a feed under test must buffer."""
 
 
-def _a_submission(number: int, problem: str = "a", user: str = "alice", **changes: Any) -> Task:
+def _make_submission(number: int, problem: str = "a", user: str = "alice", **changes: Any) -> Task:
     """A submission to a problem."""
     pack = Content(digest=Digest("e" * 64), size=9)
     tests = CasePackRef(pack=pack, case_count=2, points=2.0, problem=problem, version=2)
@@ -81,7 +81,7 @@ def queue_key(item: Task) -> str:
     return ready
 
 
-def a_record(name: str = "e1", class_: str = "any", **changes: Any) -> Reliability:
+def make_record(name: str = "e1", class_: str = "any", **changes: Any) -> Reliability:
     """An executor's reliability record."""
     return Reliability(executor=ExecutorName(name), task_class=class_, **changes)
 
@@ -409,16 +409,16 @@ class StoreSuite(BatchStoreSuite):
 
     def test_pages_show_each_task_once_while_others_are_added_and_purged(self) -> None:
         self.store.add([task(n) for n in range(10, 60)])
-        seen, cursor = [], None
+        listed, cursor = [], None
         for step in range(100, 200):
             page = self.store.search(TaskQuery(limit=7, cursor=cursor))
-            seen += [int(item.id[3:]) for item in page.items]
+            listed += [int(item.id[3:]) for item in page.items]
             self.store.add([task(step)])
-            self.store.purge([task_id(seen[-1])])  # the cursor's own task goes
+            self.store.purge([task_id(listed[-1])])  # the cursor's own task goes
             cursor = page.next
             if cursor is None:
                 break
-        assert seen == list(range(59, 9, -1))
+        assert listed == list(range(59, 9, -1))
 
     def test_search_by_user(self) -> None:
         self.store.add([task(1), task(2, user=UserName("bob"))])
@@ -441,7 +441,12 @@ class StoreSuite(BatchStoreSuite):
 
     def test_search_by_problem(self) -> None:
         self.store.add(
-            [_a_submission(1), _a_submission(2, "b"), task(3), _a_submission(4, user="bob")]
+            [
+                _make_submission(1),
+                _make_submission(2, "b"),
+                task(3),
+                _make_submission(4, user="bob"),
+            ]
         )
         assert self.search(problem="a") == [4, 1]
         assert self.search(problem="a", user=UserName("bob")) == [4]
@@ -451,8 +456,8 @@ class StoreSuite(BatchStoreSuite):
         assert pages == [[task_id(4)], [task_id(1)]]
 
     def test_attempts_lists_the_submissions_to_these_problems(self) -> None:
-        first = _a_submission(1)
-        self.store.add([first, _a_submission(2, "b", user="bob", retry_of=task_id(1)), task(3)])
+        first = _make_submission(1)
+        self.store.add([first, _make_submission(2, "b", user="bob", retry_of=task_id(1)), task(3)])
         a, b, alice = ProblemName("a"), ProblemName("b"), UserName("alice")
         new = ProblemAttempt(task_id(1), a, alice, 2, "pending", None, None)
         assert self.store.attempts(ScoresQuery(problems=(a,))) == [new]
@@ -468,7 +473,7 @@ class StoreSuite(BatchStoreSuite):
 
     def test_attempt_marker_changes_with_the_attempts(self) -> None:
         names = [ProblemName(name) for name in "abc"]
-        new = _a_submission(1)
+        new = _make_submission(1)
         marks = []
 
         def changed() -> bool:
@@ -478,16 +483,16 @@ class StoreSuite(BatchStoreSuite):
                 and marks[-1] == self.store.attempt_fingerprints(names)[names[0]]
             )
 
-        self.store.add([new, _a_submission(2, "b")])
+        self.store.add([new, _make_submission(2, "b")])
         assert changed()
         result = Result(verdict=Verdict.WRONG_ANSWER, points=0.0, execute=StepResult(exit_code=0))
         judged = {"replicas": (ended(0, result),), "canonical": 0}
         self.store.apply([msgspec.structs.replace(new, **judged)])
         assert changed()
-        self.store.add([_a_submission(3)])
+        self.store.add([_make_submission(3)])
         assert changed()
         self.store.apply(
-            [msgspec.structs.replace(_a_submission(3), error_mask=int(ErrorMask.CANCELLED))]
+            [msgspec.structs.replace(_make_submission(3), error_mask=int(ErrorMask.CANCELLED))]
         )
         assert changed()
         self.store.purge([task_id(3), task_id(1)])
@@ -724,10 +729,10 @@ class StoreSuite(BatchStoreSuite):
 
     def test_a_task_with_another_ready_replica_stays_claimable(self) -> None:
         self.store.add([task(1)])
-        more = task(1, replicas=(running(), Replica(number=1)))
-        self.store.apply([more])
-        assert queue_key(more) != queue_key(task())  # the key names the first replica's executor
-        assert self.store.claimable_tasks([queue_key(more)], 9) == [after_write(more)]
+        extra = task(1, replicas=(running(), Replica(number=1)))
+        self.store.apply([extra])
+        assert queue_key(extra) != queue_key(task())  # the key names the first replica's executor
+        assert self.store.claimable_tasks([queue_key(extra)], 9) == [after_write(extra)]
         assert self.store.claimable_tasks([queue_key(task())], 9) == []
 
     def test_concurrent_claims_get_each_task_once(self) -> None:
@@ -946,9 +951,9 @@ class StoreSuite(BatchStoreSuite):
     def test_records_of_reliability_are_listed_by_name_and_class(self) -> None:
         assert self.store.reliability() == []
         records = [
-            a_record("b", "c"),
-            a_record("a", "python", confirmed_results=7),
-            a_record("a", "c"),
+            make_record("b", "c"),
+            make_record("a", "python", confirmed_results=7),
+            make_record("a", "c"),
         ]
         assert self.store.put_reliability([(r, None) for r in records]) == [True] * 3
         assert self.store.reliability() == [records[2], records[1], records[0]]
@@ -956,23 +961,23 @@ class StoreSuite(BatchStoreSuite):
 
     def test_every_field_of_a_record_is_read_back(self) -> None:
         average = MovingAverage(count=3, mean=0.1)
-        full = a_record(
+        full = make_record(
             "a", "Größe 'x'", turnaround=average, quota=1, lost_at=START_TIME, credit=0.3
         )
         assert self.store.put_reliability([(full, None)]) == [True]
         assert self.store.reliability() == [full]
 
     def test_put_reliability_is_a_compare_and_swap_per_record(self) -> None:
-        first, second = a_record(), a_record(confirmed_results=1)
+        first, second = make_record(), make_record(confirmed_results=1)
         assert self.store.put_reliability([(second, first)]) == [False]
         assert self.store.put_reliability([(first, None)]) == [True]
         assert self.store.put_reliability([(second, None)]) == [False]
-        assert self.store.put_reliability([(second, second), (a_record("e2"), None)]) == [
+        assert self.store.put_reliability([(second, second), (make_record("e2"), None)]) == [
             False,
             True,
         ]
         assert self.store.put_reliability([(second, first), (first, second)]) == [True, True]
-        assert self.store.reliability() == [first, a_record("e2")]
+        assert self.store.reliability() == [first, make_record("e2")]
 
     def test_concurrent_reliability_updates_are_not_lost(self) -> None:
         assert sum(run_concurrently([self._increment_checked] * 6)) == 6
@@ -981,15 +986,15 @@ class StoreSuite(BatchStoreSuite):
     def _increment_checked(self) -> int:
         while True:
             current = next(iter(self.store.reliability()), None)
-            updated = a_record(confirmed_results=current.confirmed_results + 1 if current else 1)
+            updated = make_record(confirmed_results=current.confirmed_results + 1 if current else 1)
             if self.store.put_reliability([(updated, current)]) == [True]:
                 return 1
 
     def test_a_forgotten_executor_leaves_no_record(self) -> None:
         self.store.put_executor(executor(), None)
-        self.store.put_reliability([(a_record("e1"), None), (a_record("e10"), None)])
+        self.store.put_reliability([(make_record("e1"), None), (make_record("e10"), None)])
         self.store.forget_executor(ExecutorName("e1"))
-        assert self.store.reliability() == [a_record("e10")]
+        assert self.store.reliability() == [make_record("e10")]
 
     def test_credit_adds_up_by_user_and_owner(self) -> None:
         assert self.store.credit() == Credit()
@@ -1171,7 +1176,7 @@ class StoreSuite(BatchStoreSuite):
         self.store.put_batch(batch(1))
         self.store.put_executor(executor("e1", last_report=3.0), None)
         self.store.touch({ExecutorName("e1"): 7.0})
-        self.store.put_reliability([(a_record(), None)])
+        self.store.put_reliability([(make_record(), None)])
         self.store.add_credit(Credit(users={UserName("alice"): 2.0}, owners={"lab": 1.0}))
         self.store.put_token(_token("t1"), User(name=UserName("alice"), weight=2.0))
         self.store.put_if_absent("seed", b"\x00\xff")
@@ -1180,7 +1185,7 @@ class StoreSuite(BatchStoreSuite):
             *(Record(RecordKind.TASK, encode(item)) for item in tasks),
             Record(RecordKind.BATCH, encode(batch(1))),
             Record(RecordKind.EXECUTOR, encode(executor("e1", last_report=7.0))),
-            Record(RecordKind.RELIABILITY, encode(a_record())),
+            Record(RecordKind.RELIABILITY, encode(make_record())),
             Record(RecordKind.CREDIT, encode(self.store.credit())),
             Record(RecordKind.USER, encode(User(name=UserName("alice"), weight=2.0))),
             Record(RecordKind.TOKEN, encode(_token("t1"))),
@@ -1226,7 +1231,7 @@ class DurableStoreSuite(StoreSuite):
         self.store.apply([msgspec.structs.replace(changed, key="k", labels={"a": "b"})])
         self.store.put_executor(executor(), None)
         self.store.touch({ExecutorName("e1"): START_TIME + 7})
-        self.store.put_reliability([(a_record(confirmed_results=3), None)])
+        self.store.put_reliability([(make_record(confirmed_results=3), None)])
         self.store.add_credit(Credit(users={"alice": 1.5}, owners={"lab": 0.5}))
         self.store.put_token(_token("a"), User(name=UserName("alice")))
         self.store.append_output([_chunk(1, b"hello")])

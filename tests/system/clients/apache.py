@@ -48,7 +48,7 @@ _FIELDS = """
 """
 NEWER_IDL = re.sub(
     r"^(struct|exception) (\w+) \{\n(.*?)^\}",
-    lambda found: found[0][:-1] + _FIELDS + "}",
+    lambda sources: sources[0][:-1] + _FIELDS + "}",
     re.sub(r"^struct", _ADDED + "struct", CURRENT_IDL, count=1, flags=re.MULTILINE),
     flags=re.MULTILINE | re.DOTALL,
 )
@@ -82,12 +82,12 @@ class _Protocol(TBinaryProtocol):
             super().skip(ttype, max_depth)
 
 
-def generate_code(definition: str, name: str, folder: Path) -> Generated:
+def generate_code(definition: str, name: str, directory: Path) -> Generated:
     """Compile the IDL into a package called ``name`` and import it."""
     compiler = shutil.which("thrift")
     if compiler is None:
         skip_missing_dependency("There is no thrift compiler here. make deps-system installs it.")
-    source, package = folder / "accord.thrift", folder / name
+    source, package = directory / "accord.thrift", directory / name
     source.write_text(definition)
     package.mkdir()
     argv: list[str | Path] = [
@@ -101,13 +101,13 @@ def generate_code(definition: str, name: str, folder: Path) -> Generated:
         source,
     ]
     subprocess.run(argv, check=True)
-    sys.path.insert(0, str(folder))
+    sys.path.insert(0, str(directory))
     try:
         importlib.invalidate_caches()
         service = importlib.import_module(f"{name}.accord.Judicator")
         return Generated(service, importlib.import_module(f"{name}.accord.ttypes"))
     finally:
-        sys.path.remove(str(folder))
+        sys.path.remove(str(directory))
 
 
 @contextlib.contextmanager

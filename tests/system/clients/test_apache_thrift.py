@@ -121,7 +121,7 @@ def address(service: FailingChannel) -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def today(tmp_path_factory: pytest.TempPathFactory) -> Generated:
+def current_code(tmp_path_factory: pytest.TempPathFactory) -> Generated:
     """The code generated from the current IDL."""
     return generate_code(CURRENT_IDL, "apache_today", tmp_path_factory.mktemp("today"))
 
@@ -136,16 +136,16 @@ def older(tmp_path_factory: pytest.TempPathFactory) -> Generated:
     return generate_code(OLDER_IDL, "apache_older", tmp_path_factory.mktemp("older"))
 
 
-@pytest.fixture(scope="module", params=["today", "newer"])
-def made(request: pytest.FixtureRequest) -> Generated:
+@pytest.fixture(scope="module", params=["current_code", "newer"])
+def generated(request: pytest.FixtureRequest) -> Generated:
     """The generated code of the caller, which may be newer than the server."""
     code: Generated = request.getfixturevalue(request.param)
     return code
 
 
 @pytest.fixture
-def client(made: Generated, address: str) -> Iterator[Any]:
-    with connect_client(made, address) as connection:
+def client(generated: Generated, address: str) -> Iterator[Any]:
+    with connect_client(generated, address) as connection:
         yield connection
 
 
@@ -160,11 +160,11 @@ class Examples:
         self.types = types
         self._authority = authority
 
-    def a_task(self) -> str:
+    def make_task(self) -> str:
         (task,) = self.client.add([msgpack.encode(TASK)])
         return str(msgpack.decode(task)["id"])
 
-    def an_executor(self, **fields: Any) -> Any:
+    def make_executor(self, **fields: Any) -> Any:
         """Register an executor. Return the response and its name."""
         name = f"machine-{next(_numbers)}"
         info = self.types.ExecutorInfo(
@@ -176,11 +176,11 @@ class Examples:
         )
         return self.client.report(hello), name
 
-    def a_done_task(self) -> str:
+    def make_done_task(self) -> str:
         """Run a task that prints hello on a new executor, and return its id."""
         types = self.types
-        self.a_task()
-        _, name = self.an_executor()
+        self.make_task()
+        _, name = self.make_executor()
         poll = types.Report(
             executor=name, registration="s", sequence=1, poll=True, vacant=1, wait=5.0
         )
@@ -198,12 +198,12 @@ class Examples:
         assert (stored.task, stored.number) == (task_id, assignment.number)
         return task_id
 
-    def a_batch(self) -> str:
+    def make_batch(self) -> str:
         batch = {"user": "alice", "source": "list", "name": "all"}
         return str(msgpack.decode(self.client.create_batch(msgpack.encode(batch)))["id"])
 
-    def a_done_batch(self) -> str:
-        id_ = self.a_batch()
+    def make_done_batch(self) -> str:
+        id_ = self.make_batch()
         self.client.extend_batch(id_, -1, [], True)
         assert msgpack.decode(self.client.batch(id_, 20.0))["status"] == "done"
         return id_
@@ -218,21 +218,21 @@ class Examples:
         assert [task["name"] for task in response] == ["hello"] * 2
 
     def cancel(self) -> None:
-        assert self.client.cancel(self.a_task()).status == self.types.Status.CANCELLED
+        assert self.client.cancel(self.make_task()).status == self.types.Status.CANCELLED
 
     def retry_task(self) -> None:
-        id_ = self.a_task()
+        id_ = self.make_task()
         self.client.cancel(id_)
         assert msgpack.decode(self.client.retry_task(id_))["retry_of"] == id_
 
     def purge(self) -> None:
-        id_ = self.a_task()
+        id_ = self.make_task()
         self.client.cancel(id_)
         assert self.client.purge(id_) is None
         assert self.fault(self.client.get, id_, 0.0).code == "not_found"
 
     def search(self) -> None:
-        id_ = self.a_task()
+        id_ = self.make_task()
         page = msgpack.decode(self.client.search(msgpack.encode({"search": id_, "limit": 1})))
         assert [item["id"] for item in page["items"]] == [id_]
 
@@ -240,7 +240,7 @@ class Examples:
         assert msgpack.decode(self.client.dead_letters("nobody")) == {"groups": []}
 
     def put_environment(self) -> None:
-        digest = self.a_blob(b"packages").digest
+        digest = self.make_blob(b"packages").digest
         self.client.allow_blob(digest, "ada")
         archive = {"digest": digest, "size": 8, "inline": None}
         document = msgpack.encode({"name": "sci", "archive": archive})
@@ -256,50 +256,50 @@ class Examples:
         assert self.client.delete_environment("ada", "sci") is None
 
     def create_batch(self) -> None:
-        assert len(self.a_batch()) == 26
+        assert len(self.make_batch()) == 26
 
     def extend_batch(self) -> None:
         task = msgpack.encode(TASK)
-        response = msgpack.decode(self.client.extend_batch(self.a_batch(), 0, [task], True))
+        response = msgpack.decode(self.client.extend_batch(self.make_batch(), 0, [task], True))
         assert response["total"] == 1
 
     def batch(self) -> None:
-        id_ = self.a_batch()
+        id_ = self.make_batch()
         assert msgpack.decode(self.client.batch(id_, 0.0))["batch"]["id"] == id_
 
     def batches(self) -> None:
-        id_ = self.a_batch()
+        id_ = self.make_batch()
         page = msgpack.decode(self.client.batches(msgpack.encode({"limit": 1000})))
         assert id_ in [item["batch"]["id"] for item in page["items"]]
 
     def cancel_batch(self) -> None:
-        view = msgpack.decode(self.client.cancel_batch(self.a_batch()))
+        view = msgpack.decode(self.client.cancel_batch(self.make_batch()))
         assert view["status"] in ("cancelling", "cancelled")
 
     def retry_batch(self) -> None:
-        id_ = self.a_done_batch()
+        id_ = self.make_done_batch()
         assert msgpack.decode(self.client.retry_batch(id_))["batch"]["id"] == id_
 
     def replace_tasks(self) -> None:
-        id_ = self.a_batch()
+        id_ = self.make_batch()
         assert msgpack.decode(self.client.replace_tasks(id_, []))["batch"]["id"] == id_
 
     def purge_batch(self) -> None:
-        id_ = self.a_done_batch()
+        id_ = self.make_done_batch()
         assert self.client.purge_batch(id_) is None
         assert self.fault(self.client.batch, id_, 0.0).code == "not_found"
 
     def results(self) -> None:
-        id_ = self.a_batch()
+        id_ = self.make_batch()
         self.client.extend_batch(id_, 0, [msgpack.encode(TASK)], True)
         response = self.client.results(id_, "", 10)
         assert [b'"index":0' in line for line in response.lines] == [True]
         assert response.cursor is None
 
-    def a_problem(self) -> str:
+    def make_problem(self) -> str:
         """A problem of ann."""
         name = f"problem-{next(_numbers)}"
-        blob = self.a_blob(name.encode())
+        blob = self.make_blob(name.encode())
         pack = {"digest": blob.digest, "size": blob.size}
         version = {
             "name": name, "number": 0, "owner": "ann", "created": 0.0, "groups": [],
@@ -310,39 +310,39 @@ class Examples:
         return name
 
     def put_problem(self) -> None:
-        assert self.a_problem()
+        assert self.make_problem()
 
     def get_problem(self) -> None:
-        name = self.a_problem()
+        name = self.make_problem()
         assert msgpack.decode(self.client.get_problem(name, 0, "ann"))["name"] == name
         assert self.fault(self.client.get_problem, name, 0, "bob").code == "not_found"
 
     def list_problems(self) -> None:
-        name = self.a_problem()
+        name = self.make_problem()
         page = msgpack.decode(self.client.list_problems(msgpack.encode({"search": name})))
         assert [item["name"] for item in page["items"]] == [name]
 
     def activate_version(self) -> None:
-        assert msgpack.decode(self.client.activate_version(self.a_problem(), 1))["version"] == 1
+        assert msgpack.decode(self.client.activate_version(self.make_problem(), 1))["version"] == 1
 
     def delete_problem(self) -> None:
-        name = self.a_problem()
+        name = self.make_problem()
         self.client.delete_problem(name)
         assert self.fault(self.client.get_problem, name, 0, "").code == "not_found"
 
     def scores(self) -> None:
-        query = msgpack.encode({"problems": [self.a_problem()]})
+        query = msgpack.encode({"problems": [self.make_problem()]})
         assert msgpack.decode(self.client.scores(query)) == {"items": []}
 
     def verdicts(self) -> None:
-        assert msgpack.decode(self.client.verdicts([self.a_task()])) == {"items": {}}
+        assert msgpack.decode(self.client.verdicts([self.make_task()])) == {"items": {}}
 
     def rejudge(self) -> None:
-        response = msgpack.decode(self.client.rejudge(self.a_problem(), "", "", ""))
+        response = msgpack.decode(self.client.rejudge(self.make_problem(), "", "", ""))
         assert response == {"batch": None, "next": None}
 
     def storage(self) -> None:
-        self.a_task()
+        self.make_task()
         (own,) = msgpack.decode(self.client.storage("alice"))["users"]
         assert (own["user"], own["limit"] > 0) == ("alice", True)
 
@@ -359,27 +359,27 @@ class Examples:
         self.client.delete_course("algo")
 
     def enroll(self) -> None:
-        found = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False))
-        assert found["course"]["students"] == ["ann"]
+        course = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False))
+        assert course["course"]["students"] == ["ann"]
 
     def counts(self) -> None:
-        self.a_task()
+        self.make_task()
         assert self.client.counts()[self.types.Status.PENDING] >= 1
 
     def cluster_stats(self) -> None:
-        self.a_task()
+        self.make_task()
         assert sum(self.client.cluster_stats().tasks.values()) >= 1
 
     def activity(self) -> None:
         assert msgpack.decode(self.client.activity(True))["now"] > 0
 
     def get(self) -> None:
-        view = self.client.get(self.a_done_task(), 20.0)
+        view = self.client.get(self.make_done_task(), 20.0)
         assert view.status == self.types.Status.SUCCESS
         assert msgpack.decode(view.task)["spec"]["execute"]["command"] == ["/bin/echo", "hello"]
 
     def attestation(self) -> None:
-        id_ = self.a_done_task()
+        id_ = self.make_done_task()
         envelope = json.loads(self.client.attestation(id_))
         assert id_.encode() in base64.b64decode(envelope["payload"])
 
@@ -387,17 +387,17 @@ class Examples:
         assert self.client.public_key().startswith(b"-----BEGIN PUBLIC KEY-----")
 
     def explain(self) -> None:
-        assert self.client.explain(self.a_task()).endswith(".")
+        assert self.client.explain(self.make_task()).endswith(".")
 
     def follow(self) -> None:
-        id_ = self.a_done_task()
+        id_ = self.make_done_task()
         news = [self.client.follow(id_, "", 20.0)]
         while not news[-1].done:
             news.append(self.client.follow(id_, news[-1].cursor, 20.0))
-        views = [piece.view for piece in news if piece.view]
+        views = [update.view for update in news if update.view]
         assert views[-1].status == self.types.Status.SUCCESS
 
-    def a_live_input_task(self) -> str:
+    def make_live_input_task(self) -> str:
         """A task that takes input while it runs, and has some."""
         spec = {**TASK["spec"], "live_input": True}  # type: ignore[dict-item]  # it is a dict
         (task,) = self.client.add([msgpack.encode({**TASK, "spec": spec})])
@@ -406,38 +406,38 @@ class Examples:
         return id_
 
     def write_input(self) -> None:
-        assert self.client.write_input(self.a_live_input_task(), 0, b"hello", True) == 5
+        assert self.client.write_input(self.make_live_input_task(), 0, b"hello", True) == 5
 
     def read_input(self) -> None:
-        id_ = self.a_live_input_task()
+        id_ = self.make_live_input_task()
         assert self.client.read_input(id_, 1, 0.0).data == b"ello"
         assert self.client.read_input(id_, 5, 0.0).ended
 
     def report(self) -> None:
-        orders, _ = self.an_executor()
+        orders, _ = self.make_executor()
         assert (orders.sequence, orders.output_stored) == (1, True)
 
     def executors(self) -> None:
-        _, name = self.an_executor()
+        _, name = self.make_executor()
         assert name in [executor.info.name for executor in self.client.executors()]
 
     def credit(self) -> None:
         assert isinstance(self.client.credit().users, dict)
 
     def drain_executor(self) -> None:
-        _, name = self.an_executor()
+        _, name = self.make_executor()
         assert self.client.drain_executor(name).state == self.types.ExecutorState.DRAINING
 
     def quarantine_executor(self) -> None:
-        _, name = self.an_executor()
+        _, name = self.make_executor()
         assert self.client.quarantine_executor(name).manually_quarantined
 
     def release_executor(self) -> None:
-        _, name = self.an_executor()
+        _, name = self.make_executor()
         assert self.client.release_executor(name).state == self.types.ExecutorState.ONLINE
 
     def forget_executor(self) -> None:
-        _, name = self.an_executor()
+        _, name = self.make_executor()
         try:
             self.client.forget_executor(name)
         except self.types.Fault as fault:
@@ -485,7 +485,7 @@ class Examples:
     def pin_pool_size(self) -> None:
         assert msgpack.decode(self.client.pin_pool_size(LAB.name, 3))["pinned_size"] == 3
 
-    def a_token(self) -> Any:
+    def make_token(self) -> Any:
         hash_ = hashlib.sha256(b"%d" % next(_numbers)).hexdigest()
         role = self.types.Role.READER
         token = self.types.Token(id=hash_[:9], user="alice", role=role, hash=hash_, created=1.0)
@@ -493,31 +493,31 @@ class Examples:
         return token
 
     def authenticate(self) -> None:
-        token = self.a_token()
+        token = self.make_token()
         assert self.client.authenticate(token.hash).token.user == "alice"
         assert self.client.authenticate("0" * 64).token is None
 
     def put_token(self) -> None:
-        assert self.a_token().id
+        assert self.make_token().id
 
     def backlog(self) -> None:
         assert "groups" in msgpack.decode(self.client.backlog())
 
     def accounts(self) -> None:
-        assert msgpack.decode(self.client.accounts(self.a_token().user, 1))["users"]
+        assert msgpack.decode(self.client.accounts(self.make_token().user, 1))["users"]
 
     def set_quotas(self) -> None:
         self.client.set_quotas(msgpack.encode({"name": "heavy", "weight": 2.0}))
 
     def revoke_token(self) -> None:
-        token = self.a_token()
+        token = self.make_token()
         self.client.revoke_token(token.id)
         assert self.client.authenticate(token.hash).token is None
 
     def tokens(self) -> None:
-        assert self.a_token().id in [token.id for token in self.client.tokens()]
+        assert self.make_token().id in [token.id for token in self.client.tokens()]
 
-    def a_blob(self, data: bytes) -> Any:
+    def make_blob(self, data: bytes) -> Any:
         name = f"upload {next(_numbers)}"
         self.client.write_blob(name, 0, data[:5])
         self.client.write_blob(name, 5, data[5:])
@@ -528,15 +528,15 @@ class Examples:
 
     def commit_blob(self) -> None:
         data = bytes(range(256))
-        blob = self.a_blob(data)
+        blob = self.make_blob(data)
         assert (blob.digest, blob.size) == (hashlib.sha256(data).hexdigest(), 256)
 
     def read_blob(self) -> None:
-        blob = self.a_blob(bytes(range(256)))
+        blob = self.make_blob(bytes(range(256)))
         assert self.client.read_blob(blob.digest, 250, 100) == bytes(range(250, 256))
 
     def blob_size(self) -> None:
-        assert self.client.blob_size(self.a_blob(b"twelve bytes").digest, "").size == 12
+        assert self.client.blob_size(self.make_blob(b"twelve bytes").digest, "").size == 12
         assert self.client.blob_size("0" * 64, "ann").size is None
 
     def upload_size(self) -> None:
@@ -544,7 +544,7 @@ class Examples:
         assert self.client.upload_size("unfinished") == 3
 
     def allow_blob(self) -> None:
-        digest = self.a_blob(b"twelve bytes").digest
+        digest = self.make_blob(b"twelve bytes").digest
         assert self.client.allow_blob(digest, "bob").size == 12
         assert self.client.blob_size(digest, "bob").size == 12
 
@@ -556,9 +556,9 @@ class Examples:
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_every_call_succeeds(name, client, made, authority):
+def test_every_call_succeeds(name, client, generated, authority):
     assert name in vars(Examples), f"call {name} in Examples, as Apache's client does"
-    assert name in made.methods
+    assert name in generated.methods
     called = []
     real = getattr(client, name)
 
@@ -567,16 +567,16 @@ def test_every_call_succeeds(name, client, made, authority):
         return real(*arguments)
 
     setattr(client, name, record_call)
-    getattr(Examples(client, made.types, authority), name)()
+    getattr(Examples(client, generated.types, authority), name)()
     assert called, f"the example of {name} does not call it"
 
 
 @pytest.mark.parametrize("name", CALLS)
 def test_every_call_may_raise_the_declared_error(
-    name, client, made, service, authority, monkeypatch
+    name, client, generated, service, authority, monkeypatch
 ):
     monkeypatch.setattr(service, "refused", name)
-    examples = Examples(client, made.types, authority)
+    examples = Examples(client, generated.types, authority)
     fault = examples.fault(getattr(examples, name))
     assert (fault.code, fault.message) == ("name_taken", "Take another.")
     facts = {key: (fact.text, fact.integer, fact.real) for key, fact in fault.fields.items()}
@@ -718,14 +718,14 @@ def hostile_values(kind: int, type_spec: Any) -> st.SearchStrategy[Any]:
 
 @settings(max_examples=150, deadline=None, phases=[Phase.generate])
 @given(name=st.sampled_from(CALLS_WITH_ARGUMENTS), data=st.data())
-def test_hostile_values_are_accepted_or_raise_a_declared_error(name, today, address, data):
-    fields = [spec for spec in getattr(today.service, f"{name}_args").thrift_spec if spec]
+def test_hostile_values_are_accepted_or_raise_a_declared_error(name, current_code, address, data):
+    fields = [spec for spec in getattr(current_code.service, f"{name}_args").thrift_spec if spec]
     arguments = [data.draw(hostile_values(kind, type_spec)) for _, kind, _, type_spec, _ in fields]
-    with connect_client(today, address) as client:
+    with connect_client(current_code, address) as client:
         codes = []
         try:
             getattr(client, name)(*arguments)
-        except today.types.Fault as fault:
+        except current_code.types.Fault as fault:
             codes = [fault.code]
         assert codes not in (["internal"], ["corrupt"])
         assert client.ping().now, "the connection is as good as before"

@@ -68,8 +68,8 @@ def test_an_exception_ends_the_others(sci: RunningServer) -> None:
         assert client.wait_batch(batch.id, 60).done
 
 
-def total(array: np.ndarray, more: int) -> float:
-    array[0] = more  # arrays of the caller may be written to
+def total(array: np.ndarray, extra: int) -> float:
+    array[0] = extra  # arrays of the caller may be written to
     return float(array.sum())
 
 

@@ -15,7 +15,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from tests.support.site import BASE_URL, Site, a_site
+from tests.support.site import BASE_URL, Site, open_site
 
 CHECKS = [
     not_a_server_error,
@@ -29,7 +29,7 @@ OPERATION_COUNT = 61
 
 @pytest.fixture
 def site(tmp_path):
-    with a_site(tmp_path) as running:
+    with open_site(tmp_path) as running:
         yield running
 
 

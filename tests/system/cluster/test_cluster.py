@@ -133,7 +133,7 @@ def test_one_judicator_leads_and_all_servers_are_reported(
     poll_until(is_complete, 60.0, description="three judicators with three members of each server")
     assert all(abs(j.clock_offset) < 2.0 for j in client.judicators())
     nodes = json.loads(cluster.accord("status", "--json"))["nodes"]
-    leads = [what for node in nodes for what in node["leads"]]
+    leads = [duty_name for node in nodes for duty_name in node["leads"]]
     assert sorted(leads) == ["etcd-leader", "leader", "mongodb-primary"]
 
     def has_metrics() -> bool:
@@ -205,7 +205,7 @@ def grow_and_shrink(running: RunningCluster, sizes: list[int], number: int) -> N
     with Client(running.url) as client:
         batch = submit_squares(client, number)
         for size in sizes:
-            names = [node.name for node in LocalCluster(running.folder).nodes("judicator")]
+            names = [node.name for node in LocalCluster(running.directory).nodes("judicator")]
             for _ in range(size - len(names)):
                 running.accord("add", "judicator")
             for name in names[: max(0, len(names) - size)]:
@@ -224,7 +224,7 @@ def back_up(cluster: RunningCluster, client: Client, load: LedgerWorkload, file:
     poll_until(lambda: not [*client.list(status="running")], 60.0, "nothing runs")
     poll_until(lambda: load.count_in_flight() >= PENDING_TASKS, 60.0, "tasks wait")
     load.stop()
-    accord("backup", str(file), "--data", str(cluster.folder / "judicator-2"))
+    accord("backup", str(file), "--data", str(cluster.directory / "judicator-2"))
     for task in client.list(label="scene:backup", status="pending"):
         client.cancel(task.id)
     control_executors(client, "release")
@@ -251,7 +251,7 @@ def accord(*arguments: str) -> str:
 @contextmanager
 def connect_as(cluster: RunningCluster, identity: Credentials | None) -> Iterator[RemoteJudicator]:
     """Connect to the judicator with these credentials."""
-    port = LocalCluster(cluster.folder).node("judicator-1").settings.judicator.port
+    port = LocalCluster(cluster.directory).node("judicator-1").settings.judicator.port
     options = {"dial": tls_dialer(identity.client_context)} if identity else {}
     client = RemoteJudicator(lambda: [f"127.0.0.1:{port}"], **options)
     try:
@@ -261,13 +261,13 @@ def connect_as(cluster: RunningCluster, identity: Credentials | None) -> Iterato
 
 
 def credentials(cluster: RunningCluster, name: str) -> Credentials:
-    return Credentials(cluster.folder / name / "node")
+    return Credentials(cluster.directory / name / "node")
 
 
 def test_node_joins_with_a_token_and_is_rejected_once_revoked(
     cluster: RunningCluster, client: Client, tmp_path: Path
 ) -> None:
-    judicator = str(cluster.folder / "judicator-1")
+    judicator = str(cluster.directory / "judicator-1")
     token = accord(
         "token", "create", "--node", "executor", "--reusable", "--data", judicator
     ).strip()
@@ -324,7 +324,7 @@ def test_connections_without_a_cluster_certificate_are_rejected(
     for identity in (None, other):
         with connect_as(cluster, identity) as outsider, pytest.raises(Unavailable):
             outsider.ping()
-    settings = LocalCluster(cluster.folder).node("judicator-1").settings
+    settings = LocalCluster(cluster.directory).node("judicator-1").settings
     mongodb = f"127.0.0.1:{settings.mongodb.port}"
     own, executor = (credentials(cluster, name) for name in ("judicator-1", "executor-1"))
     for identity, allowed in ((own, True), (None, False), (other, False), (executor, False)):
@@ -350,7 +350,7 @@ def wait_for_failover(running: RunningCluster, dead: str) -> None:
         running.wait_for_leader(role, excluding=dead)
 
 
-def follow_the_guide(running: RunningCluster, folder: Path) -> None:
+def follow_the_guide(running: RunningCluster, directory: Path) -> None:
     """Run every command of the guide in order, on judicator-2. Commands that start nodes belong on other
     machines, so only their options are checked.
     """
@@ -358,7 +358,7 @@ def follow_the_guide(running: RunningCluster, folder: Path) -> None:
     commands = re.findall(r"^accord (.+)$", "".join(blocks), re.MULTILINE)
     leave, recover = "leave --dead judicator-3", "recover --yes"
     assert {leave, recover} <= set(commands)
-    env = clean_env(ACCORD_DATA=str(running.folder / "judicator-2"), ACCORD_URL=running.url)
+    env = clean_env(ACCORD_DATA=str(running.directory / "judicator-2"), ACCORD_URL=running.url)
     with Client(running.url) as client:
         task_id = client.run("echo before", language="bash").id
         for command in commands:
@@ -372,7 +372,7 @@ def follow_the_guide(running: RunningCluster, folder: Path) -> None:
                 arguments.append("--help")
             argv = [sys.executable, "-m", "accord", *arguments]
             result = subprocess.run(
-                argv, capture_output=True, text=True, env=env, cwd=folder, check=False
+                argv, capture_output=True, text=True, env=env, cwd=directory, check=False
             )
             assert result.returncode == 0, f"accord {command}: {result.stderr}"
             if command == recover:
@@ -395,7 +395,7 @@ def test_backup_is_restored_into_a_cluster_that_grows_and_shrinks(
         back_up(cluster, client, load, file)
         running.start()
         try:
-            accord("restore", str(file), "--data", str(running.folder / "judicator-1"))
+            accord("restore", str(file), "--data", str(running.directory / "judicator-1"))
             load.switch_server(running.url)
             assert find_violations(load.finish()) == []
             refused = running.try_accord("remove", "judicator-1")

@@ -33,11 +33,11 @@ ECHO_PROGRAM = "import sys, time; time.sleep(0.1); print(sys.argv[1], sys.stdin.
 class JoinedMachine:
     """Another machine. ``space`` is its network namespace, if it has one."""
 
-    def __init__(self, folder: Path, number: int, space: str = "") -> None:
+    def __init__(self, directory: Path, number: int, space: str = "") -> None:
         self._argv = ["nsenter", f"--net={space}"] if space else []
         self._argv += [sys.executable, "-m", "accord", "join"]
-        self._data = folder
-        self.log_path = folder.with_suffix(".log")
+        self._data = directory
+        self.log_path = directory.with_suffix(".log")
         self._uid = str(410_000 + 10_000 * number)
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -162,7 +162,7 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
 class GuideRunner:
     """Runs the guide's commands on this machine, with j1.lab mapped to it and free ports."""
 
-    def __init__(self, laptop: RunningServer, folder: Path) -> None:
+    def __init__(self, laptop: RunningServer, directory: Path) -> None:
         etcd, peer, mongodb, between, self.port = find_free_ports(5)
         host, judicator = address_in(laptop.join)
         self._env = clean_env(XDG_DATA_HOME=str(laptop.data.parent))
@@ -177,11 +177,11 @@ class GuideRunner:
         }
         self._words = {
             "~/.local/share": str(laptop.data.parent),
-            "~": str(folder),
+            "~": str(directory),
             "j1.lab": host,
             "2479": str(between),
         }
-        self._folder = folder
+        self._folder = directory
         self.nodes: list[subprocess.Popen[bytes]] = []
 
     def follow(self, command: str) -> None:

@@ -108,12 +108,12 @@ def test_every_manifest_is_applied():
     assert sorted(listed["resources"]) == [path.name for path in MANIFESTS]
 
 
-@pytest.mark.parametrize(("where", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
-def test_every_command_and_variable_is_known_to_accord(where, arguments, env):
+@pytest.mark.parametrize(("location", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
+def test_every_command_and_variable_is_known_to_accord(location, arguments, env):
     with contextlib.redirect_stdout(io.StringIO()) as output:
         build_app()([*arguments, "--help"], prog_name="accord", standalone_mode=False)
     assert "Usage" in output.getvalue()
-    assert set(env) <= VARIABLES, f"{where} sets what is no setting"
+    assert set(env) <= VARIABLES, f"{location} sets what is no setting"
     load(None, env, {})
 
 
@@ -160,14 +160,14 @@ def test_every_node_gets_its_join_credentials():
     *_, source, copy = COMPOSE["services"]["executors-token"]["entrypoint"]
     assert source == f"{tokens}/executor"
     assert copy.rpartition("/")[0] in DOCKERFILE
-    for where, arguments, env in commands():
+    for location, arguments, env in commands():
         node = load(None, env, {}).node
         if arguments[:2] == ["node", "judicator"] and env:
-            assert node.authority.startswith(directory), where
+            assert node.authority.startswith(directory), location
         elif arguments[0] == "node" and env:
-            own = copy if where == "compose: executor" else f"{tokens}/{arguments[1]}"
-            assert node.join == own, where
-            assert node.judicators, where
+            own = copy if location == "compose: executor" else f"{tokens}/{arguments[1]}"
+            assert node.join == own, location
+            assert node.judicators, location
 
 
 def test_executors_see_no_other_token_than_theirs():

@@ -30,10 +30,10 @@ class Container:
     """One machine on the network, with its own host name, hosts file and resolver."""
 
     def __init__(
-        self, network: Network, name: str, hosts: Path, resolver: Path, folder: Path
+        self, network: Network, name: str, hosts: Path, resolver: Path, directory: Path
     ) -> None:
         self.name = name
-        self._folder = folder
+        self._folder = directory
         self._prefix = [
             "nsenter",
             f"--net={network.namespace_path(name)}",

@@ -1,7 +1,7 @@
 """A node's etcd service as a process of its own: ``python etcd_node.py SETTINGS NAMES``.
 
 It is ``accord serve etcd`` with two additions: the file NAMES says which addresses a name stands for,
-and where the settings' folder has a file ``freeze`` with the action of a log line, this process and
+and if the settings' directory has a file ``freeze`` with the action of a log line, this process and
 its children are stopped (SIGSTOP) the moment that line is logged.
 """
 

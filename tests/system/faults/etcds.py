@@ -26,8 +26,8 @@ _MAIN = Path(__file__).with_name("etcd_node.py")
 class Node:
     """A node's etcd service, as a process."""
 
-    def __init__(self, folder: Path, names: Path, settings: Settings) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, names: Path, settings: Settings) -> None:
+        self.directory = directory
         self.name = settings.node.name
         self.host = settings.node.host
         self.settings = settings
@@ -35,7 +35,7 @@ class Node:
         self.lines: list[dict[str, Any]] = []
         self._names = names
         self._server: ServerProcess | None = None
-        folder.mkdir()
+        directory.mkdir()
 
     @property
     def process(self) -> psutil.Process:
@@ -49,14 +49,14 @@ class Node:
 
     def start(self) -> None:
         """Start it, also again on its data."""
-        config = self.folder / "settings.json"
+        config = self.directory / "settings.json"
         config.write_text(dump(self.settings), encoding="utf-8")
         self._server = ServerProcess(
             [sys.executable, _MAIN, config, self._names], self._record_line
         )
 
     def _record_line(self, line: bytes) -> None:
-        with (self.folder / "log").open("ab") as log:
+        with (self.directory / "log").open("ab") as log:
             log.write(line + b"\n")
         self.lines.append(json.loads(line) if line.startswith(b"{") else {"raw": line.decode()})
 
@@ -65,10 +65,10 @@ class Node:
 
     def freeze_at(self, action: str) -> None:
         """Have it frozen, with its etcd, the moment that it logs that."""
-        (self.folder / "freeze").write_text(action)
+        (self.directory / "freeze").write_text(action)
 
     def is_frozen(self) -> bool:
-        return (self.folder / "freeze.done").exists() and (
+        return (self.directory / "freeze.done").exists() and (
             self.process.status() == psutil.STATUS_STOPPED
         )
 
@@ -106,13 +106,13 @@ class Node:
 class Nodes:
     """A set of nodes, and the host name that resolves to them. Stops them on exit."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         find_etcd()
-        self.folder = folder
+        self.directory = directory
         self.all: dict[str, Node] = {}
         self._net = "127.{}.{}".format(*(1 + byte % 254 for byte in os.urandom(2)))
         self.client_port, self.peer_port = find_free_ports(2)
-        self._names = folder / "names.json"
+        self._names = directory / "names.json"
         self._listed: list[str] = []
         self.show()
 
@@ -139,7 +139,7 @@ class Nodes:
         """A node that is not started yet."""
         name = name or f"n{number}"
         values = {
-            "data": str(self.folder / f"{name}-{number}"),
+            "data": str(self.directory / f"{name}-{number}"),
             "node": {"name": name, "host": self.host(number), "role": role, "tls": False},
             "etcd": {"client_port": self.client_port, "peer_port": self.peer_port, **etcd_settings},
         }
@@ -168,7 +168,7 @@ class Nodes:
             return converged or threading.Event().wait(0.2)  # asking costs them time too
 
         def describe() -> str:
-            return f"{sorted(names)} are one cluster; logs are below {self.folder}"
+            return f"{sorted(names)} are one cluster; logs are below {self.directory}"
 
         poll_until(has_converged, seconds, describe())
 

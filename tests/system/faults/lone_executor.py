@@ -65,13 +65,13 @@ class StandaloneExecutor:
         """Return how often it logged this action."""
         return self._log.read_text().count(f'"action": "{action}"') if self._log.exists() else 0
 
-    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+    def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
         """End it and wait for its end."""
         process, self._process = self._process, None
         if process is not None and process.poll() is None:
-            process.send_signal(how)
+            process.send_signal(signum)
             code = process.wait(TIMEOUT_SECONDS)
-            expected = 0 if how is signal.SIGTERM else -how
+            expected = 0 if signum is signal.SIGTERM else -signum
             assert code == expected, (code, self._log.read_text()[-2000:])
 
     def resource_usage(self) -> Mapping[str, int]:
@@ -127,8 +127,8 @@ class StandaloneExecutor:
         """Yield its cgroups, recognized by name."""
         namespace = Path("/proc/self/ns/pid").stat().st_ino
         own = tuple(f"accord-{namespace}-{pid}-" for pid in self.pids)
-        for above, folders, _ in os.walk("/sys/fs/cgroup"):  # tolerates concurrent changes
-            yield from (Path(above, name) for name in folders if name.startswith(own))
+        for above, directories, _ in os.walk("/sys/fs/cgroup"):  # tolerates concurrent changes
+            yield from (Path(above, name) for name in directories if name.startswith(own))
 
     def _files(self) -> Iterator[Path]:
         for directory in ("/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue"):
@@ -150,5 +150,5 @@ def _uids(process: Path) -> set[int]:
     return set(map(int, words))
 
 
-def _count(folder: str | Path) -> int:
-    return sum(1 for _ in Path(folder).iterdir())
+def _count(directory: str | Path) -> int:
+    return sum(1 for _ in Path(directory).iterdir())

@@ -41,20 +41,20 @@ class MongodbNode:
     """One node. ``process`` is the service, and mongod is its child."""
 
     def __init__(
-        self, folder: Path, name: str, etcd_port: int, together: str, **changes: Any
+        self, directory: Path, name: str, etcd_port: int, together: str, **changes: Any
     ) -> None:
         self.name = name
         first = [f"{member}=127.0.0.1:{n}" for n, member in enumerate(together, start=1)]
         chosen: dict[str, Any] = {
-            "data": str(folder / name),
+            "data": str(directory / name),
             "node": {"role": "judicator", "name": name, "host": "127.0.0.1", "tls": False},
             "etcd": {"client_port": etcd_port, "members": first},
             "mongodb": {"port": find_free_ports(1)[0], **changes},
         }
-        self.config = folder / f"{name}.json"
+        self.config = directory / f"{name}.json"
         self._config_values = chosen
         self._configure()
-        self.log = folder / f"{name}.log"
+        self.log = directory / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
 
     def _configure(self) -> None:
@@ -110,10 +110,10 @@ class MongodbNode:
 class MongodbNodes:
     """Several nodes on this machine, and their etcd."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        folder.mkdir(parents=True, exist_ok=True)
-        self._server = EtcdServer(folder)
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory
+        directory.mkdir(parents=True, exist_ok=True)
+        self._server = EtcdServer(directory)
         self._port = int(self._server.address.rpartition(":")[2])
         self.etcd = EtcdClient(self._server.address)
         self.nodes: dict[str, MongodbNode] = {}

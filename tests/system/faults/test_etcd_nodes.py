@@ -41,17 +41,17 @@ def start_at_random(nodes, count, seed, **settings):
 
 @pytest.mark.parametrize(("count", "size"), [(2, 0), (2, 2), (3, 0)])
 @scene
-def test_nodes_that_start_together_form_one_cluster(folder, count, size):
+def test_nodes_that_start_together_form_one_cluster(directory, count, size):
     seed = int(os.environ.get("ACCORD_SEED") or random.SystemRandom().randrange(10**6))
-    with Nodes(folder) as nodes:
+    with Nodes(directory) as nodes:
         start_at_random(nodes, count, seed, initial_size=size)
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(50))
 @scene
-def test_two_that_start_together_make_one_cluster_every_time(folder, seed):
-    with Nodes(folder) as nodes:
+def test_two_that_start_together_make_one_cluster_every_time(directory, seed):
+    with Nodes(directory) as nodes:
         start_at_random(nodes, 2, seed, initial_size=2 * (seed % 2))
 
 
@@ -60,8 +60,8 @@ def test_two_that_start_together_make_one_cluster_every_time(folder, seed):
 
 @pytest.mark.parametrize("step", ["search", "join", "started"])
 @scene
-def test_frozen_joiner_does_not_block_others(folder, step):
-    with Nodes(folder) as nodes:
+def test_frozen_joiner_does_not_block_others(directory, step):
+    with Nodes(directory) as nodes:
         first, frozen, later = (nodes.add(n, discover="judicators") for n in (1, 2, 3))
         nodes.show(first)
         first.start()
@@ -77,8 +77,8 @@ def test_frozen_joiner_does_not_block_others(folder, step):
 
 
 @scene
-def test_node_frozen_during_bootstrap_joins_the_others_cluster(folder):
-    with Nodes(folder) as nodes:
+def test_node_frozen_during_bootstrap_joins_the_others_cluster(directory):
+    with Nodes(directory) as nodes:
         frozen, *others = (nodes.add(n, discover="judicators") for n in (1, 2, 3))
         nodes.show(frozen, *others)
         frozen.freeze_at("begin")
@@ -98,8 +98,8 @@ def test_node_frozen_during_bootstrap_joins_the_others_cluster(folder):
 
 
 @scene
-def test_an_etcd_that_hangs_is_killed_and_its_service_ends(folder):
-    with Nodes(folder) as nodes:
+def test_an_etcd_that_hangs_is_killed_and_its_service_ends(directory):
+    with Nodes(directory) as nodes:
         (node,) = nodes.initial_members(1)
         (child,) = node.process.children()
         child.suspend()
@@ -113,8 +113,8 @@ def test_an_etcd_that_hangs_is_killed_and_its_service_ends(folder):
 
 
 @scene
-def test_all_come_back_with_their_data_after_all_were_killed(folder):
-    with Nodes(folder) as nodes:
+def test_all_come_back_with_their_data_after_all_were_killed(directory):
+    with Nodes(directory) as nodes:
         members = nodes.initial_members(3)
         members[0].etcd.put("kept", b"yes")
         original = members[0].cluster()
@@ -128,15 +128,15 @@ def test_all_come_back_with_their_data_after_all_were_killed(folder):
 
 
 @scene
-def test_removed_member_rejoins_and_sets_its_old_data_aside(folder):
-    with Nodes(folder) as nodes:
+def test_removed_member_rejoins_and_sets_its_old_data_aside(directory):
+    with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         member_id = three.etcd.status().id
         poll_until(lambda: try_remove(one, member_id), 30, "etcd lets it be removed")
         poll_until(lambda: three.has_logged("set_aside"), 30, "it notices")
         nodes.wait_one_cluster([one, two, three])
         assert three.etcd.status().id != member_id
-        assert list((three.folder / "etcd").glob("former-*/member"))
+        assert list((three.directory / "etcd").glob("former-*/member"))
 
 
 def try_remove(node, member_id):
@@ -149,12 +149,12 @@ def try_remove(node, member_id):
 
 @pytest.mark.parametrize("count", [2, 3])
 @scene
-def test_a_member_that_lost_its_disk_comes_back(folder, count):
-    with Nodes(folder) as nodes:
+def test_a_member_that_lost_its_disk_comes_back(directory, count):
+    with Nodes(directory) as nodes:
         *others, unlucky = nodes.initial_members(count)
         others[0].etcd.put("kept", b"yes")
         unlucky.kill()
-        (unlucky.folder / "etcd").rename(unlucky.folder / "lost")
+        (unlucky.directory / "etcd").rename(unlucky.directory / "lost")
         if count == 2:  # while a leader counts on its log etcd ends, and Boot starts it again
             poll_until(lambda: not others[0].etcd.status().leader, 30, "nobody leads")
         unlucky.start()
@@ -163,8 +163,8 @@ def test_a_member_that_lost_its_disk_comes_back(folder, count):
 
 
 @scene
-def test_dead_member_is_removed_only_by_its_replacement(folder):
-    with Nodes(folder) as nodes:
+def test_dead_member_is_removed_only_by_its_replacement(directory):
+    with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         three.kill()
         new = nodes.add(4, name="n3", join=[f"{one.host}:{nodes.client_port}"])
@@ -177,13 +177,13 @@ def test_dead_member_is_removed_only_by_its_replacement(folder):
 
 
 @scene
-def test_a_name_that_a_living_member_has_is_refused(folder):
-    with Nodes(folder) as nodes:
+def test_a_name_that_a_living_member_has_is_refused(directory):
+    with Nodes(directory) as nodes:
         (one,) = nodes.initial_members(1)
         twin = nodes.add(2, name="n1", join=[f"{one.host}:{nodes.client_port}"])
         twin.start()
         poll_until(lambda: twin.exit_code is not None, 60, "it gives up")
-        assert "Give this node another name" in (twin.folder / "log").read_text()
+        assert "Give this node another name" in (twin.directory / "log").read_text()
         nodes.wait_one_cluster([one])
 
 
@@ -191,8 +191,8 @@ def test_a_name_that_a_living_member_has_is_refused(folder):
 
 
 @scene
-def test_node_that_left_rejoins_only_on_restart(folder):
-    with Nodes(folder) as nodes:
+def test_node_that_left_rejoins_only_on_restart(directory):
+    with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         leader = one.etcd.status().leader
         leaving = next(n for n in (one, two, three) if n.etcd.status().id == leader)
@@ -208,8 +208,8 @@ def test_node_that_left_rejoins_only_on_restart(folder):
 
 
 @scene
-def test_leave_is_refused_if_it_would_break_quorum(folder):
-    with Nodes(folder) as nodes:
+def test_leave_is_refused_if_it_would_break_quorum(directory):
+    with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         two.kill()
         with pytest.raises(Unavailable, match="Only 1 of the 2 other"):
@@ -223,8 +223,8 @@ def test_leave_is_refused_if_it_would_break_quorum(folder):
 
 
 @scene
-def test_the_last_one_cannot_leave(folder):
-    with Nodes(folder) as nodes:
+def test_the_last_one_cannot_leave(directory):
+    with Nodes(directory) as nodes:
         (one,) = nodes.initial_members(1)
         with pytest.raises(Invalid, match="only judicator"):
             etcd.leave(one.settings)
@@ -232,8 +232,8 @@ def test_the_last_one_cannot_leave(folder):
 
 
 @scene
-def test_recovery_is_refused_while_the_cluster_works(folder):
-    with Nodes(folder) as nodes:
+def test_recovery_is_refused_while_the_cluster_works(directory):
+    with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         poll_until(
             lambda: EtcdLocation.from_settings(two.settings).load_members(),
@@ -254,8 +254,8 @@ def test_recovery_is_refused_while_the_cluster_works(folder):
 
 
 @scene
-def test_a_gateway_follows_the_members_and_remembers_them(folder):
-    with Nodes(folder) as nodes:
+def test_a_gateway_follows_the_members_and_remembers_them(directory):
+    with Nodes(directory) as nodes:
         (one,) = nodes.initial_members(1)
         joins = [f"{one.host}:{nodes.client_port}"]
         (port,) = [nodes.client_port + 2]
@@ -291,8 +291,8 @@ def try_leave(node):
 
 
 @scene
-def test_frozen_member_delays_gateway_calls_but_fails_none(folder):
-    with Nodes(folder) as nodes:
+def test_frozen_member_delays_gateway_calls_but_fails_none(directory):
+    with Nodes(directory) as nodes:
         members = nodes.initial_members(3)
         joins = [f"{node.host}:{nodes.client_port}" for node in members]
         gateway = nodes.add(9, role="gateway", join=joins, client_port=nodes.client_port + 2)

@@ -143,13 +143,13 @@ def run_scenario(server: RunningServer, ledger: Path, rounds: int, seed: int) ->
     assert len(history.acknowledged) > IN_FLIGHT
 
 
-def a_seed() -> int:
+def choose_seed() -> int:
     return int(os.environ.get("ACCORD_SEED") or random.SystemRandom().randrange(10**6))
 
 
 @pytest.mark.timeout(420)
 def test_nothing_is_lost_and_nothing_runs_twice_unnoticed(server, ledger):
-    run_scenario(server, ledger, 1, a_seed())
+    run_scenario(server, ledger, 1, choose_seed())
 
 
 @pytest.mark.soak
@@ -157,4 +157,4 @@ def test_nothing_is_lost_and_nothing_runs_twice_unnoticed(server, ledger):
 def test_nothing_is_lost_in_a_long_run(server, ledger):
     deadline = time.monotonic() + 60 * float(os.environ.get("ACCORD_SOAK_MINUTES", "10"))  # noqa: TID251
     while time.monotonic() < deadline:  # noqa: TID251  # a soak lasts for a time
-        run_scenario(server, ledger, 3, a_seed())
+        run_scenario(server, ledger, 3, choose_seed())

@@ -20,7 +20,7 @@ from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import inline_content
 from accord.core.model.task import NewTask
 from tests.support.archives import make_zip
-from tests.support.builders import a_compile_step, a_new_task, a_spec, a_step
+from tests.support.builders import make_compile_step, make_new_task, make_spec, make_step
 from tests.support.rpc_helpers import serving
 from tests.support.virtual_cluster import VirtualCluster
 from tests.support.waiting import poll_until
@@ -53,17 +53,17 @@ def generate_tasks(count: int, seed: int) -> Iterator[tuple[NewTask, Status]]:
     data = inline_content(make_zip({"in": b"data"}))
     for number in range(count):
         text, end = rng.choice([*STATUS_BY_SCRIPT.items()])
-        spec = a_spec(
-            execute=a_step(command=text, limits=SHORT if text.endswith("sleep 600") else LONG),
+        spec = make_spec(
+            execute=make_step(command=text, limits=SHORT if text.endswith("sleep 600") else LONG),
             data=data if "data/" in text else None,
             outputs=("out/**",) if "out/" in text else (),
         )
         if number % 8 == 0:  # a step that fails is not kept for others, one that does not is
             broken = rng.random() < 0.5
-            step = a_compile_step(command=f"echo {rng.randrange(4)} > built; exit {broken:d}")
-            spec = a_spec(execute=a_step(command="cat built"), compile=step)
+            step = make_compile_step(command=f"echo {rng.randrange(4)} > built; exit {broken:d}")
+            spec = make_spec(execute=make_step(command="cat built"), compile=step)
             end = Status.COMPILE_FAILED if broken else Status.SUCCESS
-        yield a_new_task(user=UserName(rng.choice(USERS)), spec=spec), end
+        yield make_new_task(user=UserName(rng.choice(USERS)), spec=spec), end
 
 
 class Workload:
@@ -128,65 +128,71 @@ def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
 
 
 @pytest.fixture
-def lone(cluster: VirtualCluster, tmp_path: Path) -> Iterator[StandaloneExecutor]:
+def standalone(cluster: VirtualCluster, tmp_path: Path) -> Iterator[StandaloneExecutor]:
     with serving(cluster.judicator, address=str(tmp_path / "judicator")) as server:
         executor = StandaloneExecutor(tmp_path / "lone", server.address, FIRST_UID)
         yield executor
         executor.stop(signal.SIGKILL)
 
 
-def run_and_count(lone: StandaloneExecutor, work: Workload, rounds: int, each: int) -> None:
+def run_and_count(standalone: StandaloneExecutor, work: Workload, rounds: int, each: int) -> None:
     """Warm up the caches, then run ``rounds`` rounds of ``each`` tasks. Resource usage must not grow, and
     nothing may be left at the end.
     """
-    lone.start()
+    standalone.start()
     work.run(40)
-    assert {"processes", "temporary files"} & {*lone.leftovers()}, "what is there is seen"
-    limits = {what: count + 4 for what, count in lone.resource_usage().items()}
-    resident = lone.resident_bytes()
+    assert {"processes", "temporary files"} & {*standalone.leftovers()}, "what is there is seen"
+    limits = {name: count + 4 for name, count in standalone.resource_usage().items()}
+    resident = standalone.resident_bytes()
     for _ in range(rounds):
         work.run(each)
         poll_until(
-            lambda: all(count <= limits[what] for what, count in lone.resource_usage().items()),
+            lambda: all(
+                count <= limits[name] for name, count in standalone.resource_usage().items()
+            ),
             TIMEOUT_SECONDS,
-            f"no more than {limits}: {lone.resource_usage()}",
+            f"no more than {limits}: {standalone.resource_usage()}",
         )
-    assert lone.resident_bytes() < resident + 32 * MIB
-    lone.stop()
-    assert lone.leftovers() == {}
+    assert standalone.resident_bytes() < resident + 32 * MIB
+    standalone.stop()
+    assert standalone.leftovers() == {}
 
 
-def restart_and_count(lone: StandaloneExecutor, work: Workload, restarts: int, each: int) -> None:
+def restart_and_count(
+    standalone: StandaloneExecutor, work: Workload, restarts: int, each: int
+) -> None:
     """Kill or stop the executor with work under way, and start it again."""
     for number in range(restarts):
-        lone.start()
+        standalone.start()
         expected = work.submit(each)
         poll_until(
-            partial(work.have_started, [*expected], len(lone.uids)),
+            partial(work.have_started, [*expected], len(standalone.uids)),
             TIMEOUT_SECONDS,
             "some to begin",
         )
-        lone.stop(signal.SIGKILL if number % 2 == 0 else signal.SIGTERM)
+        standalone.stop(signal.SIGKILL if number % 2 == 0 else signal.SIGTERM)
         poll_until(
-            lambda: "processes" not in lone.leftovers(), TIMEOUT_SECONDS, "every process to end"
+            lambda: "processes" not in standalone.leftovers(),
+            TIMEOUT_SECONDS,
+            "every process to end",
         )
-        lone.start()
+        standalone.start()
         work.finish(expected)
-        lone.stop()
-        assert lone.leftovers() == {}
+        standalone.stop()
+        assert standalone.leftovers() == {}
 
 
-def test_some_hundred_tasks_leave_nothing(lone, cluster):
+def test_some_hundred_tasks_leave_nothing(standalone, cluster):
     work = Workload(cluster)
-    run_and_count(lone, work, rounds=2, each=50)
-    restart_and_count(lone, work, restarts=1, each=30)
+    run_and_count(standalone, work, rounds=2, each=50)
+    restart_and_count(standalone, work, restarts=1, each=30)
     assert len(work.ended) >= 4
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(0)
-def test_ten_thousand_tasks_leave_nothing(lone, cluster):
+def test_ten_thousand_tasks_leave_nothing(standalone, cluster):
     work = Workload(cluster)
-    run_and_count(lone, work, rounds=18, each=500)
-    restart_and_count(lone, work, restarts=10, each=100)
+    run_and_count(standalone, work, rounds=18, each=500)
+    restart_and_count(standalone, work, restarts=10, each=100)
     assert work.ended.total() > 10_000

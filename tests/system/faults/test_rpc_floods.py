@@ -17,7 +17,7 @@ from accord.core.model.serialization import encode
 from accord.rpc.binary import CALL
 from accord.rpc.codec import THRIFT_MODULE
 from accord.rpc.frames import MAX_FRAME_BYTES
-from tests.support.builders import a_new_task, a_spec
+from tests.support.builders import make_new_task, make_spec
 from tests.support.rpc_helpers import (
     PING_RESPONSE,
     frame,
@@ -36,7 +36,7 @@ SERVER = """
 import sys, threading
 from accord.clock import SystemClock
 from accord.rpc.server import RpcServer
-from tests.support.builders import a_new_task, a_spec
+from tests.support.builders import make_new_task, make_spec
 from tests.support.rpc_helpers import ScriptedHandler
 served = ScriptedHandler(add=lambda new: []).served
 server = RpcServer(served, "127.0.0.1:0", SystemClock(), frame_timeout=2.0)
@@ -104,7 +104,7 @@ def flood(process: ServerProcess, data: bytes, count: int) -> None:
         assert not thread.is_alive()
 
 
-def a_flood(count: int) -> bytes:
+def make_flood(count: int) -> bytes:
     """Small structs without end, as far as a message may hold them."""
     return REPORT_PREFIX + b"\x0c\0\x01\x0f\0\x09" + struct.pack("!bi", 12, count) + b"\0" * count
 
@@ -114,9 +114,9 @@ def documents(count: int, document: bytes) -> bytes:
     return ADD_PREFIX + b"\x0f\0\x01" + struct.pack("!bi", 11, count) + packed + b"\0"
 
 
-def a_document(count: int, size: int) -> bytes:
+def make_document(count: int, size: int) -> bytes:
     """Encode a task with ``count`` output patterns of ``size`` characters."""
-    return encode(a_new_task(spec=a_spec(outputs=["x" * size] * count)))
+    return encode(make_new_task(spec=make_spec(outputs=["x" * size] * count)))
 
 
 @pytest.mark.parametrize(
@@ -124,13 +124,13 @@ def a_document(count: int, size: int) -> bytes:
     [
         (struct.pack("!i", 900_000_000) + b"x" * (16 << 20), 10),
         (struct.pack("!i", MAX_FRAME_BYTES) + b"x" * (MAX_FRAME_BYTES - 1), 60),
-        (frame(a_flood(4_000_000)), 20),
-        (frame(a_flood(65_000)), 30),
+        (frame(make_flood(4_000_000)), 20),
+        (frame(make_flood(65_000)), 30),
         (frame(REPORT_PREFIX + b"\x0f\0\x63" + b"\x0f\0\0\0\x01" * 1_468_000), 20),
-        (frame(documents(7, a_document(340_000, 2))), 20),
-        (frame(documents(7, a_document(120_000, 7))), 20),
-        (frame(documents(8_000, a_document(100, 2))), 20),
-        (frame(documents(100, a_document(900, 2))), 20),
+        (frame(documents(7, make_document(340_000, 2))), 20),
+        (frame(documents(7, make_document(120_000, 7))), 20),
+        (frame(documents(8_000, make_document(100, 2))), 20),
+        (frame(documents(100, make_document(900, 2))), 20),
         (frame(METHODS["write_blob"].encode_request(1, ["u", 0, b"x" * (7 << 20)])), 40),
         (frame(METHODS["explain"].encode_request(1, [TaskId("0" * 7_000_000)])), 40),
     ],

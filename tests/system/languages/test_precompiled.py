@@ -44,9 +44,9 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
     waiting = msgspec.structs.replace(preset.library, wait_for_build=True)
     preset = msgspec.structs.replace(preset, library=waiting)
     tmp_path.chmod(0o755)
-    sandbox = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
     try:
-        libraries = LibraryCache(tmp_path / "libraries", sandbox, SystemClock())
+        libraries = LibraryCache(tmp_path / "libraries", provider, SystemClock())
         library_path = libraries.get_or_build(
             preset, preset.compile, Toolchain(), "1", threading.Event()
         )
@@ -55,24 +55,24 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
         assert re.search(rf"{COMPILER_FILE[language]} \d+ \d+$", watched.read_text())
         artifacts = []
         for prefix in ((), ("bash", "-c", waiting.wrapper_script, library_path)):
-            box = sandbox.open(0, DEFAULT_COMPILE_LIMITS.disk, libraries.mounts)
-            box.write(preset.file, [PROGRAMS[language].encode()])
+            sandbox = provider.open(0, DEFAULT_COMPILE_LIMITS.disk, libraries.mounts)
+            sandbox.write(preset.file, [PROGRAMS[language].encode()])
             if preset.helper_file:
-                box.write(
+                sandbox.write(
                     f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)]
                 )
             argv = (*prefix, preset.compile[0], *TRACE_OPTIONS[language], *preset.compile[1:])
             command = Command(argv=argv, env=sandbox_env(), limits=DEFAULT_COMPILE_LIMITS)
             output = bytearray()
             assert (
-                box.run(command, output.extend, output.extend, threading.Event()).exit_code == 0
+                sandbox.run(command, output.extend, output.extend, threading.Event()).exit_code == 0
             ), output
             assert (LIBRARY_USED_MARKER[language] in output.decode()) == bool(prefix), output[:1000]
-            files = box.collect(("main", "*.class"), 10, 1 << 20)
+            files = sandbox.collect(("main", "*.class"), 10, 1 << 20)
             artifacts.append(
                 {file.path: b"".join(file.chunks) for file in files if isinstance(file, OutputFile)}
             )
-            box.close()
+            sandbox.close()
         assert artifacts[0] == artifacts[1] != {}
     finally:
-        sandbox.close()
+        provider.close()

@@ -20,9 +20,9 @@ Expected = str | dict[str, Any]
 """Standard output of a success, or fields of the task."""
 
 
-def files(language: str | None, /, **more: Any) -> Request:
+def files(language: str | None, /, **extra: Any) -> Request:
     """A task of several files."""
-    request: Request = {"source": {"files": more.pop("files")}, **more}
+    request: Request = {"source": {"files": extra.pop("files")}, **extra}
     return request | ({"language": language} if language else {})
 
 
@@ -32,9 +32,9 @@ def archive(language: str, entries: dict[str, str]) -> Request:
     return {"language": language, "source": {"zip": {"base64": base64.b64encode(packed).decode()}}}
 
 
-def program(language: str, source: Any, stdin: str = "", **more: Any) -> Request:
+def program(language: str, source: Any, stdin: str = "", **extra: Any) -> Request:
     """A task of one file."""
-    return {"language": language, "source": source, "stdin": stdin, **more}
+    return {"language": language, "source": source, "stdin": stdin, **extra}
 
 
 JAVA = "public static void main(String[] a)"

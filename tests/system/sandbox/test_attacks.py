@@ -20,7 +20,7 @@ from tests.system.sandbox.matrix import select_tests
 pytestmark = pytest.mark.timeout(600)  # one fixture runs all attacks
 
 globals().update(select_tests(test_attacks, "provider", "sandbox"))
-_only_what_is_so = test_attacks._only_what_is_so
+_skip_unsupported = test_attacks._skip_unsupported
 
 
 @pytest.fixture(scope="module", params=test_attacks.LEVELS)
@@ -52,7 +52,7 @@ def as_a_user():
 @pytest.mark.parametrize("backend", ["bwrap", "landlock"])
 def test_attacks_also_fail_for_an_unprivileged_user(backend, as_a_user):
     mine = {name: report for name, report in as_a_user.items() if f"[{backend}" in name}
-    failed = {name: why for name, (outcome, why) in mine.items() if outcome == "failed"}
+    failed = {name: reason for name, (outcome, reason) in mine.items() if outcome == "failed"}
     assert not failed, "\n\n".join(failed.values())
     held = [name for name, (outcome, _) in mine.items() if outcome == "passed"]
     assert len(held) >= 20, mine

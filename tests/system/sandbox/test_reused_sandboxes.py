@@ -11,8 +11,8 @@ from tests.system.sandbox.matrix import select_tests
 
 pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root with permission to mount")
 
-globals().update(select_tests(test_reused_sandboxes, "provider", "any_kind"))
-as_new = test_reused_sandboxes.as_new
+globals().update(select_tests(test_reused_sandboxes, "provider", "any_backend_provider"))
+fresh_state = test_reused_sandboxes.fresh_state
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def provider():
 
 
 @pytest.fixture(scope="module", params=["bwrap-root", "landlock"])
-def any_kind(request):
+def any_backend_provider(request):
     if request.param == "landlock" and landlock_version() < MIN_LANDLOCK_VERSION:
         pytest.skip("this kernel has no such Landlock")
     provider = test_reused_sandboxes.make_provider("auto", request.param)

@@ -13,7 +13,7 @@ from accord.core.model.errors import Unavailable
 
 
 @pytest.fixture
-def folder(tmp_path, monkeypatch):
+def directory(tmp_path, monkeypatch):
     """A PATH with a single directory that contains an etcd."""
     program = tmp_path / "etcd"
     program.write_text("#!/bin/sh\n")
@@ -22,27 +22,27 @@ def folder(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_a_setting_wins_over_path(folder):
-    assert find_program(ETCD, sys.executable) == folder.__class__(sys.executable)
+def test_a_setting_wins_over_path(directory):
+    assert find_program(ETCD, sys.executable) == directory.__class__(sys.executable)
 
 
-def test_configured_binary_that_is_missing_is_reported(folder):
+def test_configured_binary_that_is_missing_is_reported(directory):
     with pytest.raises(
         Unavailable, match=r"etcd\.program is .*/nothing, but there is no such program"
     ):
-        find_program(ETCD, str(folder / "nothing"))
+        find_program(ETCD, str(directory / "nothing"))
 
 
-def test_path_comes_before_the_wheel(folder):
-    assert find_program(ETCD) == folder / "etcd"
+def test_path_comes_before_the_wheel(directory):
+    assert find_program(ETCD) == directory / "etcd"
 
 
-def test_wrappers_next_to_the_interpreter_are_skipped(folder, monkeypatch):
-    beside = folder / "bin"
+def test_wrappers_next_to_the_interpreter_are_skipped(directory, monkeypatch):
+    beside = directory / "bin"
     beside.mkdir()
-    (folder / "etcd").rename(beside / "etcd")
+    (directory / "etcd").rename(beside / "etcd")
     monkeypatch.setenv("PATH", str(beside))
-    monkeypatch.setattr(sys, "prefix", str(folder))
+    monkeypatch.setattr(sys, "prefix", str(directory))
     without_wheel = msgspec.structs.replace(ETCD, module="no_such.module")
     with pytest.raises(Unavailable):
         find_program(without_wheel)

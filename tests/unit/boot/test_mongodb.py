@@ -22,7 +22,7 @@ from accord.stores.mongodb.client import load_shared_key
 from tests.support.clock import FakeClock
 
 
-def a_line(severity="I", component="REPL", number=1, message="It is so", **details) -> bytes:
+def make_line(severity="I", component="REPL", number=1, message="It is so", **details) -> bytes:
     entry = {"s": severity, "c": component, "id": number, "msg": message, "attr": details}
     return json.dumps(entry).encode()
 
@@ -36,12 +36,12 @@ def logged(caplog):
 @pytest.mark.parametrize(
     ("line", "level"),
     [
-        (a_line("E"), logging.ERROR),
-        (a_line("W"), logging.WARNING),
-        (a_line("F"), logging.CRITICAL),
-        (a_line("I", number=21450), logging.INFO),  # an election was won
-        (a_line("I", "NETWORK", number=22943), logging.DEBUG),  # a connection
-        (a_line("D2"), logging.DEBUG),
+        (make_line("E"), logging.ERROR),
+        (make_line("W"), logging.WARNING),
+        (make_line("F"), logging.CRITICAL),
+        (make_line("I", number=21450), logging.INFO),  # an election was won
+        (make_line("I", "NETWORK", number=22943), logging.DEBUG),  # a connection
+        (make_line("D2"), logging.DEBUG),
     ],
 )
 def test_mongod_log_level_is_kept_and_noise_is_demoted_to_debug(logged, line, level):
@@ -53,15 +53,15 @@ def test_mongod_log_level_is_kept_and_noise_is_demoted_to_debug(logged, line, le
 
 def test_user_data_is_not_logged(logged):
     MongodLogForwarder().log(
-        a_line("W", "COMMAND", command={"insert": "tasks", "source": "print(1)"})
+        make_line("W", "COMMAND", command={"insert": "tasks", "source": "print(1)"})
     )
     assert "print(1)" not in str(vars(logged.records[0]))
 
 
 def test_last_error_line_explains_why_mongod_exited(logged):
     output = MongodLogForwarder()
-    output.log(a_line("E", "CONTROL", message="No listener", error="Address already in use"))
-    output.log(a_line("I", message="Now exiting"))
+    output.log(make_line("E", "CONTROL", message="No listener", error="Address already in use"))
+    output.log(make_line("I", message="Now exiting"))
     assert output.last_error == "No listener Address already in use"
     output.log(b"Error parsing command line: unrecognised option")
     assert "unrecognised" in output.last_error
@@ -109,7 +109,7 @@ def test_membership_loop_survives_any_error(monkeypatch):
     monkeypatch.setattr(MembershipReconciler, "_run_pass", check)
     unused: Any = None  # unused in this test
     membership = MembershipReconciler(
-        a_location("127.0.0.1"), unused, unused, SystemClock(), unused, 60.0
+        make_location("127.0.0.1"), unused, unused, SystemClock(), unused, 60.0
     )
     membership.start()
     assert succeeded.wait(20.0)
@@ -117,7 +117,7 @@ def test_membership_loop_survives_any_error(monkeypatch):
     assert membership.fatal_error is None
 
 
-def a_location(host: str, **changes) -> MongodLocation:
+def make_location(host: str, **changes) -> MongodLocation:
     node = NodeSettings(role="judicator", name="a", host=host)
     return MongodLocation.from_settings(
         Settings(data="d", node=node, mongodb=MongodbSettings(**changes))
@@ -133,21 +133,21 @@ def a_location(host: str, **changes) -> MongodLocation:
     ],
 )
 def test_location_has_advertised_and_local_addresses(host, address, local):
-    location = a_location(host)
+    location = make_location(host)
     assert (location.address, location.local_address) == (address, local)
 
 
 def test_loopback_and_real_hosts_do_not_mix():
-    check_loopback_consistency(a_location("127.0.0.1"), {"b": "localhost:27018"})
-    check_loopback_consistency(a_location("a.example"), {"b": "b.example:27017"})
+    check_loopback_consistency(make_location("127.0.0.1"), {"b": "localhost:27018"})
+    check_loopback_consistency(make_location("a.example"), {"b": "b.example:27017"})
     for own, other in (("127.0.0.1", "b.example:1"), ("a.example", "[::1]:1")):
         with pytest.raises(Invalid, match=r"node\.host"):
-            check_loopback_consistency(a_location(own), {"b": other})
+            check_loopback_consistency(make_location(own), {"b": other})
 
 
 def test_too_small_cache_is_rejected_before_mongod_starts():
     with pytest.raises(Invalid, match=r"mongodb\.cache"):
-        a_location("127.0.0.1", cache=0.1)
+        make_location("127.0.0.1", cache=0.1)
 
 
 def test_a_key_file_is_read_as_mongod_reads_it(tmp_path):

@@ -17,8 +17,12 @@ from accord.core.model.spec import ExpectedOutput, FormatCheck, type_tag
 
 
 def test_checker_implements_every_check_type_in_the_spec():
-    assert {*FORMAT_CHECKERS, "program"} == {type_tag(form) for form in get_args(FormatCheck)}
-    assert {*DIFF_FUNCTIONS, "program"} == {type_tag(answer) for answer in get_args(ExpectedOutput)}
+    assert {*FORMAT_CHECKERS, "program"} == {
+        type_tag(format_type) for format_type in get_args(FormatCheck)
+    }
+    assert {*DIFF_FUNCTIONS, "program"} == {
+        type_tag(expected_type) for expected_type in get_args(ExpectedOutput)
+    }
 
 
 PAGES = b"page1.png page2.png\npage3.png\n"

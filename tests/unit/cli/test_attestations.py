@@ -21,7 +21,13 @@ from accord.core.model.result import Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.entrypoints import cli
 from accord.judicator.signing import StoreSigner, public_key_to_pem
-from tests.support.builders import NOW, a_finished_replica, a_result, a_task, a_task_of
+from tests.support.builders import (
+    NOW,
+    make_finished_replica,
+    make_result,
+    make_task,
+    make_task_from_codes,
+)
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore
 
@@ -39,14 +45,14 @@ def attest(task, signer=SIGNER):
 
 
 ATTESTATION = attest(
-    a_task_of(
+    make_task_from_codes(
         "",
         name="sum",
         comparator=NumbersComparator(rel=1e-6),
         done_time=NOW + 5,
         replicas=tuple(
-            a_finished_replica(
-                n, result=a_result(text, output_files=OUTPUT_FILES), executor=f"e{n}"
+            make_finished_replica(
+                n, result=make_result(text, output_files=OUTPUT_FILES), executor=f"e{n}"
             )
             for n, text in enumerate((b"7\n", b"8\n", b"7.0\n"))
         ),
@@ -107,7 +113,7 @@ def test_valid_attestation_prints_its_statement(verify):
 
 
 def test_unconfirmed_result_is_marked(verify, directory):
-    (directory / "one.json").write_bytes(attest(a_task(replicas=(a_finished_replica(),))))
+    (directory / "one.json").write_bytes(attest(make_task(replicas=(make_finished_replica(),))))
     code, out, _ = verify("one.json", *KEY_OPTION)
     assert code == 0
     assert "no other result confirms it" in out
@@ -115,7 +121,7 @@ def test_unconfirmed_result_is_marked(verify, directory):
 
 def test_control_characters_are_escaped(verify, directory):
     (directory / "c.json").write_bytes(
-        attest(a_task(replicas=(a_finished_replica(),), name="\x1b[2J"))
+        attest(make_task(replicas=(make_finished_replica(),), name="\x1b[2J"))
     )
     code, out, _ = verify("c.json", *KEY_OPTION)
     assert code == 0
@@ -157,7 +163,9 @@ def test_reformatted_file_is_valid_but_modified_payload_is_not(verify, directory
 
 def test_attestation_of_another_cluster_is_invalid(verify, directory):
     other = StoreSigner(MemoryStore(FakeClock()))
-    (directory / "c.json").write_bytes(attest(a_task(replicas=(a_finished_replica(),)), other))
+    (directory / "c.json").write_bytes(
+        attest(make_task(replicas=(make_finished_replica(),)), other)
+    )
     assert_fails(verify("c.json", *KEY_OPTION), 1, "cluster.pem", "another cluster")
 
 
@@ -196,8 +204,8 @@ def test_output_is_compared_with_the_attested_stdout(verify, directory):
         "bad is not the attested output",
         inline_content(b"7\n").digest,
     )
-    broken = a_result(verdict=Verdict.COMPILE_ERROR, execute=None)
+    broken = make_result(verdict=Verdict.COMPILE_ERROR, execute=None)
     (directory / "c.json").write_bytes(
-        attest(a_task(replicas=(a_finished_replica(result=broken),)))
+        attest(make_task(replicas=(make_finished_replica(result=broken),)))
     )
     assert_fails(verify("c.json", *KEY_OPTION, "--output", "good"), 1, "did not run")

@@ -49,7 +49,7 @@ def expand_parameter(text: str) -> list[object]:
 
 
 @pytest.mark.parametrize(
-    ("text", "made"),
+    ("text", "expected"),
     [
         ("n=1..4", [1, 2, 3, 4]),
         ("n=4..1", [4, 3, 2, 1]),
@@ -70,14 +70,14 @@ def expand_parameter(text: str) -> list[object]:
         ("f=../x,a/../b", ["../x", "a/../b"]),
     ],
 )
-def test_parameter_expands_as_in_bash(text, made):
+def test_parameter_expands_as_in_bash(text, expected):
     result = expand_parameter(text)
-    assert result == made
-    assert [type(value) for value in result] == [type(value) for value in made]
+    assert result == expected
+    assert [type(value) for value in result] == [type(value) for value in expected]
 
 
 @pytest.mark.parametrize(
-    ("given", "says"),
+    ("given", "message"),
     [
         (["n"], "n=1..1000"),
         (["n="], "n=1..1000"),
@@ -89,8 +89,8 @@ def test_parameter_expands_as_in_bash(text, made):
         (["n=000000..999999"], "printf"),
     ],
 )
-def test_a_parameter_that_is_wrong_says_how_to_write_it(given, says):
-    with pytest.raises(CliError, match=re.escape(says)):
+def test_a_parameter_that_is_wrong_says_how_to_write_it(given, message):
+    with pytest.raises(CliError, match=re.escape(message)):
         parse_parameters(given)
 
 
@@ -238,7 +238,7 @@ def test_incomplete_line_does_not_block(pipe):
     arguments = ArgumentReader(None, file)
     polls = []
 
-    def look():
+    def poll():
         polls.append(
             (
                 arguments.has_available,
@@ -247,14 +247,14 @@ def test_incomplete_line_does_not_block(pipe):
             )
         )
 
-    look()
+    poll()
     sink.write(b"one\ntw")
-    look()
-    look()
+    poll()
+    poll()
     sink.write(b"o\n")
-    look()
+    poll()
     sink.close()
-    look()
+    poll()
     assert polls == [
         (False, [], False),
         (True, ["one"], False),
@@ -275,24 +275,24 @@ def test_undecodable_line_is_reported_by_number(pipe):
 
 
 def test_plain_progress_is_printed_first_last_and_rarely_between():
-    clock, to = FakeClock(), io.StringIO()
-    lines = PlainProgress(clock, to)
+    clock, stream = FakeClock(), io.StringIO()
+    lines = PlainProgress(clock, stream)
     for ended in range(101):
         lines.update(ProgressState(total=100, finished=ended))
         clock.advance(0.5)  # 10 % in 5 s: the 10 s rule is the rarer one
     lines.finish(ProgressState(total=100, finished=100))
-    printed = [int(line.split()[0]) for line in to.getvalue().splitlines()]
+    printed = [int(line.split()[0]) for line in stream.getvalue().splitlines()]
     assert printed == [0, 20, 40, 60, 80, 100]
 
 
 def test_plain_lines_of_slow_work_wait_for_ten_percent():
-    clock, to = FakeClock(), io.StringIO()
-    lines = PlainProgress(clock, to)
+    clock, stream = FakeClock(), io.StringIO()
+    lines = PlainProgress(clock, stream)
     for ended in range(100):
         lines.update(ProgressState(total=100, finished=ended))
         clock.advance(60)
     lines.finish(ProgressState(total=100, finished=99, failed=3))
-    printed = to.getvalue().splitlines()
+    printed = stream.getvalue().splitlines()
     assert [int(line.split()[0]) for line in printed] == [*range(0, 100, 10), 99]
     assert printed[-1] == "99 of 100 done (99 %), 3 failed"
 

@@ -206,11 +206,11 @@ def usual_umask():
 
 
 @pytest.mark.usefixtures("usual_umask")
-@pytest.mark.parametrize("there", [False, True])
+@pytest.mark.parametrize("exists", [False, True])
 @pytest.mark.parametrize("first", [("token", "create", "--user", "ada"), ("cluster", "init")])
-def test_the_first_command_makes_the_data_private(accord, tmp_path, there, first):
+def test_the_first_command_makes_the_data_private(accord, tmp_path, exists, first):
     data = tmp_path / "above" / "data"
-    if there:
+    if exists:
         data.mkdir(parents=True)
         assert accessible_to_others(data) == {"data"}
     assert accord(*first, "--data", str(data))[0] == 0
@@ -255,23 +255,23 @@ def test_token_secret_is_not_stored(accord, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("argv", "says"),
+    ("argv", "message"),
     [
         (("token", "create", "--user", "a b"), "user must be"),
         (("maintain", "judicator"), "--data"),
         (("up", "--host", "192.0.2.1"), "accord token create"),
     ],
 )
-def test_errors_suggest_a_fix(accord, argv, says):
+def test_errors_suggest_a_fix(accord, argv, message):
     code, _, err = accord(*argv)
     assert code == 1
-    assert says in err
+    assert message in err
     assert err.count("\n") == 1
 
 
 @pytest.mark.parametrize("command", [("run", "-"), ("submit", "-"), ("map", "x", "y")])
 @pytest.mark.parametrize(
-    ("options", "says"),
+    ("options", "message"),
     [
         (("--comparator", "lines"), "--quorum"),
         (("--adaptive",), "--quorum"),
@@ -287,10 +287,10 @@ def test_errors_suggest_a_fix(accord, argv, says):
     ],
     ids=str,
 )
-def test_invalid_quorum_option_is_a_one_line_error(accord, command, options, says):
+def test_invalid_quorum_option_is_a_one_line_error(accord, command, options, message):
     code, out, err = accord(*command, "-l", "python", *options)
     assert (code != 0, out, err.count("\n")) == (True, "", 1)
-    assert says in err
+    assert message in err
 
 
 def test_comparator_file_must_contain_a_json_object(accord, tmp_path):
@@ -349,15 +349,17 @@ def test_a_bad_example_names_its_file(tmp_path, text):
 
 
 @pytest.mark.parametrize(
-    ("variable", "code", "told"),
+    ("variable", "code", "message"),
     [("NODE_AUTHORITY", 69, "is not ready yet"), ("NODE_JOIN", 1, "not a judicator")],
 )
-def test_container_that_cannot_store_a_token_prints_none(accord, monkeypatch, variable, code, told):
+def test_container_that_cannot_store_a_token_prints_none(
+    accord, monkeypatch, variable, code, message
+):
     monkeypatch.setattr(connection, "NODE_START_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setenv(f"ACCORD_{variable}", "/srv/given")
     exit_code, out, err = accord("token", "create", "--user", "ada")
     assert (exit_code, out) == (code, "")
-    assert told in err
+    assert message in err
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1X", "1.5G", "M", "1 2"])
@@ -444,9 +446,9 @@ def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     assert out.endswith("You have stored too much.\n")
 
 
-@pytest.mark.parametrize("asked", [(), ("01J", "--done"), ("01J", "--older-than", "1d")])
-def test_purge_takes_either_ids_or_done(accord, asked):
-    code, _, err = accord("purge", *asked)
+@pytest.mark.parametrize("arguments", [(), ("01J", "--done"), ("01J", "--older-than", "1d")])
+def test_purge_takes_either_ids_or_done(accord, arguments):
+    code, _, err = accord("purge", *arguments)
     assert (code, "--done" in err) == (2, True)
 
 
@@ -531,7 +533,7 @@ def test_expected_output_and_format_may_be_short_or_json(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (("--compare", "tokens"), "--expected"),
         (("--check", "no-such"), "--check does not allow"),
@@ -542,9 +544,9 @@ def test_expected_output_and_format_may_be_short_or_json(tmp_path):
         (("--protocol", "kattis"), "--checker"),
     ],
 )
-def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, options, said):
+def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, options, message):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "main.py").write_text("")
     code, _, err = accord("submit", "main.py", "--url", "http://127.0.0.1:1", *options)
     assert code == 2
-    assert said in err
+    assert message in err

@@ -66,8 +66,8 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
 
 
 @pytest.fixture(scope="module")
-def schemas(shared: Site) -> Mapping[str, Schema]:
-    document = shared.get("/api/openapi.json").json or {}
+def schemas(shared_site: Site) -> Mapping[str, Schema]:
+    document = shared_site.get("/api/openapi.json").json or {}
     return dict(document["components"]["schemas"])
 
 

@@ -19,7 +19,7 @@ from accord.core.model.spec import Source
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, ExecutorState, Isolation
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import Command
-from tests.support.builders import a_compile_step, a_spec, a_step
+from tests.support.builders import make_compile_step, make_spec, make_step
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 from tests.support.virtual_cluster import TIMEOUT_SECONDS, VirtualCluster, once
 
@@ -33,12 +33,12 @@ def cluster(tmp_path) -> Iterator[VirtualCluster]:
     instance.close()
 
 
-def runs_of(sandbox: ScriptedSandboxProvider, program: str) -> int:
-    return sum(argv[0] == program for argv in sandbox.runs)
+def runs_of(provider: ScriptedSandboxProvider, program: str) -> int:
+    return sum(argv[0] == program for argv in provider.runs)
 
 
-def a_program(*command: str, **changes: Any) -> dict[str, Any]:
-    return {"spec": a_spec(execute=a_step(command=command), **changes)}
+def make_program(*command: str, **changes: Any) -> dict[str, Any]:
+    return {"spec": make_spec(execute=make_step(command=command), **changes)}
 
 
 def blocking_act() -> tuple[ScriptedProgram, threading.Event]:
@@ -63,7 +63,7 @@ def test_stored_result_is_removed_from_the_spool(cluster):
     cluster.executor({"/bin/echo": HELLO}, pushes=line)
     task_id = cluster.add()
     cluster.done(task_id)
-    line.wait_for(lambda: any((task_id, 0) in orders.acknowledged for _, orders in line.answered))
+    line.wait_for(lambda: any((task_id, 0) in orders.acknowledged for _, orders in line.exchanges))
     cluster.close()
     assert list((cluster.root / "e1" / "spool").iterdir()) == []
 
@@ -71,11 +71,11 @@ def test_stored_result_is_removed_from_the_spool(cluster):
 def test_work_that_comes_while_all_slots_are_busy_starts_when_one_comes_free(cluster):
     act, release = blocking_act()
     polls = cluster.line()
-    _, sandbox = cluster.executor(
+    _, provider = cluster.executor(
         {"slow": act, "/bin/echo": HELLO}, polls=polls, poll=TIMEOUT_SECONDS
     )
-    first = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    first = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.wait_for(lambda: polls.sent[-1].vacant == 0)
     second = cluster.add()
     release.set()
@@ -85,23 +85,23 @@ def test_work_that_comes_while_all_slots_are_busy_starts_when_one_comes_free(clu
 
 def test_two_slots_run_two_at_once(cluster):
     act, release = blocking_act()
-    _, sandbox = cluster.executor({"slow": act}, slots=2)
-    ids = [cluster.add(**a_program("slow")) for _ in range(3)]
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 2)
+    _, provider = cluster.executor({"slow": act}, slots=2)
+    ids = [cluster.add(**make_program("slow")) for _ in range(3)]
+    provider.wait_for(lambda s: runs_of(s, "slow") == 2)
     release.set()
     assert {status_of(cluster.done(task_id)) for task_id in ids} == {Status.SUCCESS}
-    assert {box.slot for box in sandbox.boxes} == {0, 1}
+    assert {sandbox.slot for sandbox in provider.sandboxes} == {0, 1}
 
 
 def test_many_tasks_each_run_once(cluster):
     def echo(command: Command) -> ScriptedProgram:
         return ScriptedProgram(stdout=command.argv[1].encode())
 
-    _, sandbox = cluster.executor({"say": echo}, slots=2)
-    ids = [cluster.add(**a_program("say", str(n))) for n in range(60)]
+    _, provider = cluster.executor({"say": echo}, slots=2)
+    ids = [cluster.add(**make_program("say", str(n))) for n in range(60)]
     outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
     assert outputs == [str(n).encode() for n in range(60)]
-    assert runs_of(sandbox, "say") == 60
+    assert runs_of(provider, "say") == 60
 
 
 def add_latency(report: Report, orders: ReportResponse) -> ReportResponse:
@@ -113,14 +113,14 @@ def test_short_runs_are_batched_in_polls_and_pushes(cluster):
     polls, pushes = cluster.line(), cluster.line()
     polls.altered = add_latency
     ids = [cluster.add() for _ in range(60)]
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=4, polls=polls, pushes=pushes)
+    _, provider = cluster.executor({"/bin/echo": HELLO}, slots=4, polls=polls, pushes=pushes)
     assert {status_of(cluster.done(task_id)) for task_id in ids} == {Status.SUCCESS}
-    assert runs_of(sandbox, "/bin/echo") == 60
-    batch_sizes = [len(orders.assign) for _, orders in polls.answered if orders.assign]
+    assert runs_of(provider, "/bin/echo") == 60
+    batch_sizes = [len(orders.assign) for _, orders in polls.exchanges if orders.assign]
     assert sum(batch_sizes) == 60
     assert max(batch_sizes) > 4
     assert len(batch_sizes) <= 30
-    assert sum(bool(report.finished) for report, _ in pushes.answered) < 60
+    assert sum(bool(report.finished) for report, _ in pushes.exchanges) < 60
 
 
 def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
@@ -128,11 +128,11 @@ def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
     polls = cluster.line()
     polls.altered = add_latency
     acts = {"/bin/echo": HELLO, "slow": act}
-    executor, sandbox = cluster.executor(acts, slots=2, polls=polls, drain=TIMEOUT_SECONDS)
+    executor, provider = cluster.executor(acts, slots=2, polls=polls, drain=TIMEOUT_SECONDS)
     for _ in range(4):
         cluster.done(cluster.add())
-    slow = [cluster.add(**a_program("slow")) for _ in range(2)]
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 2)
+    slow = [cluster.add(**make_program("slow")) for _ in range(2)]
+    provider.wait_for(lambda s: runs_of(s, "slow") == 2)
     max_prefetch = 2 * MAX_PREFETCH_PER_SLOT
     rest = [cluster.add() for _ in range(max_prefetch + 3)]
     polls.wait_for(
@@ -150,7 +150,7 @@ def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
     assert [cluster.judicator.get(task_id).status for task_id in rest] == [Status.PENDING] * len(
         rest
     )
-    assert runs_of(sandbox, "/bin/echo") == 4
+    assert runs_of(provider, "/bin/echo") == 4
 
 
 def test_long_runs_are_not_prefetched(cluster, monkeypatch):
@@ -174,8 +174,8 @@ def test_inputs_and_long_outputs_travel_as_blobs(cluster):
     cluster.judicator.write_blob(upload, 0, long)
     digest, size = cluster.judicator.commit_blob(upload, "alice")
     blob = type(inline_content(b""))(digest=digest, size=size)
-    step = a_step(command=("cat",), stdin=blob)
-    task = cluster.done(cluster.add(spec=a_spec(execute=step, outputs=("*.bin",))))
+    step = make_step(command=("cat",), stdin=blob)
+    task = cluster.done(cluster.add(spec=make_spec(execute=step, outputs=("*.bin",))))
     result = task.replicas[0].result
     assert result.execute.stdout.digest == digest
     kept = result.output_files["out.bin"]
@@ -184,7 +184,7 @@ def test_inputs_and_long_outputs_travel_as_blobs(cluster):
 
 def test_a_bad_archive_fails_the_task_with_its_message(cluster):
     cluster.executor({"/bin/echo": HELLO})
-    spec = a_spec(source=Source(zip=inline_content(b"PK no zip")))
+    spec = make_spec(source=Source(zip=inline_content(b"PK no zip")))
     task = cluster.done(cluster.add(spec=spec))
     assert status_of(task) is Status.FAILED
     assert task.replicas[0].error_class is ErrorClass.BAD_INPUT
@@ -194,7 +194,7 @@ def test_a_bad_archive_fails_the_task_with_its_message(cluster):
 
 def test_a_compile_error_is_a_result(cluster):
     cluster.executor({"gcc": ScriptedProgram(exit_code=1, stderr=b"error\n")})
-    task = cluster.done(cluster.add(spec=a_spec(compile=a_compile_step())))
+    task = cluster.done(cluster.add(spec=make_spec(compile=make_compile_step())))
     assert status_of(task) is Status.COMPILE_FAILED
     assert task.replicas[0].result.compile.stderr.inline == b"error\n"
 
@@ -205,23 +205,23 @@ def test_a_compile_error_is_a_result(cluster):
 def test_an_assignment_lost_on_its_way_is_sent_again_and_run_once(cluster):
     polls = cluster.line()
     polls.lost = once(lambda report, orders: bool(orders.assign))
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, polls=polls)
+    _, provider = cluster.executor({"/bin/echo": HELLO}, polls=polls)
     task = cluster.done(cluster.add())
     assert status_of(task) is Status.SUCCESS
-    assert sum(bool(orders.assign) for _, orders in polls.answered) == 2
-    assert runs_of(sandbox, "/bin/echo") == 1
+    assert sum(bool(orders.assign) for _, orders in polls.exchanges) == 2
+    assert runs_of(provider, "/bin/echo") == 1
 
 
 def test_a_result_whose_acknowledgement_was_lost_is_repeated_and_taken_once(cluster):
     pushes = cluster.line()
     pushes.lost = once(lambda report, orders: bool(report.finished))
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    _, provider = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     task_id = cluster.add()
     task = cluster.done(task_id)
-    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.answered) == 2)
+    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.exchanges) == 2)
     version = cluster.judicator.get(task_id).task.version
     assert version == task.version
-    assert runs_of(sandbox, "/bin/echo") == 1
+    assert runs_of(provider, "/bin/echo") == 1
 
 
 def test_a_result_that_the_store_failed_on_is_repeated(cluster):
@@ -234,9 +234,9 @@ def test_a_result_that_the_store_failed_on_is_repeated(cluster):
         return report
 
     pushes.cut = cut
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    _, provider = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     assert status_of(cluster.done(cluster.add())) is Status.SUCCESS
-    assert runs_of(sandbox, "/bin/echo") == 1
+    assert runs_of(provider, "/bin/echo") == 1
 
 
 def test_cancelled_assignment_overtaken_by_a_newer_poll_is_not_run(cluster):
@@ -253,11 +253,11 @@ def test_cancelled_assignment_overtaken_by_a_newer_poll_is_not_run(cluster):
         return orders
 
     polls.altered = altered
-    _, sandbox = cluster.executor(
+    _, provider = cluster.executor(
         {"slow": act, "/bin/echo": HELLO}, polls=polls, slots=2, poll=TIMEOUT_SECONDS
     )
-    first = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    first = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.wait_for(lambda: polls.sent[-1].vacant == 1)
     late = cluster.add()
     assert on_its_way.wait(TIMEOUT_SECONDS)
@@ -266,18 +266,18 @@ def test_cancelled_assignment_overtaken_by_a_newer_poll_is_not_run(cluster):
     cluster.done(first)
     assert status_of(cluster.done(late)) is Status.CANCELLED
     overtaken.set()
-    cluster.done(cluster.add(**a_program("slow")))
-    assert runs_of(sandbox, "/bin/echo") == 0
+    cluster.done(cluster.add(**make_program("slow")))
+    assert runs_of(provider, "/bin/echo") == 0
 
 
 def test_every_report_repeated_changes_nothing(cluster):
     pushes = cluster.line()
     pushes.twice = True
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
+    _, provider = cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     ids = [cluster.add() for _ in range(10)]
     for task_id in ids:
         assert len(cluster.done(task_id).replicas) == 1
-    assert runs_of(sandbox, "/bin/echo") == 10
+    assert runs_of(provider, "/bin/echo") == 10
 
 
 def test_losing_half_the_responses_loses_and_duplicates_nothing(cluster):
@@ -285,10 +285,10 @@ def test_losing_half_the_responses_loses_and_duplicates_nothing(cluster):
     lines = [cluster.line(), cluster.line()]
     for line in lines:
         line.lost = lambda report, orders: next(count) % 2 == 0
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=2, polls=lines[0], pushes=lines[1])
+    _, provider = cluster.executor({"/bin/echo": HELLO}, slots=2, polls=lines[0], pushes=lines[1])
     ids = [cluster.add() for _ in range(20)]
     assert [status_of(cluster.done(task_id)) for task_id in ids] == [Status.SUCCESS] * 20
-    assert runs_of(sandbox, "/bin/echo") == 20
+    assert runs_of(provider, "/bin/echo") == 20
 
 
 def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
@@ -303,9 +303,9 @@ def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
         return orders
 
     pushes.altered = altered
-    executor, sandbox = cluster.executor({"/bin/echo": HELLO, "slow": act}, slots=4, pushes=pushes)
-    slow = [cluster.add(**a_program("slow")) for _ in range(3)]
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 3)
+    executor, provider = cluster.executor({"/bin/echo": HELLO, "slow": act}, slots=4, pushes=pushes)
+    slow = [cluster.add(**make_program("slow")) for _ in range(3)]
+    provider.wait_for(lambda s: runs_of(s, "slow") == 3)
     first = cluster.add()
     assert under_way.wait(TIMEOUT_SECONDS)
     release.set()
@@ -313,7 +313,7 @@ def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
     go_on.set()
     for task_id in [first, *slow]:
         cluster.done(task_id)
-    carried = [{f.task for f in report.finished} for report, _ in pushes.answered]
+    carried = [{f.task for f in report.finished} for report, _ in pushes.exchanges]
     assert [tasks for tasks in carried if tasks] == [{first}, {*slow}]
 
 
@@ -323,15 +323,15 @@ def test_results_finished_during_a_push_are_batched_in_the_next(cluster):
 def test_result_is_delivered_after_a_judicator_outage(cluster):
     act, release = blocking_act()
     polls, pushes = cluster.line(), cluster.line()
-    _, sandbox = cluster.executor({"slow": act}, polls=polls, pushes=pushes)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    _, provider = cluster.executor({"slow": act}, polls=polls, pushes=pushes)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.away = pushes.away = True
     release.set()
     pushes.wait_for(lambda: pushes.failed >= 2)
     pushes.away = polls.away = False
     assert status_of(cluster.done(task_id)) is Status.SUCCESS
-    assert runs_of(sandbox, "slow") == 1
+    assert runs_of(provider, "slow") == 1
 
 
 def test_a_result_with_long_output_is_delivered_by_the_next_process(cluster):
@@ -339,9 +339,9 @@ def test_a_result_with_long_output_is_delivered_by_the_next_process(cluster):
     pushes = cluster.line()
     release = threading.Event()
     acts = {"slow": ScriptedProgram(stdout=long, until=release)}
-    executor, sandbox = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    executor, provider = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     pushes.away = True
     release.set()
     executor.stop()
@@ -357,9 +357,9 @@ def test_a_result_with_long_output_is_delivered_by_the_next_process(cluster):
 def test_a_restarted_executor_s_lost_runs_are_lost_at_once(cluster):
     act, release = blocking_act()
     polls, pushes = cluster.line(), cluster.line()
-    _, sandbox = cluster.executor({"slow": act}, polls=polls, pushes=pushes, delivery=0.0)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    _, provider = cluster.executor({"slow": act}, polls=polls, pushes=pushes, delivery=0.0)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     polls.away = pushes.away = True  # as if it had been killed
     data = cluster.root / "e1" / "instance_key"
     (cluster.root / "e2").mkdir()
@@ -383,9 +383,9 @@ def test_a_damaged_output_in_the_spool_makes_the_task_run_again(cluster):
     release = threading.Event()
     pushes = cluster.line()
     acts = {"slow": ScriptedProgram(stdout=long, until=release)}
-    executor, sandbox = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    executor, provider = cluster.executor(acts, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     pushes.away = True
     release.set()
     executor.stop()
@@ -402,26 +402,26 @@ def test_a_damaged_output_in_the_spool_makes_the_task_run_again(cluster):
 
 def test_task_is_cancelled_only_after_its_sandbox_is_closed(cluster):
     act, _ = blocking_act()
-    _, sandbox = cluster.executor({"slow": act}, poll=TIMEOUT_SECONDS)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    _, provider = cluster.executor({"slow": act}, poll=TIMEOUT_SECONDS)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     cluster.judicator.cancel(task_id)
     task = cluster.done(task_id)
     assert status_of(task) is Status.CANCELLED
     assert task.replicas[0].killed_at is not None
-    assert sandbox.boxes[-1].closed
+    assert provider.sandboxes[-1].closed
 
 
 def test_a_cancel_between_compile_and_execute_is_obeyed(cluster):
     compiled = threading.Event()
-    _, sandbox = cluster.executor({"gcc": ScriptedProgram(until=compiled), "/bin/echo": HELLO})
-    task_id = cluster.add(spec=a_spec(compile=a_compile_step()))
-    sandbox.wait_for(lambda s: runs_of(s, "gcc") == 1)
+    _, provider = cluster.executor({"gcc": ScriptedProgram(until=compiled), "/bin/echo": HELLO})
+    task_id = cluster.add(spec=make_spec(compile=make_compile_step()))
+    provider.wait_for(lambda s: runs_of(s, "gcc") == 1)
     cluster.judicator.cancel(task_id)
-    sandbox.wait_for(lambda s: s.boxes[-1].kills > 0)
+    provider.wait_for(lambda s: s.sandboxes[-1].kills > 0)
     compiled.set()
     assert status_of(cluster.done(task_id)) is Status.CANCELLED
-    assert runs_of(sandbox, "/bin/echo") == 0
+    assert runs_of(provider, "/bin/echo") == 0
 
 
 def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
@@ -434,10 +434,10 @@ def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
             super().on_close()
 
     act, _ = blocking_act()
-    sandbox = Slow({"slow": act, "/bin/echo": HELLO})
-    executor, _ = cluster.executor(sandbox)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    provider = Slow({"slow": act, "/bin/echo": HELLO})
+    executor, _ = cluster.executor(provider)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     cluster.judicator.cancel(task_id)
     assert closing.wait(TIMEOUT_SECONDS)
     assert executor._jobs.vacant_slots() == 0
@@ -449,8 +449,8 @@ def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
 
 
 def test_sandbox_cleanup_failure_disables_the_slot(cluster):
-    executor, sandbox = cluster.executor({"/bin/echo": HELLO})
-    sandbox.close_fails = SandboxError("A process does not die.")
+    executor, provider = cluster.executor({"/bin/echo": HELLO})
+    provider.close_fails = SandboxError("A process does not die.")
     task_id = cluster.add()
     assert executor.wait(TIMEOUT_SECONDS)
     assert executor.failure is not None
@@ -458,16 +458,16 @@ def test_sandbox_cleanup_failure_disables_the_slot(cluster):
     executor.stop()
     replica = cluster.judicator.get(task_id).task.replicas[0]
     assert replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.CLIENT_ERROR
-    assert runs_of(sandbox, "/bin/echo") == 1
+    assert runs_of(provider, "/bin/echo") == 1
 
 
 def test_with_one_slot_of_two_out_of_service_work_goes_on_in_the_other(cluster):
     bad = SandboxError("A process does not die.")
-    _, sandbox = cluster.executor({"/bin/echo": HELLO}, slots=2)
-    sandbox.close_fails = bad
+    _, provider = cluster.executor({"/bin/echo": HELLO}, slots=2)
+    provider.close_fails = bad
     first = cluster.add()
-    sandbox.wait_for(lambda s: any(b.closed for b in s.boxes))
-    sandbox.close_fails = None
+    provider.wait_for(lambda s: any(b.closed for b in s.sandboxes))
+    provider.close_fails = None
     ids = [cluster.add() for _ in range(4)]
     assert [status_of(cluster.done(i)) for i in [first, *ids]] == [Status.SUCCESS] * 5
 
@@ -477,9 +477,9 @@ def test_with_one_slot_of_two_out_of_service_work_goes_on_in_the_other(cluster):
 
 def test_a_stop_lets_short_runs_finish_and_delivers_them(cluster):
     act, release = blocking_act()
-    executor, sandbox = cluster.executor({"slow": act}, drain=TIMEOUT_SECONDS)
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    executor, provider = cluster.executor({"slow": act}, drain=TIMEOUT_SECONDS)
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
     release.set()
@@ -489,14 +489,14 @@ def test_a_stop_lets_short_runs_finish_and_delivers_them(cluster):
 
 def test_stop_kills_unfinished_runs_which_are_retried_elsewhere(cluster):
     act, _ = blocking_act()
-    executor, sandbox = cluster.executor({"slow": act})
-    task_id = cluster.add(**a_program("slow"))
-    sandbox.wait_for(lambda s: runs_of(s, "slow") == 1)
+    executor, provider = cluster.executor({"slow": act})
+    task_id = cluster.add(**make_program("slow"))
+    provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     executor.stop()
     task = cluster.judicator.get(task_id).task
     assert task.replicas[0].outcome is Outcome.ABORTED
     assert "stopped" in task.replicas[0].message
-    assert all(box.closed for box in sandbox.boxes)
+    assert all(sandbox.closed for sandbox in provider.sandboxes)
     cluster.executor({"slow": ScriptedProgram(stdout=b"again\n")}, name="e2", data="e2")
     assert status_of(cluster.done(task_id)) is Status.SUCCESS
 
@@ -504,9 +504,9 @@ def test_stop_kills_unfinished_runs_which_are_retried_elsewhere(cluster):
 def test_a_stop_waits_no_longer_than_the_limit_and_finishes_what_can_be(cluster):
     act, _ = blocking_act()
     short, release = blocking_act()
-    executor, sandbox = cluster.executor({"slow": act, "short": short}, slots=2, drain=0.5)
-    slow, quick = cluster.add(**a_program("slow")), cluster.add(**a_program("short"))
-    sandbox.wait_for(lambda s: len(s.runs) == 2)
+    executor, provider = cluster.executor({"slow": act, "short": short}, slots=2, drain=0.5)
+    slow, quick = cluster.add(**make_program("slow")), cluster.add(**make_program("short"))
+    provider.wait_for(lambda s: len(s.runs) == 2)
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
     release.set()
@@ -519,13 +519,13 @@ def test_a_stop_waits_no_longer_than_the_limit_and_finishes_what_can_be(cluster)
 def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     pushes, replay = cluster.line(), cluster.line()
     acts = {"say": lambda command: ScriptedProgram(stdout=command.argv[1].encode())}
-    executor, sandbox = cluster.executor(
+    executor, provider = cluster.executor(
         acts, slots=2, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS
     )
     pushes.lost = lambda report, orders: bool(report.finished)
     pushes.cut = lambda report: msgspec.structs.replace(report, finished=())
-    ids = [cluster.add(**a_program("say", str(n))) for n in range(6)]
-    sandbox.wait_for(lambda s: len(s.runs) == 6)
+    ids = [cluster.add(**make_program("say", str(n))) for n in range(6)]
+    provider.wait_for(lambda s: len(s.runs) == 6)
     executor.stop()
     spool = cluster.root / "e1" / "spool"
     assert len(list(spool.glob("*.result"))) == 6
@@ -534,41 +534,41 @@ def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
     assert outputs == [str(n).encode() for n in range(6)]
     assert {held.task for held in polls.sent[0].held_replicas} == {*ids}
-    replay.wait_for(lambda: {k for _, o in replay.answered for k, _ in o.acknowledged} == {*ids})
+    replay.wait_for(lambda: {k for _, o in replay.exchanges for k, _ in o.acknowledged} == {*ids})
     assert second.runs == []
 
 
 def test_a_draining_executor_takes_no_work(cluster):
     polls = cluster.line()
-    executor, sandbox = cluster.executor({"/bin/echo": HELLO}, polls=polls, poll=0.1)
+    executor, provider = cluster.executor({"/bin/echo": HELLO}, polls=polls, poll=0.1)
     assert executor.drain(TIMEOUT_SECONDS)
-    polls.wait_for(lambda: any(r.draining for r, _ in polls.answered))
+    polls.wait_for(lambda: any(r.draining for r, _ in polls.exchanges))
     task_id = cluster.add()
     executor.stop()
     assert cluster.judicator.get(task_id).status is Status.PENDING
-    assert runs_of(sandbox, "/bin/echo") == 0
+    assert runs_of(provider, "/bin/echo") == 0
     assert cluster.judicator.executors()[0].state is ExecutorState.DRAINING
 
 
 def test_stop_during_an_outage_keeps_the_result_spooled(cluster):
     polls, pushes = cluster.line(), cluster.line()
-    executor, sandbox = cluster.executor(
+    executor, provider = cluster.executor(
         {"/bin/echo": HELLO}, polls=polls, pushes=pushes, delivery=0.0, drain=TIMEOUT_SECONDS
     )
     pushes.away = True
     cluster.add()
-    sandbox.wait_for(lambda s: runs_of(s, "/bin/echo") == 1)
+    provider.wait_for(lambda s: runs_of(s, "/bin/echo") == 1)
     polls.away = True
     executor.stop()
     assert len(list((cluster.root / "e1" / "spool").glob("*.result"))) == 1
 
 
 def test_start_and_stop_may_come_twice_and_in_any_order(cluster):
-    executor, sandbox = cluster.executor({"/bin/echo": HELLO})
+    executor, provider = cluster.executor({"/bin/echo": HELLO})
     executor.start()
     executor.stop()
     executor.stop()
-    assert sandbox.closed
+    assert provider.closed
     assert executor.wait(0)
     never, _ = cluster.executor({}, data="e2", start=False)
     never.stop()
@@ -590,13 +590,13 @@ def test_a_second_process_on_the_same_data_is_refused(cluster):
 def test_an_executor_whose_name_is_taken_stops_with_a_clear_reason(cluster):
     polls = cluster.line()
     cluster.executor({"/bin/echo": HELLO}, polls=polls)
-    polls.wait_for(lambda: bool(polls.answered))
-    clone, sandbox = cluster.executor({"/bin/echo": HELLO}, data="e2", name="e1")
+    polls.wait_for(lambda: bool(polls.exchanges))
+    clone, provider = cluster.executor({"/bin/echo": HELLO}, data="e2", name="e1")
     assert clone.wait(TIMEOUT_SECONDS)
     assert clone.failure is not None
     assert "e1" in clone.failure
     cluster.done(cluster.add())
-    assert runs_of(sandbox, "/bin/echo") == 0
+    assert runs_of(provider, "/bin/echo") == 0
 
 
 def test_failed_isolation_check_prevents_startup(cluster):
@@ -611,15 +611,15 @@ def test_failed_isolation_check_prevents_startup(cluster):
 def test_idle_executor_sends_a_heartbeat_every_third_of_a_lease(cluster):
     polls, pushes = cluster.line(), cluster.line()
     cluster.executor({}, polls=polls, pushes=pushes, lease=0.15, poll=TIMEOUT_SECONDS)
-    pushes.wait_for(lambda: len(pushes.answered) >= 3)  # not held up by the first poll either
+    pushes.wait_for(lambda: len(pushes.exchanges) >= 3)  # not held up by the first poll either
     assert polls.sent[0].hello is not None
-    assert all(not (r.finished or r.progress or r.output) for r, _ in pushes.answered)
+    assert all(not (r.finished or r.progress or r.output) for r, _ in pushes.exchanges)
 
 
 def test_completed_polls_replace_heartbeats(cluster):
     polls, pushes = cluster.line(), cluster.line()
     cluster.executor({}, polls=polls, pushes=pushes, lease=3 * TIMEOUT_SECONDS, poll=0.01)
-    polls.wait_for(lambda: len(polls.answered) >= 30)
+    polls.wait_for(lambda: len(polls.exchanges) >= 30)
     assert not pushes.sent
 
 
@@ -658,9 +658,9 @@ def test_live_output_is_exact_while_the_program_runs(cluster, drops):
     chunks = [data[i : i + 7_001] for i in range(0, len(data), 7_001)]
     act = ScriptedProgram(stderr=b"err\n", chunks=lambda: chunks, until=release)
     cluster.executor({"talk": act}, pushes=pushes)
-    task_id = cluster.add(**a_program("talk"))
+    task_id = cluster.add(**make_program("talk"))
     expected = {"stdout": data, "stderr": b"err\n"}
-    follow_until(cluster, task_id, lambda seen: seen == expected)
+    follow_until(cluster, task_id, lambda output: output == expected)
     release.set()
     cluster.done(task_id)
 
@@ -670,16 +670,16 @@ def test_live_output_that_was_stored_outlives_its_executor(cluster):
     release = threading.Event()
     acts = {"talk": ScriptedProgram(stdout=b"lost \xff\n", until=release)}
     cluster.executor(acts, polls=polls, pushes=pushes, delivery=0.0)
-    task_id = cluster.add(**a_program("talk"))
-    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"lost \xff\n"})
+    task_id = cluster.add(**make_program("talk"))
+    follow_until(cluster, task_id, lambda output: output == {"stdout": b"lost \xff\n"})
     polls.away = pushes.away = True  # as if it had been killed
-    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"lost \xff\n"})
+    follow_until(cluster, task_id, lambda output: output == {"stdout": b"lost \xff\n"})
     data = cluster.root / "e1" / "instance_key"
     (cluster.root / "e2").mkdir()
     (cluster.root / "e2" / "instance_key").write_bytes(data.read_bytes())
     second = threading.Event()
     cluster.executor({"talk": ScriptedProgram(stdout=b"again\n", until=second)}, data="e2")
-    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"again\n"}, number=1)
+    follow_until(cluster, task_id, lambda output: output == {"stdout": b"again\n"}, number=1)
     release.set()
     second.set()
     assert cluster.done(task_id).replicas[1].result.execute.stdout.inline == b"again\n"
@@ -703,8 +703,8 @@ def test_live_output_that_was_not_stored_is_sent_again(cluster):
 
     pushes.cut, pushes.altered = cut, altered
     cluster.executor({"talk": ScriptedProgram(stdout=b"hello\n", until=release)}, pushes=pushes)
-    task_id = cluster.add(**a_program("talk"))
-    follow_until(cluster, task_id, lambda seen: seen == {"stdout": b"hello\n"})
+    task_id = cluster.add(**make_program("talk"))
+    follow_until(cluster, task_id, lambda output: output == {"stdout": b"hello\n"})
     release.set()
     cluster.done(task_id)
 
@@ -715,11 +715,11 @@ def test_output_per_push_is_limited(cluster):
     pushes = cluster.line()
     act = ScriptedProgram(chunks=lambda: [data] * 8, until=release)
     cluster.executor({"flood": act}, pushes=pushes)
-    task_id = cluster.add(**a_program("flood"))
-    pushes.wait_for(lambda: sum(len(r.output) for r, _ in pushes.answered) >= 3)
+    task_id = cluster.add(**make_program("flood"))
+    pushes.wait_for(lambda: sum(len(r.output) for r, _ in pushes.exchanges) >= 3)
     release.set()
     task = cluster.done(task_id)
-    chunks = [c for r, _ in pushes.answered for c in r.output]
+    chunks = [c for r, _ in pushes.exchanges for c in r.output]
     assert max(len(c.data) for c in chunks) <= 64 << 10
     assert task.replicas[0].result.execute.stdout.size == 8 << 20
 
@@ -728,7 +728,7 @@ def test_short_program_costs_one_push(cluster):
     pushes = cluster.line()
     cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     cluster.done(cluster.add())
-    carried = [r for r, _ in pushes.answered if r.finished or r.output or r.progress]
+    carried = [r for r, _ in pushes.exchanges if r.finished or r.output or r.progress]
     assert len(carried) == 1
 
 
@@ -736,7 +736,7 @@ def test_phases_of_a_long_run_are_reported(cluster):
     compiled, ran = threading.Event(), threading.Event()
     acts = {"gcc": ScriptedProgram(until=compiled), "/bin/echo": ScriptedProgram(until=ran)}
     cluster.executor(acts)
-    task_id = cluster.add(spec=a_spec(compile=a_compile_step()))
+    task_id = cluster.add(spec=make_spec(compile=make_compile_step()))
     phases: list[Phase] = []
     cursor = ""
     while phases[-1:] != [Phase.RUNNING]:
@@ -797,7 +797,7 @@ def test_report_loop_survives_an_internal_error(cluster):
     pushes.lost = lost
     cluster.executor({"/bin/echo": HELLO}, pushes=pushes)
     cluster.done(cluster.add())
-    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.answered) == 2)
+    pushes.wait_for(lambda: sum(bool(r.finished) for r, _ in pushes.exchanges) == 2)
 
 
 def test_verdicts_reach_the_task(cluster):

@@ -8,7 +8,7 @@ from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
 from accord.executor.job_table import JobTable
 from accord.ports.reports import Assignment, FinishedReplica
-from tests.support.builders import a_result, a_task, a_task_id
+from tests.support.builders import make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
 
 S1 = RegistrationId("s1")
@@ -19,68 +19,68 @@ def jobs():
     return JobTable(FakeClock(), 2)
 
 
-def an_assignment(number: int = 1) -> Assignment:
-    return Assignment(task=a_task(id=a_task_id(number)), number=0, registration=S1)
+def make_assignment(number: int = 1) -> Assignment:
+    return Assignment(task=make_task(id=make_task_id(number)), number=0, registration=S1)
 
 
 def finished(number: int = 1) -> FinishedReplica:
-    return FinishedReplica(task=a_task_id(number), number=0, registration=S1, end=a_result())
+    return FinishedReplica(task=make_task_id(number), number=0, registration=S1, end=make_result())
 
 
 def test_an_assignment_that_comes_twice_is_taken_once(jobs):
-    assert jobs.assign([an_assignment()]) == 1
-    assert jobs.assign([an_assignment()]) == 0
+    assert jobs.assign([make_assignment()]) == 1
+    assert jobs.assign([make_assignment()]) == 0
     assert jobs.vacant_slots() == 1
     jobs.take()
-    assert jobs.assign([an_assignment()]) == 0
+    assert jobs.assign([make_assignment()]) == 0
 
 
 def test_late_assignment_of_a_stored_replica_is_ignored(jobs):
-    jobs.assign([an_assignment()])
+    jobs.assign([make_assignment()])
     jobs.finish(jobs.take(), finished(), None)
-    jobs.settle((a_task_id(1), 0))
-    assert jobs.assign([an_assignment()]) == 0
+    jobs.settle((make_task_id(1), 0))
+    assert jobs.assign([make_assignment()]) == 0
     assert jobs.vacant_slots() == 2
 
 
 def test_replicas_are_listed_until_stored(jobs):
-    jobs.assign([an_assignment(1), an_assignment(2)])
+    jobs.assign([make_assignment(1), make_assignment(2)])
     job = jobs.take()
     jobs.enter_phase(job, Phase.RUNNING)
     assert [(h.task, h.phase) for h in jobs.held_replicas()] == [
-        (a_task_id(1), Phase.RUNNING),
-        (a_task_id(2), None),
+        (make_task_id(1), Phase.RUNNING),
+        (make_task_id(2), None),
     ]
     jobs.finish(job, finished(), None)
     assert len(jobs.held_replicas()) == 2
     jobs.settle(job.key)
-    assert [h.task for h in jobs.held_replicas()] == [a_task_id(2)]
+    assert [h.task for h in jobs.held_replicas()] == [make_task_id(2)]
 
 
 def test_drain_hands_back_queued_and_new_assignments(jobs):
-    jobs.assign([an_assignment(1)])
+    jobs.assign([make_assignment(1)])
     jobs.drain()
-    jobs.assign([an_assignment(2)])
+    jobs.assign([make_assignment(2)])
     ends = [job.finished for job in jobs.all_jobs()]
     assert [(e.end, e.killed, e.started) for e in ends] == [(None, False, False)] * 2
     assert jobs.vacant_slots() == 0
 
 
 def test_queued_replica_is_cancelled_without_a_sandbox(jobs):
-    jobs.assign([an_assignment()])
-    assert jobs.cancel([(a_task_id(1), 0)], S1) == 1
-    assert jobs.cancel([(a_task_id(1), 0)], S1) == 0
+    jobs.assign([make_assignment()])
+    assert jobs.cancel([(make_task_id(1), 0)], S1) == 1
+    assert jobs.cancel([(make_task_id(1), 0)], S1) == 0
     (job,) = jobs.all_jobs()
     assert (job.finished.killed, job.finished.started) == (True, False)
     assert jobs.vacant_slots() == 2
 
 
 def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
-    assert jobs.cancel([(a_task_id(1), 0)], S1) == 1
+    assert jobs.cancel([(make_task_id(1), 0)], S1) == 1
     (job,) = jobs.all_jobs()
     assert (job.finished.registration, job.finished.killed) == (S1, True)
     jobs.settle(job.key)
-    assert jobs.assign([an_assignment()]) == 0
+    assert jobs.assign([make_assignment()]) == 0
     assert jobs.cancel([job.key], S1) == 0
     assert jobs.all_jobs() == []
 

@@ -14,11 +14,11 @@ from accord.core.model.errors import Invalid
 from accord.core.model.policy import Policy
 from accord.core.model.result import ErrorClass
 from accord.ports.sandbox import Command
-from tests.support.builders import a_spec
+from tests.support.builders import make_spec
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.support.virtual_cluster import VirtualCluster
 
-WITH_NETWORK = a_spec(network=True)
+WITH_NETWORK = make_spec(network=True)
 
 
 def guarded(command: Command) -> ScriptedProgram:
@@ -75,14 +75,14 @@ def test_executor_without_network_rejects_a_network_assignment(cluster):
         return msgspec.structs.replace(orders, assign=sent)
 
     polls.altered = altered
-    _, sandbox = cluster.executor(ACTS, polls=polls)
-    task_id = cluster.add(spec=a_spec())
-    sandbox.wait_for(lambda _: True)
+    _, provider = cluster.executor(ACTS, polls=polls)
+    task_id = cluster.add(spec=make_spec())
+    provider.wait_for(lambda _: True)
     polls.wait_for(lambda: bool(cluster.judicator.get(task_id).task.replicas[0].outcome))
     replica = cluster.judicator.get(task_id).task.replicas[0]
     assert replica.error_class is ErrorClass.INTERNAL_FAIL
     assert "the network is off on this executor" in replica.message
-    assert not any(box.network for box in sandbox.boxes)
+    assert not any(sandbox.network for sandbox in provider.sandboxes)
 
 
 # -- the guard ---------------------------------------------------------------------------
@@ -90,5 +90,5 @@ def test_executor_without_network_rejects_a_network_assignment(cluster):
 
 def test_network_unguarded_setting_skips_the_guard(cluster):
     settings = SandboxSettings(network=True, network_unguarded=True)
-    cluster.executor(ACTS | {"python3": unguarded}, boxes=settings)
+    cluster.executor(ACTS | {"python3": unguarded}, sandbox_settings=settings)
     assert status_of(cluster.done(cluster.add(spec=WITH_NETWORK))) is Status.SUCCESS

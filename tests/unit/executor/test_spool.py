@@ -12,24 +12,27 @@ from accord.core.model.ids import Digest, RegistrationId, TaskId
 from accord.core.model.result import Content
 from accord.executor.spool import Spool, decode_entry
 from accord.ports.reports import FinishedReplica
-from tests.support.builders import a_result, a_step_result, a_task_id
+from tests.support.builders import make_result, make_step_result, make_task_id
 
 
-def a_finished(number: int = 1, replica: int = 0) -> FinishedReplica:
+def make_finished_replica(number: int = 1, replica: int = 0) -> FinishedReplica:
     return FinishedReplica(
-        task=a_task_id(number), number=replica, registration=RegistrationId("s1"), end=a_result()
+        task=make_task_id(number),
+        number=replica,
+        registration=RegistrationId("s1"),
+        end=make_result(),
     )
 
 
 def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, Path]]:
-    finished = a_finished()
+    finished = make_finished_replica()
     digest = Digest(hashlib.sha256(data).hexdigest())
     path = spool.replica_directory((finished.task, 0)) / "stdout"
     path.parent.mkdir()
     path.write_bytes(data)
-    step = a_step_result()
+    step = make_step_result()
     step = type(step)(exit_code=0, stdout=Content(digest=digest, size=len(data)))
-    end = type(a_result())(verdict=a_result().verdict, execute=step)
+    end = type(make_result())(verdict=make_result().verdict, execute=step)
     return FinishedReplica(
         task=finished.task, number=0, registration=finished.registration, end=end
     ), {digest: path}
@@ -37,10 +40,13 @@ def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, 
 
 def test_entries_survive_a_restart(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(a_finished(2), {})
-    spool.put(a_finished(1), {})
+    spool.put(make_finished_replica(2), {})
+    spool.put(make_finished_replica(1), {})
     restored = Spool(tmp_path / "spool").restore()
-    assert [entry.finished for entry in restored] == [a_finished(1), a_finished(2)]
+    assert [entry.finished for entry in restored] == [
+        make_finished_replica(1),
+        make_finished_replica(2),
+    ]
 
 
 def test_removed_entry_leaves_no_files(tmp_path):
@@ -65,21 +71,21 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
 
 def test_every_torn_prefix_of_an_entry_is_set_aside_and_the_rest_is_delivered(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(a_finished(1), {})
-    spool.put(a_finished(2), {})
-    torn = tmp_path / "spool" / f"{a_task_id(1)}.0.result"
+    spool.put(make_finished_replica(1), {})
+    spool.put(make_finished_replica(2), {})
+    torn = tmp_path / "spool" / f"{make_task_id(1)}.0.result"
     whole = torn.read_bytes()
     for length in (0, 5, 40, len(whole) // 2, len(whole) - 1):
         torn.write_bytes(whole[:length])
         restored = Spool(tmp_path / "spool").restore()
-        assert [entry.finished for entry in restored] == [a_finished(2)]
+        assert [entry.finished for entry in restored] == [make_finished_replica(2)]
         assert (tmp_path / "spool" / "torn" / torn.name).read_bytes() == whole[:length]
 
 
 def test_a_flipped_bit_is_noticed(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(a_finished(), {})
-    data = bytearray((tmp_path / "spool" / f"{a_task_id(1)}.0.result").read_bytes())
+    spool.put(make_finished_replica(), {})
+    data = bytearray((tmp_path / "spool" / f"{make_task_id(1)}.0.result").read_bytes())
     data[-3] ^= 1
     with pytest.raises(Corrupt):
         decode_entry(bytes(data))
@@ -96,7 +102,7 @@ def test_an_entry_whose_file_is_missing_is_set_aside(tmp_path):
 
 def test_leftovers_of_a_killed_run_are_removed(tmp_path):
     spool = Spool(tmp_path / "spool")
-    directory = spool.replica_directory((a_task_id(5), 0))
+    directory = spool.replica_directory((make_task_id(5), 0))
     directory.mkdir()
     (directory / "stdout").write_bytes(b"half")
     assert Spool(tmp_path / "spool").restore() == []
@@ -106,7 +112,7 @@ def test_leftovers_of_a_killed_run_are_removed(tmp_path):
 def test_torn_entries_do_not_pile_up(tmp_path):
     spool = Spool(tmp_path / "spool")
     for number in range(30):
-        (tmp_path / "spool" / f"{a_task_id(number)}.0.result").write_bytes(b"?")
+        (tmp_path / "spool" / f"{make_task_id(number)}.0.result").write_bytes(b"?")
     assert spool.restore() == []
     assert len(list((tmp_path / "spool" / "torn").iterdir())) == 20
 
@@ -114,7 +120,7 @@ def test_torn_entries_do_not_pile_up(tmp_path):
 def test_it_is_full_by_count_and_by_bytes(tmp_path):
     few = Spool(tmp_path / "few", max_entries=1)
     before = few.is_full
-    few.put(a_finished(), {})
+    few.put(make_finished_replica(), {})
     assert (before, few.is_full) == (False, True)
     assert Spool(tmp_path / "few", max_entries=1).restore()
     small = Spool(tmp_path / "small", max_bytes=50_000)
@@ -126,7 +132,7 @@ def test_it_is_full_by_count_and_by_bytes(tmp_path):
 
 
 def test_restored_entries_count_toward_the_limit(tmp_path):
-    Spool(tmp_path / "spool").put(a_finished(), {})
+    Spool(tmp_path / "spool").put(make_finished_replica(), {})
     reopened = Spool(tmp_path / "spool", max_entries=1)
     reopened.restore()
     assert reopened.is_full

@@ -19,7 +19,7 @@ from accord.executor.toolchains import (
     sandbox_env,
 )
 from accord.ports.sandbox import Command, Mount
-from tests.support.builders import a_spec
+from tests.support.builders import make_spec
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 
 PRESETS = {
@@ -35,16 +35,16 @@ ACTS = {
 
 
 def test_only_working_languages_are_offered_and_failures_are_logged(tmp_path, caplog):
-    sandbox = ScriptedSandboxProvider(ACTS)
+    provider = ScriptedSandboxProvider(ACTS)
     toolchains = Toolchains((), tmp_path, PRESETS)
     with caplog.at_level(logging.INFO):
-        toolchains.probe(sandbox, 2)
+        toolchains.probe(provider, 2)
     assert toolchains.versions == {"good": "goodc 1.2"}
     reason = {r.language: r.reason for r in caplog.records if hasattr(r, "language")}
     assert reason["absent"] == "absentc -v exited with 127: absentc: not found"
     assert reason["broken"] == "The box broke."
     assert "limit wall" in reason["slow"]
-    assert all(box.closed for box in sandbox.boxes)
+    assert all(sandbox.closed for sandbox in provider.sandboxes)
 
 
 def test_a_version_on_stderr_counts(tmp_path):
@@ -55,7 +55,7 @@ def test_a_version_on_stderr_counts(tmp_path):
 
 
 @pytest.fixture
-def at_home(tmp_path):
+def home_toolchains(tmp_path):
     (tmp_path / ".tool" / "bin").mkdir(parents=True)
     (tmp_path / ".other").mkdir()
     (tmp_path / ".shared" / "bin").mkdir(parents=True)
@@ -72,31 +72,31 @@ def at_home(tmp_path):
     return tmp_path, Toolchains((mount,), tmp_path, {"tool": preset})
 
 
-def test_tilde_expands_to_home_and_missing_mounts_are_skipped(at_home):
-    home, toolchains = at_home
+def test_tilde_expands_to_home_and_missing_mounts_are_skipped(home_toolchains):
+    home, toolchains = home_toolchains
     tool = toolchains.for_language("tool")
     sources = [mount.source for mount in tool.mounts]
     assert sources == [f"{home}/.tool/bin", f"{home}/.other", str(home)]
     assert (tool.env["TOOL_HOME"], tool.env["CACHE"]) == (f"{home}/.tool", "/tmp/~x")
 
 
-def test_mounted_bin_directories_come_first_on_the_path(at_home):
-    home, toolchains = at_home
+def test_mounted_bin_directories_come_first_on_the_path(home_toolchains):
+    home, toolchains = home_toolchains
     assert (
         toolchains.for_language("tool").env["PATH"]
         == f"{home}/.tool/bin:/opt/shared/bin:{DEFAULT_PATH}"
     )
 
 
-def test_task_without_a_language_gets_the_global_mounts(at_home):
-    _, toolchains = at_home
+def test_task_without_a_language_gets_the_global_mounts(home_toolchains):
+    _, toolchains = home_toolchains
     plain = toolchains.for_language(None)
     assert plain.mounts == ()  # the provider mounts them in every sandbox
     assert plain.env == {"PATH": f"/opt/shared/bin:{DEFAULT_PATH}"}
 
 
-def test_probe_gets_the_task_environment(at_home):
-    home, toolchains = at_home
+def test_probe_gets_the_task_environment(home_toolchains):
+    home, toolchains = home_toolchains
     commands: list[Command] = []
 
     def tool(command: Command) -> ScriptedProgram:
@@ -126,7 +126,7 @@ def side_by_side(tmp_path):
 
 
 def spec_requiring(version: str, language: str | None = "good"):
-    return a_spec(language=language, requires=Requirements(language_version=version))
+    return make_spec(language=language, requires=Requirements(language_version=version))
 
 
 def test_toolchains_of_a_language_stand_side_by_side(side_by_side, tmp_path):

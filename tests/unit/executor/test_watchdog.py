@@ -24,7 +24,7 @@ class World:
         self.clock = FakeClock()
         self.rebuilt = 0
         self.gave_up: list[str] = []
-        self.dog = Watchdog(self.clock, LEASE_SECONDS, self._rebuild, self.gave_up.append)
+        self.watchdog = Watchdog(self.clock, LEASE_SECONDS, self._rebuild, self.gave_up.append)
 
     def _rebuild(self) -> None:
         self.rebuilt += 1
@@ -32,13 +32,13 @@ class World:
     def after(self, leases: float) -> tuple[int, bool]:
         """Advance the clock. Return the number of reconnects and whether the watchdog gave up."""
         self.clock.advance(leases * LEASE_SECONDS)
-        self.dog.check()
+        self.watchdog.check()
         return self.rebuilt, bool(self.gave_up)
 
     def fails(self, leases: float) -> tuple[int, bool]:
         """Simulate a call that fails after that many leases."""
         try:
-            with self.dog.watch("push", 0.0):
+            with self.watchdog.watch("push", 0.0):
                 state = self.after(leases)
                 self._broken()
         except Unavailable:
@@ -55,7 +55,7 @@ def world() -> World:
 
 
 def test_hung_call_reconnects_once_then_ends_the_process(world):
-    with world.dog.watch("push", 0.0):
+    with world.watchdog.watch("push", 0.0):
         assert world.after(2.9) == (0, False)
         assert world.after(0.2) == (1, False)
         assert world.after(2.8) == (1, False)
@@ -63,27 +63,27 @@ def test_hung_call_reconnects_once_then_ends_the_process(world):
 
 
 def test_long_poll_counts_as_hung_only_after_its_wait(world):
-    with world.dog.watch("poll", LEASE_SECONDS):
+    with world.watchdog.watch("poll", LEASE_SECONDS):
         assert world.after(3.9) == (0, False)
         assert world.after(0.2) == (1, False)
 
 
 def test_call_that_hangs_again_after_a_reconnect_continues_the_hang(world):
     assert world.fails(3) == (1, False)
-    with world.dog.watch("push", 0.0):
+    with world.watchdog.watch("push", 0.0):
         assert world.after(2.9) == (1, False)
         assert world.after(0.2) == (1, True)
 
 
-@pytest.mark.parametrize("answered", [True, False])
-def test_response_or_refusal_after_a_reconnect_ends_the_hang(world, answered):
+@pytest.mark.parametrize("responds", [True, False])
+def test_response_or_refusal_after_a_reconnect_ends_the_hang(world, responds):
     assert world.fails(3) == (1, False)
-    if answered:
-        with world.dog.watch("push", 0.0):
+    if responds:
+        with world.watchdog.watch("push", 0.0):
             pass
     else:
         assert world.fails(0) == (1, False)
-    with world.dog.watch("push", 0.0):
+    with world.watchdog.watch("push", 0.0):
         assert world.after(2.9) == (1, False)
         assert world.after(0.2) == (2, False)
 
@@ -95,9 +95,9 @@ def test_an_outage_however_long_is_no_hang(world):
 
 
 def test_hung_poll_is_detected_while_pushes_succeed(world):
-    with world.dog.watch("poll", 0.0):
+    with world.watchdog.watch("poll", 0.0):
         for _ in range(6):
-            with world.dog.watch("push", 0.0):
+            with world.watchdog.watch("push", 0.0):
                 world.after(1)
     assert (world.rebuilt, bool(world.gave_up)) == (1, True)
 

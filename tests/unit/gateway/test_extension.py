@@ -12,14 +12,14 @@ from accord.core.model.errors import Invalid
 from accord.core.model.result import CaseResult, Result, StepResult, Verdict, inline_content
 from accord.core.model.user import Role
 from accord.gateway.app import make_app
-from tests.support.site import Site, a_site
+from tests.support.site import Site, open_site
 
 PROGRAM = {"language": "python", "source": "print(input())"}
 
 
 @pytest.fixture
 def kernel(tmp_path) -> Iterator[Site]:
-    with a_site(tmp_path, apps=False, tokens=True) as site:
+    with open_site(tmp_path, apps=False, tokens=True) as site:
         yield site
 
 
@@ -57,18 +57,18 @@ def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
     assert read_menu(kernel, teacher) == "Run, Tasks"
 
 
-def test_app_menu_items_are_in_order(guarded):
-    assert read_menu(guarded, guarded.token("root", Role.ADMIN)) == (
+def test_app_menu_items_are_in_order(auth_site):
+    assert read_menu(auth_site, auth_site.token("root", Role.ADMIN)) == (
         "Run, Tasks, Batches, Dead letters, Problems, Courses, Executors, Pools, Judicators, Users, "
         "Storage, API"
     )
-    teacher = guarded.token("grace", Role.TEACHER)
-    assert read_menu(guarded, teacher) == "Problems, Courses, Scores, Run, Tasks"
+    teacher = auth_site.token("grace", Role.TEACHER)
+    assert read_menu(auth_site, teacher) == "Problems, Courses, Scores, Run, Tasks"
 
 
 @pytest.mark.parametrize("path", ["/problems", "/courses", "/pools"])
-def test_app_pages_redirect_anonymous_clients_to_sign_in(guarded, path):
-    assert guarded.get(path).location == f"/sign-in?next={path}"
+def test_app_pages_redirect_anonymous_clients_to_sign_in(auth_site, path):
+    assert auth_site.get(path).location == f"/sign-in?next={path}"
 
 
 def test_an_app_serves_its_own_styles(site):
@@ -90,33 +90,35 @@ def test_without_the_app_a_submission_to_a_problem_is_rejected(kernel):
 def test_startup_fails_if_no_app_provides_a_compatible_api(tmp_path):
     with (
         pytest.raises(Invalid, match="no installed app provides 'judge0'"),
-        a_site(tmp_path, apps=False, compat_apis=("judge0",)),
+        open_site(tmp_path, apps=False, compat_apis=("judge0",)),
     ):
         pytest.fail("The gateway started.")
 
 
-def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(guarded):
-    owner, other = guarded.token("grace", Role.TEACHER), guarded.token("alan", Role.TEACHER)
-    student, admin = guarded.token("ada", Role.SUBMITTER), guarded.token("root", Role.ADMIN)
+def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(auth_site):
+    owner, other = auth_site.token("grace", Role.TEACHER), auth_site.token("alan", Role.TEACHER)
+    student, admin = auth_site.token("ada", Role.SUBMITTER), auth_site.token("root", Role.ADMIN)
     problem = {"groups": [{"cases": [{"stdin": "SECRET", "expected": "1"}]}]}
     course = {"students": ["ada"], "teachers": ["alan"], "problems": ["sum"]}
-    guarded.call("PUT", "/api/v1/problems/sum", json=problem, token=owner)
-    guarded.call("PUT", "/api/v1/courses/intro", json=course, token=owner)
-    task = guarded.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json["id"]
+    auth_site.call("PUT", "/api/v1/problems/sum", json=problem, token=owner)
+    auth_site.call("PUT", "/api/v1/courses/intro", json=course, token=owner)
+    task = auth_site.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json[
+        "id"
+    ]
     result = Result(
         verdict=Verdict.OK,
         points=1.0,
         execute=StepResult(exit_code=0, stdout=inline_content(b"SECRET")),
         cases=(CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6)),),
     )
-    guarded.executor.finish(guarded.executor.take(), result)
+    auth_site.executor.finish(auth_site.executor.take(), result)
 
     def sees_cases(token: str) -> bool:
-        return "SECRET" in guarded.get(f"/api/v1/tasks/{task}", token=token).text
+        return "SECRET" in auth_site.get(f"/api/v1/tasks/{task}", token=token).text
 
     readers = (owner, admin, other, student)
     assert [sees_cases(token) for token in readers] == [True, True, True, False]
-    kernel = make_app(guarded.judicator, guarded.settings, SystemClock(), SystemIds())
-    guarded.client = kernel.test_client()
+    kernel = make_app(auth_site.judicator, auth_site.settings, SystemClock(), SystemIds())
+    auth_site.client = kernel.test_client()
     assert [sees_cases(token) for token in readers] == [True, True, False, False]
-    assert guarded.get(f"/tasks/{task}", token=student).status_code == 200
+    assert auth_site.get(f"/tasks/{task}", token=student).status_code == 200

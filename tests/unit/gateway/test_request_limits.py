@@ -21,8 +21,8 @@ from accord.gateway.api.intake.batch import read_table
 from accord.gateway.api.intake.uploads import check_zip
 from accord.gateway.http.parsing import MAX_DOCUMENT_BYTES, Request, needs_upload_slot, parse_json
 from accord.gateway.web.widgets.diff import compare
-from tests.support.builders import a_result
-from tests.support.site import BASE_URL, Site, a_site
+from tests.support.builders import make_result
+from tests.support.site import BASE_URL, Site, open_site
 
 TASK = {"execute": {"command": "true"}}
 SIGN_IN_PATHS = {"/sign-in", "/sign-out"}
@@ -36,15 +36,15 @@ class CountingBody(io.BytesIO):
         self.bytes_read = 0
 
     def read(self, size: int | None = -1) -> bytes:
-        piece = super().read(size)
-        self.bytes_read += len(piece)
-        return piece
+        chunk = super().read(size)
+        self.bytes_read += len(chunk)
+        return chunk
 
 
 @pytest.fixture(scope="module")
 def wide(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A gateway that requires tokens and has the usual body size limit."""
-    with a_site(tmp_path_factory.mktemp("wide"), tokens=True, max_body_bytes=64 << 20) as site:
+    with open_site(tmp_path_factory.mktemp("wide"), tokens=True, max_body_bytes=64 << 20) as site:
         yield site
 
 
@@ -138,10 +138,10 @@ def test_csv_line_with_too_many_values_is_rejected_early() -> None:
         assert table.row_count == 1
 
 
-@pytest.mark.parametrize("piece", ["[],", "{},", '"a",', "1,", '{"a":0},'])
-def test_a_document_of_too_many_values_is_refused(piece: str) -> None:
+@pytest.mark.parametrize("chunk", ["[],", "{},", '"a",', "1,", '{"a":0},'])
+def test_a_document_of_too_many_values_is_refused(chunk: str) -> None:
     with pytest.raises(BadRequest, match="250,000 values"):
-        parse_json(b"[" + piece.encode() * 260_000 + b"0]")
+        parse_json(b"[" + chunk.encode() * 260_000 + b"0]")
 
 
 def test_json_syntax_inside_a_string_does_not_count_as_values() -> None:
@@ -172,24 +172,24 @@ def test_archive_with_too_many_entries_is_rejected_by_its_end_record() -> None:
     assert archive.bytes_read < 1 << 17
 
 
-def test_waiting_for_large_programs_does_not_block_further_uploads(guarded: Site) -> None:
-    ann, code = guarded.token("ann", Role.SUBMITTER), b"#" * 100_000
+def test_waiting_for_large_programs_does_not_block_further_uploads(auth_site: Site) -> None:
+    ann, code = auth_site.token("ann", Role.SUBMITTER), b"#" * 100_000
 
     def run(wait: int) -> int:
-        client, headers = guarded.app.test_client(), {"Authorization": f"Bearer {ann}"}
+        client, headers = auth_site.app.test_client(), {"Authorization": f"Bearer {ann}"}
         path = f"/execute?wait={wait}"
         return client.post(
             path, BASE_URL, data=code, content_type="text/plain", headers=headers
         ).status_code
 
     assert run(0) == 202  # msgspec must not meet a type for the first time on two threads at once
-    guarded.executor.finish(guarded.executor.take(), a_result())
+    auth_site.executor.finish(auth_site.executor.take(), make_result())
     with ThreadPoolExecutor() as pool:
         waiting = [pool.submit(run, 300) for _ in range(5)]
-        jobs = [guarded.executor.take() for _ in waiting]
+        jobs = [auth_site.executor.take() for _ in waiting]
         assert run(0) == 202
-        for job in [*jobs, guarded.executor.take()]:
-            guarded.executor.finish(job, a_result())
+        for job in [*jobs, auth_site.executor.take()]:
+            auth_site.executor.finish(job, make_result())
         assert [future.result() for future in waiting] == [200] * 5
 
 

@@ -13,8 +13,8 @@ from accord.cli.errors import CliError
 from accord.cli.options import secrets_from_environment
 from accord.core.model.spec import Secret, Step
 from accord.core.model.user import Role
-from tests.support.builders import a_result
-from tests.support.site import Site, a_site
+from tests.support.builders import make_result
+from tests.support.site import Site, open_site
 
 SECRET_VALUE = "hush-4711"
 ENV = {"TOKEN": {"secret": SECRET_VALUE}, "SEED": "7"}
@@ -26,7 +26,7 @@ TASK: dict[str, Any] = {
 
 @pytest.fixture
 def site(tmp_path) -> Iterator[Site]:
-    with a_site(tmp_path) as gateway:
+    with open_site(tmp_path) as gateway:
         yield gateway
 
 
@@ -78,14 +78,14 @@ def test_secret_goes_only_to_the_program(site):
     assert has_secret(job.task.spec.execute)
     assert has_secret(job.task.spec.compile)
     assert_secret_hidden(site, *task_paths(task["id"]))
-    site.executor.finish(job, a_result())
+    site.executor.finish(job, make_result())
     events = f"/api/v1/tasks/{task['id']}/events"
     assert '"***"' in assert_secret_hidden(site, events, *task_paths(task["id"]))
 
 
 def test_a_retry_has_the_secret_too(site):
     task = site.submit(**TASK)
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     retry = site.post(f"/api/v1/tasks/{task['id']}/retry")
     assert (retry.status_code, SECRET_VALUE in retry.text) == (201, False)
     job = site.executor.take()
@@ -105,12 +105,12 @@ def test_a_retry_has_the_secret_too(site):
 )
 def test_admin_cannot_retry_with_changes_that_could_leak_a_secret(tmp_path, changes):
     source = {"files": {"Makefile": "use: ; true"}}
-    with a_site(tmp_path, tokens=True) as site:
+    with open_site(tmp_path, tokens=True) as site:
         alice, admin = site.token("alice", Role.SUBMITTER), site.token("root", Role.ADMIN)
         secret = site.submit(alice, **TASK, source=source)
         plain = site.submit(alice, execute={"command": "make use"}, source=source)
         for _ in (secret, plain):
-            site.executor.finish(site.executor.take(), a_result())
+            site.executor.finish(site.executor.take(), make_result())
         retry_url = f"/api/v1/tasks/{secret['id']}/retry"
         refused = site.post(retry_url, json=changes, token=admin)
         assert refused.status_code == 403
@@ -147,7 +147,7 @@ def test_batches_show_no_secret(site):
     assert job.task.spec.execute.env == {"TOKEN": Secret(secret=SECRET_VALUE + "{n}")}, (
         "a secret is taken as it is"
     )
-    site.executor.finish(job, a_result())
+    site.executor.finish(job, make_result())
     batch = f"/api/v1/batches/{response.json['id']}"
     pages = ("/api/v1/batches", batch, f"{batch}/results", f"{batch}/tasks")
     assert_secret_hidden(

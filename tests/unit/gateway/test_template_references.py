@@ -10,12 +10,12 @@ from jinja2 import nodes
 
 from accord.gateway.extension import current_extensions
 from accord.gateway.web.site import _MENU
-from tests.support.site import a_site
+from tests.support.site import open_site
 
 
 @pytest.fixture
 def app(tmp_path) -> Iterator[Flask]:
-    with a_site(tmp_path) as site, site.app.app_context():
+    with open_site(tmp_path) as site, site.app.app_context():
         yield site.app
 
 

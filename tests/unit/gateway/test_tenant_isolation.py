@@ -11,8 +11,8 @@ import pytest
 from accord.config import PoolSettings
 from accord.core.model.result import ErrorClass, Failure, inline_content
 from accord.core.model.user import Role
-from tests.support.builders import a_result
-from tests.support.site import Site, a_site
+from tests.support.builders import make_result
+from tests.support.site import Site, open_site
 
 MARKER = "nightingale"
 """Appears in everything that Alice submits and receives, and in her name."""
@@ -23,12 +23,12 @@ LARGE = MARKER.encode() * 10_000
 @pytest.fixture(scope="module")
 def site(tmp_path_factory) -> Iterator[Site]:
     pool = PoolSettings(name="lab", maximum=4)
-    with a_site(tmp_path_factory.mktemp("site"), pools=[pool], tokens=True) as made:
-        yield made
+    with open_site(tmp_path_factory.mktemp("site"), pools=[pool], tokens=True) as test_site:
+        yield test_site
 
 
 @pytest.fixture(scope="module")
-def hers(site) -> dict[str, str]:
+def alice_resources(site) -> dict[str, str]:
     """Alice's resources, keyed by URL parameter name."""
     alice = site.token(ALICE, Role.SUBMITTER)
     digest = hashlib.sha256(LARGE).hexdigest()
@@ -50,7 +50,7 @@ def hers(site) -> dict[str, str]:
     site.executor.finish(site.executor.take(), failure)
     done = site.submit(alice, **document)
     site.executor.finish(
-        site.executor.take(), a_result(output_files={MARKER: inline_content(LARGE)})
+        site.executor.take(), make_result(output_files={MARKER: inline_content(LARGE)})
     )
     template = {**document, "execute": {"command": f"echo {MARKER}"}}
     batch = site.post(
@@ -87,13 +87,13 @@ def readable_urls(site: Site, url_values: dict[str, str]) -> Iterator[str]:
             )
 
 
-def test_no_route_leaks_another_users_tasks(site, hers):
+def test_no_route_leaks_another_users_tasks(site, alice_resources):
     bob, admin = site.token("bob", Role.SUBMITTER), site.token("root", Role.ADMIN)
     visible_to_admin = []
     urls = {
         url
         for task in ("task_id", "running", "failed")
-        for url in readable_urls(site, {**hers, "task_id": hers[task]})
+        for url in readable_urls(site, {**alice_resources, "task_id": alice_resources[task]})
     }
     for url in sorted(urls):
         for accept in ("application/json", "text/html"):
@@ -104,16 +104,21 @@ def test_no_route_leaks_another_users_tasks(site, hers):
             with site.get(url, token=bob, headers=headers) as response:
                 assert response.status_code < 500, url
                 body = response.text.replace(url, "")  # what he has asked for himself
-                for private in (MARKER, hers["running"], hers["failed"], hers["batch_id"]):
+                for private in (
+                    MARKER,
+                    alice_resources["running"],
+                    alice_resources["failed"],
+                    alice_resources["batch_id"],
+                ):
                     assert private not in body, (url, private)
     assert len(set(visible_to_admin)) > 20, "the control has failed: an administrator sees it all"
 
 
-@pytest.mark.usefixtures("hers")
+@pytest.mark.usefixtures("alice_resources")
 def test_queue_metrics_name_only_requirements_that_executors_offer(site):
     admin, bob = (
-        site.get("/metrics", token=site.token(*who)).text
-        for who in (("root", Role.ADMIN), ("bob", Role.SUBMITTER))
+        site.get("/metrics", token=site.token(*user)).text
+        for user in (("root", Role.ADMIN), ("bob", Role.SUBMITTER))
     )
     assert f'requirements="any +{MARKER}"' in admin
     for series in ('requirements="any +unknown"', 'requirements="any +bwrap+poll"'):

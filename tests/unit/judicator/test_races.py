@@ -26,8 +26,8 @@ from tests.support.judicator_helpers import (
     LONG_POLL_SECONDS,
     BackgroundCall,
     FakeExecutor,
-    a_result,
-    a_task_request,
+    make_result,
+    make_task_request,
 )
 from tests.support.memory.store import MemoryStore
 
@@ -133,7 +133,7 @@ def test_dropped_notices_wake_all_polls(world: JudicatorHarness, tmp_path: Path)
     machine = small.machine()
     poll = BackgroundCall(partial(machine.poll, vacant=3, wait=LONG_POLL_SECONDS))
     small.clock.wait_for_wait(LONG_POLL_SECONDS)
-    small.judicator.add([a_task_request() for _ in range(3)])
+    small.judicator.add([make_task_request() for _ in range(3)])
     assert len(poll.result().assign) == 3
     small.judicator.stop()
 
@@ -224,7 +224,7 @@ def test_polls_of_one_judicator_do_not_race_for_the_head_of_the_queue(
     world: JudicatorHarness,
 ) -> None:
     first, second = world.machine("first"), world.machine("second")
-    world.judicator.add([a_task_request(), a_task_request()])
+    world.judicator.add([make_task_request(), make_task_request()])
     inside, go_on = threading.Event(), threading.Event()
 
     def pause() -> None:
@@ -286,7 +286,7 @@ def test_output_that_cannot_be_stored_does_not_keep_a_result_from_being_taken(
     world.store.before["append_output"] = raise_unavailable
     chunk = Chunk(task=task.id, number=0, stream="stdout", offset=0, data=b"x")
     finished = FinishedReplica(
-        task=task.id, number=0, registration=assigned.registration, end=a_result()
+        task=task.id, number=0, registration=assigned.registration, end=make_result()
     )
     orders = machine.report(poll=False, output=(chunk,), finished=(finished,))
     assert orders == ReportResponse(
@@ -296,7 +296,7 @@ def test_output_that_cannot_be_stored_does_not_keep_a_result_from_being_taken(
 
 def test_results_of_one_report_are_stored_in_one_call(world: JudicatorHarness) -> None:
     machine = world.machine(slots=50)
-    world.judicator.add([a_task_request() for _ in range(50)])
+    world.judicator.add([make_task_request() for _ in range(50)])
     assigned = machine.take(50)
     world.store.applied.clear()
     assert len(machine.finish(*assigned).acknowledged) == 50
@@ -311,15 +311,15 @@ def test_oversized_result_moves_to_the_blob_store(world: JudicatorHarness) -> No
     task = world.add()
     (assignment,) = machine.take()
     files = {
-        f"out/{n:03d}": a_result(bytes([n]) * MAX_INLINE_STREAM_BYTES).contents()[0]
+        f"out/{n:03d}": make_result(bytes([n]) * MAX_INLINE_STREAM_BYTES).contents()[0]
         for n in range(30)
     }
-    machine.finish(assignment, end=a_result(b"small", output_files=files))
+    machine.finish(assignment, end=make_result(b"small", output_files=files))
     result = world.judicator.get(task.id).task.replicas[0].result
     assert result is not None
     inline = [c for c in result.contents() if c.inline is not None]
     assert sum(c.size for c in inline) <= MAX_INLINE_TOTAL_BYTES
-    assert a_result(b"small").contents()[0] in inline
+    assert make_result(b"small").contents()[0] in inline
     for n in range(30):
         file = result.output_files[f"out/{n:03d}"]
         data = file.inline or world.judicator.read_blob(file.digest, 0, 1 << 20)
@@ -347,7 +347,7 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: Judicat
             ]
             ended = [
                 FinishedReplica(
-                    task=a.task.id, number=a.number, registration=a.registration, end=a_result()
+                    task=a.task.id, number=a.number, registration=a.registration, end=make_result()
                 )
                 for a in orders.assign
             ]
@@ -360,7 +360,7 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: Judicat
     workers = [BackgroundCall(partial(work, number)) for number in range(6)]
     tasks: list[Task] = []
     for turn in range(20):
-        tasks += world.judicator.add([a_task_request() for _ in range(10)])
+        tasks += world.judicator.add([make_task_request() for _ in range(10)])
         if turn % 3 == 0:
             _cancel(world, tasks[-1])
     for task in tasks:

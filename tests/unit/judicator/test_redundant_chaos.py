@@ -27,7 +27,7 @@ from accord.core.model.spec import Comparator, DefaultComparator, NumbersCompara
 from accord.core.model.task import Task, quorum_of
 from accord.ports.reports import Assignment
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_task_request
 from tests.support.memory.store import MemoryStore
 from tests.support.seeds import list_seeds
 
@@ -83,7 +83,7 @@ class Chaos:
             max_success_replicas=20,
             max_lost_replicas=20,
         )
-        return self.world.judicator.add([a_task_request(redundancy=policy)])[0]
+        return self.world.judicator.add([make_task_request(redundancy=policy)])[0]
 
     def step(self) -> None:
         """Apply one random event."""

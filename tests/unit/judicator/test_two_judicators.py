@@ -74,14 +74,14 @@ def test_executor_that_switches_judicators_is_not_lost(pair: Pair) -> None:
     connect(pair.first, machine)
     task = pair.add()
     (assigned,) = machine.take()
-    for to, former in ((pair.second, pair.first), (pair.first, pair.second)):
+    for target, former in ((pair.second, pair.first), (pair.first, pair.second)):
         pair.clock.advance(0.1)
-        switch_to(machine, to)
-        connect(to, machine)
+        switch_to(machine, target)
+        connect(target, machine)
         machine.report(poll=False)
         pair.clock.advance(0.1)
         disconnect(former, machine)
-        to.context.sessions.flush()
+        target.context.sessions.flush()
         pair.advance(40.0, machine)
         assert pair.executor().state is ExecutorState.ONLINE
     machine.finish(assigned)

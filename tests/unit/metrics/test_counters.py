@@ -10,7 +10,7 @@ from accord.ports.reports import ReportResponse
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore
-from tests.support.rpc_helpers import a_report
+from tests.support.rpc_helpers import make_report
 
 
 def seconds_by_call(registry):
@@ -53,7 +53,7 @@ def test_long_poll_wait_is_not_observed():
     clock = FakeClock()
     registry = CollectorRegistry()
     service = JudicatorStub(TimedChannel(SlowChannel(clock), registry, clock))
-    service.report(a_report())
+    service.report(make_report())
     service.get(TaskId("id"), 30.0)
     service.follow(TaskId("id"), "", 0.0)
     assert seconds_by_call(registry) == {"report": 1.0, "follow": 6.0}

@@ -14,7 +14,7 @@ from accord.core.model.result import ErrorClass, ExceptionInfo, Failure, Result,
 from accord.judicator.handlers import statistics
 from accord.metrics.counters import SlotMetrics
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step
 
 BROKEN = Failure(error_class=ErrorClass.RESOURCE_FAIL, message="the disk is full")
 
@@ -75,7 +75,7 @@ def test_retried_verdict_is_neither_a_success_nor_a_failure(
         type="ConnectionRefusedError", classes=("ConnectionRefusedError", "OSError")
     )
     step = StepResult(exit_code=1, wall_time=0.5, exception=refused)
-    finish_after(harness, machine, 1.0, a_result(verdict=Verdict.RUNTIME_ERROR, execute=step))
+    finish_after(harness, machine, 1.0, make_result(verdict=Verdict.RUNTIME_ERROR, execute=step))
     metrics = scrape(harness.judicator.metrics_registry)
     assert metrics["accord_replicas_total retried"] == 1
     assert metrics["accord_replicas_total success"] == 0
@@ -87,8 +87,8 @@ def test_cached_build_adds_no_run_time(harness: JudicatorHarness) -> None:
     machine = harness.machine()
     compiled = StepResult(exit_code=0, wall_time=8.0)
     for step in (compiled, msgspec.structs.replace(compiled, cached=True)):
-        harness.add(compile=a_step())
-        finish_after(harness, machine, 9.0, a_result(compile=step))
+        harness.add(compile=make_step())
+        finish_after(harness, machine, 9.0, make_result(compile=step))
     assert (
         scrape(harness.judicator.metrics_registry)["accord_replica_run_seconds_sum"]
         == 8.0 + 2 * 0.5
@@ -97,9 +97,9 @@ def test_cached_build_adds_no_run_time(harness: JudicatorHarness) -> None:
 
 def test_compile_error_counts_the_compile_time(harness: JudicatorHarness) -> None:
     machine = harness.machine()
-    harness.add(compile=a_step())
+    harness.add(compile=make_step())
     step = StepResult(exit_code=1, wall_time=3.0)
-    end = a_result(verdict=Verdict.COMPILE_ERROR, compile=step, execute=None)
+    end = make_result(verdict=Verdict.COMPILE_ERROR, compile=step, execute=None)
     finish_after(harness, machine, 3.0, end)
     assert scrape(harness.judicator.metrics_registry)["accord_replica_run_seconds_sum"] == 3.0
 
@@ -133,8 +133,8 @@ def test_judicator_reports_leadership_and_job_failures(
 def test_an_executor_counts_verdicts_and_failures(harness: JudicatorHarness) -> None:
     registry = CollectorRegistry()
     runs = SlotMetrics(registry)
-    runs.observe_run(a_result(), 2.0)
-    runs.observe_run(a_result(verdict=Verdict.TIME_LIMIT), 3.0)
+    runs.observe_run(make_result(), 2.0)
+    runs.observe_run(make_result(verdict=Verdict.TIME_LIMIT), 3.0)
     runs.observe_run(BROKEN, 0.5)
     runs.observe_run(None, 1.0)  # it was cancelled
     metrics = scrape(registry)

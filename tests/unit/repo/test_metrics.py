@@ -59,18 +59,18 @@ def test_metric_names_are_unique():
 
 
 @pytest.mark.parametrize(
-    ("where", "query", "text"), list(queries()), ids=[where for where, _, _ in queries()]
+    ("location", "query", "text"), list(queries()), ids=[location for location, _, _ in queries()]
 )
-def test_alerts_and_dashboard_query_only_existing_series_and_labels(where, query, text):
+def test_alerts_and_dashboard_query_only_existing_series_and_labels(location, query, text):
     metric_names = re.findall(r"\baccord_\w+", query)
-    assert metric_names or re.match(r"(rate\()?(up|process_\w+){", query), where
+    assert metric_names or re.match(r"(rate\()?(up|process_\w+){", query), location
     for name in metric_names:
-        assert name in SERIES, f"{where}: there is no {name}"
+        assert name in SERIES, f"{location}: there is no {name}"
     labels = PROMETHEUS_LABELS.union(*(SERIES[name] for name in metric_names))
     queried = re.findall(r"(\w+)\s*(?:=~|!=|!~|=)\s*\"", query)
     queried += [label for by in re.findall(r"by \(([^)]*)\)", query) for label in by.split(", ")]
     displayed = re.findall(r"\$labels\.(\w+)", text) + re.findall(r"{{(\w+)}}", text)
-    assert {*queried, *displayed} <= labels, where
+    assert {*queried, *displayed} <= labels, location
 
 
 @pytest.mark.parametrize("rule", alert_rules(), ids=lambda r: r["alert"])

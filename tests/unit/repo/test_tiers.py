@@ -38,17 +38,17 @@ def test_a_unit_test_cannot_start_a_server():
         server.listen()
 
 
-@pytest.mark.parametrize("folder", ["support", *TIERS[:-1]])
-def test_no_test_imports_a_higher_tier_or_its_packages(folder):
-    if folder == "support":  # it serves all tiers of make test, and depends on none
+@pytest.mark.parametrize("directory", ["support", *TIERS[:-1]])
+def test_no_test_imports_a_higher_tier_or_its_packages(directory):
+    if directory == "support":  # it serves all tiers of make test, and depends on none
         modules = [*(f"tests.{tier}" for tier in TIERS), *list_modules("system")]
     else:
-        higher = TIERS[TIERS.index(folder) + 1 :]
+        higher = TIERS[TIERS.index(directory) + 1 :]
         modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]
     pattern = re.compile(rf"^ *(?:from|import) (?:{'|'.join(modules)})\b.*", re.MULTILINE)
     violations = [
         f"{path.relative_to(ROOT)}: {line}"
-        for path in (ROOT / "tests" / folder).rglob("*.py")
+        for path in (ROOT / "tests" / directory).rglob("*.py")
         for line in pattern.findall(path.read_text("utf-8"))
     ]
     assert violations == []

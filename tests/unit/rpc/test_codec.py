@@ -70,7 +70,7 @@ from accord.rpc.binary import (
 from accord.rpc.codec import THRIFT_MODULE
 from accord.rpc.frames import MAX_FRAME_BYTES
 from accord.rpc.methods import RemoteError
-from tests.support.builders import a_task
+from tests.support.builders import make_task
 from tests.support.port_values import STRINGS, values
 from tests.support.thrift_library import read, write
 from tests.support.wire import CALLS, METHODS, SERVICES, parse
@@ -86,7 +86,7 @@ STRUCTS = [
 HINTS = {name: typing.get_type_hints(method.call.method) for name, method in METHODS.items()}
 
 
-def a_report(**changes: Any) -> Report:
+def make_report(**changes: Any) -> Report:
     plain = Report(
         executor=ExecutorName("e1"),
         registration=RegistrationId("s1"),
@@ -97,16 +97,16 @@ def a_report(**changes: Any) -> Report:
     return msgspec.structs.replace(plain, **changes)
 
 
-def a_new_task(name: str = "", **spec: Any) -> NewTask:
+def make_new_task(name: str = "", **spec: Any) -> NewTask:
     step = Step(command="true", limits=DEFAULT_EXECUTE_LIMITS)
     return NewTask(user=UserName("u"), name=name, spec=Spec(execute=step, **spec))
 
 
-def a_sweep_of(*values: int) -> NewBatch:
+def make_sweep(*values: int) -> NewBatch:
     return NewBatch(
         user=UserName("u"),
         source=BatchSource.TEMPLATE,
-        template=a_new_task(),
+        template=make_new_task(),
         axes=(ListAxis(name="n", values=values),),
     )
 
@@ -243,19 +243,19 @@ def test_binary_output_round_trips():
     blob = bytes(range(256)) * 10
     end = Result(verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=inline_content(blob)))
     finished = FinishedReplica(task=ID, number=0, registration=RegistrationId("s1"), end=end)
-    (decoded,) = round_trip("report", a_report(finished=(finished,)))
+    (decoded,) = round_trip("report", make_report(finished=(finished,)))
     assert decoded.finished[0].end.execute.stdout.inline == blob
 
 
 # -- bad values ---------------------------------------------------------------------------
 
 
-def a_wire_report(**changes: Any) -> Any:
+def make_wire_report(**changes: Any) -> Any:
     fields = {"executor": "e1", "registration": "s1", "sequence": 1, "poll": True, **changes}
     return THRIFT_MODULE.Judicator.report_args(report=THRIFT_MODULE.Report(**fields))
 
 
-def a_wire_held(**changes: Any) -> Any:
+def make_wire_held(**changes: Any) -> Any:
     return THRIFT_MODULE.HeldReplica(**{"task": ID, "number": 0, "registration": "s1", **changes})
 
 
@@ -277,21 +277,27 @@ def error_for_message(message: bytes) -> AccordError | None:
 @pytest.mark.parametrize(
     ("report", "field"),
     [
-        (a_wire_report(executor=None), "report.executor"),
-        (a_wire_report(poll=None), "report.poll"),
-        (a_wire_report(executor="no spaces"), "report.executor"),
-        (a_wire_report(registration=""), "report.registration"),
-        (a_wire_report(registration="s" * 129), "report.registration"),
-        (a_wire_report(wait=float("nan")), "report.wait"),
-        (a_wire_report(wait=float("inf")), "report.wait"),
+        (make_wire_report(executor=None), "report.executor"),
+        (make_wire_report(poll=None), "report.poll"),
+        (make_wire_report(executor="no spaces"), "report.executor"),
+        (make_wire_report(registration=""), "report.registration"),
+        (make_wire_report(registration="s" * 129), "report.registration"),
+        (make_wire_report(wait=float("nan")), "report.wait"),
+        (make_wire_report(wait=float("inf")), "report.wait"),
         (
-            a_wire_report(held_replicas=[a_wire_held(), a_wire_held(task="1")]),
+            make_wire_report(held_replicas=[make_wire_held(), make_wire_held(task="1")]),
             "report.held_replicas[1].task",
         ),
-        (a_wire_report(held_replicas=[a_wire_held(phase=99)]), "report.held_replicas[0].phase"),
-        (a_wire_report(held_replicas=[a_wire_held(number=None)]), "report.held_replicas[0].number"),
         (
-            a_wire_report(
+            make_wire_report(held_replicas=[make_wire_held(phase=99)]),
+            "report.held_replicas[0].phase",
+        ),
+        (
+            make_wire_report(held_replicas=[make_wire_held(number=None)]),
+            "report.held_replicas[0].number",
+        ),
+        (
+            make_wire_report(
                 finished=[
                     THRIFT_MODULE.FinishedReplica(
                         task=ID,
@@ -307,7 +313,7 @@ def error_for_message(message: bytes) -> AccordError | None:
             "report.finished[0].result.output_files.a.digest",
         ),
         (
-            a_wire_report(
+            make_wire_report(
                 finished=[
                     THRIFT_MODULE.FinishedReplica(
                         task=ID,
@@ -370,8 +376,8 @@ def test_a_value_of_another_type_is_refused_by_its_field():
 
 def test_unknown_field_is_skipped():
     message = METHODS["explain"].encode_request(1, [ID])
-    more = b"\x0d\x00\x63" + struct.pack("!bbi", 11, 12, 1) + b"\0\0\0\x01k" + b"\x08\0\x01abcd\0"
-    assert parse(message[:-1] + more + b"\0").arguments == [ID]
+    extra = b"\x0d\x00\x63" + struct.pack("!bbi", 11, 12, 1) + b"\0\0\0\x01k" + b"\x08\0\x01abcd\0"
+    assert parse(message[:-1] + extra + b"\0").arguments == [ID]
 
 
 def test_a_document_that_cannot_be_read_is_refused_by_its_path():
@@ -399,12 +405,12 @@ def test_a_document_of_many_small_values_is_refused():
     ("name", "about"), [("add", {}), ("extend_batch", {"batch_id": ID, "start_index": 0})]
 )
 def test_many_tasks_are_refused_on_both_sides(name, about):
-    arguments = [*about.values(), [a_new_task()] * 101, *([True] if about else [])]
+    arguments = [*about.values(), [make_new_task()] * 101, *([True] if about else [])]
     with pytest.raises(Invalid) as raised:
         METHODS[name].encode_request(1, arguments)
     assert raised.value.fields["limit"] == 100
     payload = getattr(THRIFT_MODULE.Judicator, f"{name}_args")(**about)
-    payload.tasks = [serialization.encode(a_new_task())] * 101
+    payload.tasks = [serialization.encode(make_new_task())] * 101
     payload.close = True
     error = error_for_payload(payload, name)
     assert isinstance(error, Invalid)
@@ -413,7 +419,7 @@ def test_many_tasks_are_refused_on_both_sides(name, about):
 
 def test_oversized_task_error_names_the_limit():
     with pytest.raises(TooLarge) as raised:
-        METHODS["add"].encode_request(1, [[a_new_task(name="x" * (1 << 20))]])
+        METHODS["add"].encode_request(1, [[make_new_task(name="x" * (1 << 20))]])
     assert raised.value.fields["limit"] == 1 << 20
 
 
@@ -445,9 +451,9 @@ def test_oversized_string_error_names_the_limit():
     [
         ("drain_executor", ["\ud800"]),
         ("read_blob", ["0" * 64, 1 << 70, 1]),
-        ("report", [a_report(vacant=1 << 40)]),
-        ("add", [[a_new_task(name="\ud800")]]),
-        ("create_batch", [a_sweep_of(1 << 70)]),
+        ("report", [make_report(vacant=1 << 40)]),
+        ("add", [[make_new_task(name="\ud800")]]),
+        ("create_batch", [make_sweep(1 << 70)]),
     ],
 )
 def test_a_value_that_cannot_be_sent_is_refused(name, arguments):
@@ -459,7 +465,7 @@ def test_a_value_that_cannot_be_sent_is_refused(name, arguments):
 
 
 def test_assignments_beyond_a_frame_are_left_for_the_next_poll():
-    task = a_task(name="x" * 900_000)
+    task = make_task(name="x" * 900_000)
     assigned = tuple(
         Assignment(task=task, number=n, registration=RegistrationId("s")) for n in range(20)
     )
@@ -473,7 +479,7 @@ def test_assignments_beyond_a_frame_are_left_for_the_next_poll():
     assert decoded.cancel == orders.cancel
 
 
-def a_summary(number: int) -> TaskSummary:
+def make_summary(number: int) -> TaskSummary:
     return TaskSummary(
         id=TaskId(f"{number:026d}"), user=UserName("u"), name="x" * 100_000, labels={}, priority=0,
         status=Status.PENDING, add_time=1.0,
@@ -481,7 +487,7 @@ def a_summary(number: int) -> TaskSummary:
 
 
 def test_a_page_beyond_a_frame_ends_early_with_its_cursor_there():
-    items = tuple(a_summary(n) for n in range(200))
+    items = tuple(make_summary(n) for n in range(200))
     method = METHODS["search"]
     decoded = method.decode_response(method.encode_response(1, TaskPage(items=items, total=200)), 1)
     assert decoded.items == items[: len(decoded.items)]
@@ -489,7 +495,7 @@ def test_a_page_beyond_a_frame_ends_early_with_its_cursor_there():
     assert (decoded.next, decoded.total) == (decoded.items[-1].id, 200)
 
 
-def a_batch_view(number: int) -> BatchView:
+def make_batch_view(number: int) -> BatchView:
     batch = Batch(
         id=BatchId(f"{number:026d}"), user=UserName("u"), source=BatchSource.LIST, created=1.0,
         name="x" * 100_000,
@@ -498,7 +504,7 @@ def a_batch_view(number: int) -> BatchView:
 
 
 def test_a_page_of_batches_beyond_a_frame_ends_early_with_its_cursor_there():
-    items = tuple(a_batch_view(n) for n in range(200))
+    items = tuple(make_batch_view(n) for n in range(200))
     method = METHODS["batches"]
     decoded = method.decode_response(method.encode_response(1, BatchPage(items=items)), 1)
     assert decoded.items == items[: len(decoded.items)]
@@ -526,10 +532,10 @@ def test_a_line_of_results_may_be_long():
 
 
 def test_sweep_value_limit_is_enforced():
-    largest = a_sweep_of(*(n % 10 for n in range(codec.MAX_PARAMETER_VALUES)))
+    largest = make_sweep(*(n % 10 for n in range(codec.MAX_PARAMETER_VALUES)))
     assert round_trip("create_batch", largest) == [largest]
     flood = THRIFT_MODULE.Judicator.create_batch_args(
-        batch=serialization.encode(a_sweep_of(*[1] * 500_000))
+        batch=serialization.encode(make_sweep(*[1] * 500_000))
     )
     assert isinstance(error_for_payload(flood, "create_batch"), TooLarge)
 
@@ -542,7 +548,7 @@ def test_oversized_unsplittable_response_is_rejected():
 # -- hostile bytes -------------------------------------------------------------------------
 
 
-def a_list_of(kind: int, count: int, elements: bytes) -> bytes:
+def encode_list(kind: int, count: int, elements: bytes) -> bytes:
     """A report whose field of that number and type is a list."""
     head = write("report", CALL, 1, THRIFT_MODULE.Judicator.report_args())[:-1]
     return head + b"\x0c\0\x01" + b"\x0f\0\x09" + struct.pack("!bi", kind, count) + elements
@@ -550,7 +556,7 @@ def a_list_of(kind: int, count: int, elements: bytes) -> bytes:
 
 @pytest.mark.parametrize("kind", [12, 2, 11, 13])
 def test_millions_of_empty_elements_are_refused_before_they_are_read(kind):
-    data = a_list_of(kind, 4_000_000, b"\0" * 4_000_000)
+    data = encode_list(kind, 4_000_000, b"\0" * 4_000_000)
     assert isinstance(error_for_message(data), TooLarge)
 
 
@@ -575,9 +581,9 @@ def test_repeated_field_counts_toward_the_element_limit():
 
 def test_false_element_count_is_malformed():
     with pytest.raises(MalformedMessage):
-        parse(a_list_of(12, MAX_REQUEST_ELEMENTS - 100, b""))
+        parse(encode_list(12, MAX_REQUEST_ELEMENTS - 100, b""))
     with pytest.raises(MalformedMessage):
-        parse(a_list_of(12, -1, b""))
+        parse(encode_list(12, -1, b""))
 
 
 @pytest.mark.parametrize("kind", [2, 3, 4])
@@ -595,7 +601,7 @@ VALID_MESSAGES = [
     METHODS["report"].encode_request(
         1,
         [
-            a_report(
+            make_report(
                 held_replicas=(
                     HeldReplica(
                         task=ID, number=1, registration=RegistrationId("s"), phase=Phase.RUNNING
@@ -605,10 +611,10 @@ VALID_MESSAGES = [
             )
         ],
     ),
-    METHODS["add"].encode_request(1, [[a_new_task()]]),
+    METHODS["add"].encode_request(1, [[make_new_task()]]),
     METHODS["search"].encode_request(1, [TaskQuery(search="a")]),
-    METHODS["create_batch"].encode_request(1, [a_sweep_of(1, 2)]),
-    METHODS["extend_batch"].encode_request(1, [ID, 0, [a_new_task()], True]),
+    METHODS["create_batch"].encode_request(1, [make_sweep(1, 2)]),
+    METHODS["extend_batch"].encode_request(1, [ID, 0, [make_new_task()], True]),
 ]
 
 

@@ -17,11 +17,11 @@ class Judicators:
     def __init__(self, *members: str) -> None:
         self.members = list(members)
         self.unreachable: set[str] = set()
-        self.asked: list[str] = []
+        self.queried: list[str] = []
         self.saved: list[Sequence[str]] = []
 
     def ask(self, address: str) -> list[RegisteredJudicator]:
-        self.asked.append(address)
+        self.queried.append(address)
         if address in self.unreachable or address not in self.members:
             raise Unavailable(tried=address)
         return [RegisteredJudicator(name=f"name of {a}", address=a) for a in self.members]
@@ -35,7 +35,7 @@ def test_responding_judicator_lists_the_others_and_is_reused():
     cluster = Judicators("a", "b", "c")
     directory = JudicatorDirectory(["x", "b"], cluster.ask, cluster.saved.append)
     assert addresses_in(directory) == addresses_in(directory) == ["a", "b", "c"]
-    assert cluster.asked == ["x", "b", "b"]
+    assert cluster.queried == ["x", "b", "b"]
     assert cluster.saved == [["a", "b", "c"]]
 
 
@@ -45,9 +45,9 @@ def test_another_judicator_is_asked_if_one_is_unreachable():
     assert addresses_in(directory) == ["a", "b"]
     cluster.unreachable = {"a"}
     assert addresses_in(directory) == ["a", "b"]
-    cluster.asked.clear()
+    cluster.queried.clear()
     addresses_in(directory)
-    assert cluster.asked == ["b"]
+    assert cluster.queried == ["b"]
     cluster.unreachable = {"a", "b"}
     with pytest.raises(Unavailable):
         directory.judicators()

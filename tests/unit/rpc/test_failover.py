@@ -28,8 +28,8 @@ class World:
     def announce(self, name: str) -> None:
         self.registry.announce(RegisteredJudicator(name=name, address=f"{name}:1"), TTL)
 
-    def choice(self, name: str = "e1", **more) -> JudicatorSelector:
-        return JudicatorSelector(self.registry, name, self.clock, SystemIds(), **more)
+    def choice(self, name: str = "e1", **extra) -> JudicatorSelector:
+        return JudicatorSelector(self.registry, name, self.clock, SystemIds(), **extra)
 
 
 @pytest.fixture

@@ -22,18 +22,18 @@ class FakeReplicaSet:
         self.clock = clock
         self.errors = {"a": 0.0, "ahead": HOUR, "behind": -HOUR}
         self.primary = "a"
-        self.kept: AgreedTime | None = None
+        self.stored: AgreedTime | None = None
 
     def load_agreed_time(self) -> AgreedTime | None:
-        return self.kept
+        return self.stored
 
     def read_clock(self) -> ClockReading:
         return ClockReading(self.primary, self.clock.now() + self.errors[self.primary])
 
     def compare_and_swap_agreed_time(self, expected: AgreedTime | None, new: AgreedTime) -> bool:
-        if self.kept != expected:
+        if self.stored != expected:
             return False
-        self.kept = new
+        self.stored = new
         return True
 
 

@@ -43,9 +43,9 @@ INFRASTRUCTURE_TERMS_PATTERN = re.compile("executor|judicator|replica", re.IGNOR
 class School:
     """A server with HTTPS, and the teacher's CLI."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        data = folder / "data"
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        data = directory / "data"
         token = self.accord(
             *("token", "create", "--user", "tina", "--role", "teacher", "--data", str(data)), env={}
         )
@@ -57,7 +57,7 @@ class School:
     def accord(self, *argv: str, env: Mapping[str, str] | None = None) -> str:
         """Run a CLI command and return its stdout."""
         variables = self.teacher if env is None else env
-        result = accord(None, *argv, stdin=b"", cwd=self.folder, **variables)
+        result = accord(None, *argv, stdin=b"", cwd=self.directory, **variables)
         assert result.returncode == 0, result.stderr
         return result.stdout.decode()
 
@@ -96,12 +96,12 @@ def submit(page: Page, source: str, result: str) -> None:
 
 
 def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
-    (school.folder / "class.csv").write_text(
+    (school.directory / "class.csv").write_text(
         "Name;E-Mail\nAda L.;ada@uni.example\nBob;bob@uni.example\n"
     )
     school.accord("course", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
     school.put("sum", {**PROBLEM, "audience": {"courses": ["algo"]}})
-    rows = list(csv.DictReader(io.StringIO((school.folder / "tokens.csv").read_text())))
+    rows = list(csv.DictReader(io.StringIO((school.directory / "tokens.csv").read_text())))
     assert [row["Name"] for row in rows] == ["Ada L.", "Bob"]
     assert school.accord("course", "add", "algo", "--from", "class.csv") == ""
 

@@ -32,7 +32,7 @@ def run_problem_command(server: RunningServer, *args: str) -> subprocess.Complet
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     """A problem with a sample and two hidden tests."""
     root = tmp_path / "sum"
     files = {
@@ -52,8 +52,8 @@ def folder(tmp_path: Path) -> Path:
     return root
 
 
-def test_push_creates_problem_and_verifies_its_submissions(server, folder):
-    result = run_problem_command(server, "push", str(folder))
+def test_push_creates_problem_and_verifies_its_submissions(server, directory):
+    result = run_problem_command(server, "push", str(directory))
     assert result.returncode == 0, result.stderr
     assert "sum version 1: 3 tests, 2 points" in result.stdout
     assert "accepted/sum.py      accepted      accepted" in result.stdout
@@ -66,24 +66,26 @@ def test_push_creates_problem_and_verifies_its_submissions(server, folder):
         assert client.problem("sum").limits["cpu"] == 1
 
 
-def test_version_with_failing_accepted_submission_is_rejected_unless_forced(server, folder):
-    (folder / "secret/2.ans").write_text("2\n")
-    result = run_problem_command(server, "push", str(folder), "--name", "broken")
+def test_version_with_failing_accepted_submission_is_rejected_unless_forced(server, directory):
+    (directory / "secret/2.ans").write_text("2\n")
+    result = run_problem_command(server, "push", str(directory), "--name", "broken")
     assert result.returncode == 1
     assert "accepted/sum.py got an unexpected verdict" in result.stderr
     assert "There is no problem broken" in run_problem_command(server, "show", "broken").stderr
     assert (
-        run_problem_command(server, "push", str(folder), "--name", "broken", "--force").returncode
+        run_problem_command(
+            server, "push", str(directory), "--name", "broken", "--force"
+        ).returncode
         == 0
     )
     assert run_problem_command(server, "delete", "broken").returncode == 0
 
 
-def test_push_detects_checker_that_rejects_expected_output(server, folder):
-    (folder / "checker.py").write_text(
+def test_push_detects_checker_that_rejects_expected_output(server, directory):
+    (directory / "checker.py").write_text(
         "import sys\nif open(sys.argv[2]).read() == '4\\n':\n    print('no')\n    sys.exit(1)\n"
     )
-    result = run_problem_command(server, "push", str(folder), "--name", "strict")
+    result = run_problem_command(server, "push", str(directory), "--name", "strict")
     assert result.returncode == 1
     assert "the model answers got an unexpected verdict" in result.stderr
     assert "wrong answer in test 1: no" in result.stdout
@@ -158,16 +160,16 @@ def test_multi_pass_interactor_runs_submission_twice(server, tmp_path):
     assert "accepted/double.py" in result.stdout
 
 
-def test_corrected_version_is_rejudged_and_can_be_rolled_back(server, folder, tmp_path):
-    assert run_problem_command(server, "push", str(folder), "--name", "again").returncode == 0
+def test_corrected_version_is_rejudged_and_can_be_rolled_back(server, directory, tmp_path):
+    assert run_problem_command(server, "push", str(directory), "--name", "again").returncode == 0
     (tmp_path / "mine.py").write_text("print(sum(abs(int(n)) for n in input().split()))")
     result = run_problem_command(server, "submit", "again", str(tmp_path / "mine.py"))
     assert "wrong_answer 1 of 2 points" in result.stdout
     assert result.returncode == 1
-    (folder / "secret/2.in").write_text("5 7\n")
-    (folder / "secret/2.ans").write_text("12\n")
-    (folder / "submissions/wrong_answer/abs.py").unlink()
-    pushed = run_problem_command(server, "push", str(folder), "--name", "again")
+    (directory / "secret/2.in").write_text("5 7\n")
+    (directory / "secret/2.ans").write_text("12\n")
+    (directory / "submissions/wrong_answer/abs.py").unlink()
+    pushed = run_problem_command(server, "push", str(directory), "--name", "again")
     assert "accord problem rejudge again" in pushed.stderr
     assert run_problem_command(server, "rejudge", "again", "--wait").returncode == 0
     (row,) = json.loads(run_problem_command(server, "scores", "again", "--json").stdout)

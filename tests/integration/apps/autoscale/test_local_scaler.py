@@ -20,17 +20,17 @@ class TestLocalScaler(ScalerSuite):
     """Uses real processes, with no judicator to connect to."""
 
     def setup_method(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="accord-"))
+        self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
         super().setup_method()
 
     def teardown_method(self):
         super().teardown_method()
         assert self.processes() == []
-        assert list(self.folder.iterdir()) == []
-        shutil.rmtree(self.folder)
+        assert list(self.directory.iterdir()) == []
+        shutil.rmtree(self.directory)
 
     def open_scaler(self, pool: PoolSettings):
-        settings = Settings(data=str(self.folder))
+        settings = Settings(data=str(self.directory))
         return LocalScaler(pool, settings, SystemClock(), SystemIds())
 
     def test_interrupted_removal_can_be_repeated(self, monkeypatch):
@@ -51,5 +51,5 @@ class TestLocalScaler(ScalerSuite):
         return [
             p.pid
             for p in processes
-            if any(str(self.folder) in word for word in p.info["cmdline"] or ())
+            if any(str(self.directory) in word for word in p.info["cmdline"] or ())
         ]

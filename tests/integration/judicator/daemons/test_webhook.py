@@ -19,22 +19,22 @@ from accord.core.model.spec import Assimilation
 from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR, WebhookAssimilator
 from accord.judicator.signing import StoreSigner, public_key_from_pem, verify
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.suites.batch_suite import a_sweep
+from tests.support.suites.batch_suite import make_sweep
 
 
 class Receiver:
-    """A webhook endpoint. It responds with the status codes in ``answers``, then with 204."""
+    """A webhook endpoint. It responds with the status codes in ``statuses``, then with 204."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[dict[str, str], bytes]] = []
-        self.answers: list[int] = []
+        self.statuses: list[int] = []
         outer = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
                 outer.calls.append(({k.lower(): v for k, v in self.headers.items()}, body))
-                self.send_response(outer.answers.pop(0) if outer.answers else 204)
+                self.send_response(outer.statuses.pop(0) if outer.statuses else 204)
                 self.send_header("Location", "/elsewhere")
                 self.end_headers()
 
@@ -89,11 +89,11 @@ def test_task_completion_is_delivered_once_and_signed(
     assert verify(public_key_from_pem(world.judicator.public_key()), signature, signed)
 
 
-@pytest.mark.parametrize("answer", [500, 404, 302])
+@pytest.mark.parametrize("status", [500, 404, 302])
 def test_failed_delivery_is_retried_with_the_same_id(
-    world: JudicatorHarness, receiver: Receiver, answer: int
+    world: JudicatorHarness, receiver: Receiver, status: int
 ) -> None:
-    receiver.answers = [answer]
+    receiver.statuses = [status]
     task = world.add(assimilate=hook(receiver.url))
     machine = world.machine()
     machine.finish(*machine.poll(vacant=1).assign)
@@ -106,7 +106,7 @@ def test_failed_delivery_is_retried_with_the_same_id(
 
 
 def test_retries_stop_after_three_days(world: JudicatorHarness, receiver: Receiver) -> None:
-    receiver.answers = [500] * 9999
+    receiver.statuses = [500] * 9999
     task = world.add(assimilate=hook(receiver.url))
     machine = world.machine()
     machine.finish(*machine.poll(vacant=1).assign)
@@ -141,7 +141,7 @@ def test_only_allowed_urls_are_accepted(world: JudicatorHarness, receiver: Recei
 def test_batch_completion_is_delivered_again_after_a_retry(
     world: JudicatorHarness, receiver: Receiver
 ) -> None:
-    batch = world.judicator.create_batch(a_sweep(2, on_finish=hook(receiver.url)))
+    batch = world.judicator.create_batch(make_sweep(2, on_finish=hook(receiver.url)))
     machine = world.machine(slots=2)
     world.work()
     first, second = machine.poll(vacant=2).assign
@@ -173,7 +173,7 @@ def test_batch_completion_is_delivered_again_after_a_retry(
 def test_failing_url_does_not_delay_others_on_its_host(
     world: JudicatorHarness, receiver: Receiver
 ) -> None:
-    receiver.answers = [404]
+    receiver.statuses = [404]
     for name in ("bad", "good"):
         world.add(assimilate=hook(f"{receiver.url}/{name}"))
     machine = world.machine(slots=2)

@@ -21,7 +21,7 @@ LEASE_SECONDS = "2"
 
 
 @pytest.fixture
-def own(tmp_path):
+def dedicated_server(tmp_path):
     """A server with one slot of its own, and a pool."""
     running = RunningServer(
         tmp_path / "data",
@@ -37,8 +37,10 @@ def own(tmp_path):
 
 def executor_pids(server) -> dict[str, int]:
     """Return the pids of the pool's executors, by name."""
-    folders = (server.data / "pools" / "lab").glob("*/")
-    identities = {path.name: DataLayout(path).pid_file("boot").read_if_alive() for path in folders}
+    directories = (server.data / "pools" / "lab").glob("*/")
+    identities = {
+        path.name: DataLayout(path).pid_file("boot").read_if_alive() for path in directories
+    }
     return {name: identity.pid for name, identity in identities.items() if identity}
 
 
@@ -46,45 +48,52 @@ def pool(server):
     return server.get("/api/v1/pools/lab")[1]
 
 
-def test_pool_scales_up_survives_judicator_restart_and_scales_down(own):
+def test_pool_scales_up_survives_judicator_restart_and_scales_down(dedicated_server):
     """A long task occupies the server's only slot throughout."""
-    blocker = own.submit(
+    blocker = dedicated_server.submit(
         language="python", source="import time\ntime.sleep(600)\n", limits={"wall": 600}
     )
-    poll_until(lambda: own.get(f"/api/v1/tasks/{blocker}")[1]["status"] == "running", 60)
-    task_id = own.submit(language="python", source="print(1)\n")
-    (name,) = poll_until(lambda: executor_pids(own), description="an executor is started")
-    pid = executor_pids(own)[name]
-    own.wait_replaced("judicator", own.kill("judicator"))
-    task = own.wait_done(task_id)
-    assert task["status"] == "success"
-    assert (task["replicas"][0]["executor"], executor_pids(own)) == (name, {name: pid})
-
-    poll_until(lambda: not executor_pids(own), 60, description="the idle one ends")
     poll_until(
-        lambda: len(own.get("/api/v1/executors")[1]["items"]) == 1, description="it is forgotten"
+        lambda: dedicated_server.get(f"/api/v1/tasks/{blocker}")[1]["status"] == "running", 60
     )
-    assert own.get("/api/v1/pools/lab")[1]["desired_size"] == 0
-    output = accord(own, "scaling", "show", "lab").stdout.decode()
+    task_id = dedicated_server.submit(language="python", source="print(1)\n")
+    (name,) = poll_until(
+        lambda: executor_pids(dedicated_server), description="an executor is started"
+    )
+    pid = executor_pids(dedicated_server)[name]
+    dedicated_server.wait_replaced("judicator", dedicated_server.kill("judicator"))
+    task = dedicated_server.wait_done(task_id)
+    assert task["status"] == "success"
+    assert (task["replicas"][0]["executor"], executor_pids(dedicated_server)) == (name, {name: pid})
+
+    poll_until(lambda: not executor_pids(dedicated_server), 60, description="the idle one ends")
+    poll_until(
+        lambda: len(dedicated_server.get("/api/v1/executors")[1]["items"]) == 1,
+        description="it is forgotten",
+    )
+    assert dedicated_server.get("/api/v1/pools/lab")[1]["desired_size"] == 0
+    output = accord(dedicated_server, "scaling", "show", "lab").stdout.decode()
     assert re.search(r"start 1", output)
     assert re.search(rf"remove {name}", output)
-    accord(own, "cancel", blocker)  # else the server would wait for it as it stops
+    accord(dedicated_server, "cancel", blocker)  # else the server would wait for it as it stops
 
 
-def test_pool_is_removed_when_server_stops_or_is_killed(own):
-    assert accord(own, "scaling", "pin", "lab", "2").returncode == 0
-    poll_until(lambda: len(executor_pids(own)) == 2, description="two are started")
-    processes = [psutil.Process(pid) for pid in executor_pids(own).values()]
-    own.kill("boot")
+def test_pool_is_removed_when_server_stops_or_is_killed(dedicated_server):
+    assert accord(dedicated_server, "scaling", "pin", "lab", "2").returncode == 0
+    poll_until(lambda: len(executor_pids(dedicated_server)) == 2, description="two are started")
+    processes = [psutil.Process(pid) for pid in executor_pids(dedicated_server).values()]
+    dedicated_server.kill("boot")
     poll_until(
         lambda: not any(p.is_running() for p in processes),
         60,
         description="they exit with the server",
     )
 
-    own.start()
-    assert poll_until(lambda: len(executor_pids(own)) == 2, description="two are started")
-    processes = [psutil.Process(pid) for pid in executor_pids(own).values()]
-    assert own.stop() == 0
+    dedicated_server.start()
+    assert poll_until(
+        lambda: len(executor_pids(dedicated_server)) == 2, description="two are started"
+    )
+    processes = [psutil.Process(pid) for pid in executor_pids(dedicated_server).values()]
+    assert dedicated_server.stop() == 0
     assert not any(p.is_running() for p in processes)
-    assert not (own.data / "pools").exists()
+    assert not (dedicated_server.data / "pools").exists()

@@ -78,8 +78,8 @@ class FakeKubernetes:
             self.replicas, self.version = operation.body["spec"]["replicas"], self.version + 1
         return 200, self.scale() if operation.path.endswith("/scale") else self.deployment()
 
-    def metadata(self, name: str, **more: object) -> dict[str, Any]:
-        return {"name": name, "namespace": "labs", "resourceVersion": str(self.version), **more}
+    def metadata(self, name: str, **extra: object) -> dict[str, Any]:
+        return {"name": name, "namespace": "labs", "resourceVersion": str(self.version), **extra}
 
     def scale(self) -> dict[str, Any]:
         return {"metadata": self.metadata("lab"), "spec": {"replicas": self.replicas}}

@@ -47,7 +47,7 @@ def single_host_stack(generated: Path, socket: Path) -> dict[str, Any]:
 def stack(engine: Engine) -> Iterator[Client]:
     """Deploy the stack as its header comment describes, and yield an admin client."""
     init = ["cluster", "init", "--data", "/generated/authority", "--tokens", "/generated/tokens"]
-    generated = engine.folder / "generated"
+    generated = engine.directory / "generated"
     generated.mkdir()
     engine.docker("run", "--rm", "--user=0:0", f"--volume={generated}:/generated", "accord", *init)
     engine.socket.chmod(0o666)  # as for members of its group
@@ -55,7 +55,7 @@ def stack(engine: Engine) -> Iterator[Client]:
     try:
         (node,) = engine.docker("node", "ls", "--quiet").split()
         engine.docker("node", "update", "--label-add=accord.judicator=true", node)
-        file = engine.folder / "stack.yml"
+        file = engine.directory / "stack.yml"
         file.write_text(yaml.safe_dump(single_host_stack(generated, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
         poll_until(

@@ -66,8 +66,8 @@ def read_report(directory: Path) -> dict[str, Any]:
 
 
 @scene
-def test_clean_run_reports_success_and_leaves_only_the_report(folder):
-    directory = folder / "proof"
+def test_clean_run_reports_success_and_leaves_only_the_report(base_directory):
+    directory = base_directory / "proof"
     with run_chaos(
         directory, 410000, "--faults", "kill", "--minutes", "0.1", "--programs", "20"
     ) as process:
@@ -82,9 +82,9 @@ def test_clean_run_reports_success_and_leaves_only_the_report(folder):
 
 
 @scene
-def test_invariant_violation_fails_the_run(folder):
+def test_invariant_violation_fails_the_run(base_directory):
     """Sandboxes record each run in a ledger; the test forges a duplicate entry."""
-    directory = folder / "proof"
+    directory = base_directory / "proof"
     ledger = directory / "ledgers" / "scene-1"
     with run_chaos(directory, 420000, "--faults", "kill", "--minutes", "5") as process:
         run = poll_until(
@@ -107,8 +107,8 @@ def test_invariant_violation_fails_the_run(folder):
 
 
 @scene
-def test_ctrl_c_stops_with_a_partial_report(folder):
-    directory = folder / "proof"
+def test_ctrl_c_stops_with_a_partial_report(base_directory):
+    directory = base_directory / "proof"
     with run_chaos(directory, 430000, "--faults", "kill", "--minutes", "5") as process:
         lines = process.stdout or ()
         assert any("work flowed again" in line for line in lines)

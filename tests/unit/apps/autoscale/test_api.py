@@ -13,7 +13,7 @@ from accord.apps.autoscale.planner import PoolRecord, RemovalPhase, ScalingDecis
 from accord.config import PoolSettings
 from accord.core.model.ids import ExecutorName
 from accord.core.model.user import Role
-from tests.support.site import Site, a_site
+from tests.support.site import Site, open_site
 
 LAB = PoolRecord(
     pool=PoolSettings(name="lab", maximum=4),
@@ -43,18 +43,18 @@ LAB = PoolRecord(
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     """A gateway with a pool about which nothing more is decided."""
-    with a_site(tmp_path, pools=[LAB.pool]) as found:
-        yield a_pool(found)
+    with open_site(tmp_path, pools=[LAB.pool]) as test_site:
+        yield site_with_pool(test_site)
 
 
 @pytest.fixture
-def guarded(tmp_path: Path) -> Iterator[Site]:
+def auth_site(tmp_path: Path) -> Iterator[Site]:
     """The same, where tokens are needed."""
-    with a_site(tmp_path, pools=[LAB.pool], tokens=True) as found:
-        yield a_pool(found)
+    with open_site(tmp_path, pools=[LAB.pool], tokens=True) as test_site:
+        yield site_with_pool(test_site)
 
 
-def a_pool(site: Site) -> Site:
+def site_with_pool(site: Site) -> Site:
     site.judicator.leader.extension_runners[0].stop()
     current = PoolStub(site.judicator.channel).list_pools().get("lab")
     assert PoolHandler(site.store, ["lab"]).replace_if_unchanged(LAB, current)
@@ -78,8 +78,8 @@ def test_pool_reports_its_desired_size_and_decisions(site: Site) -> None:
     assert site.get("/api/v1/pools/attic").status_code == 404
 
 
-def test_only_an_administrator_pins_the_pool_size(guarded: Site) -> None:
-    site = guarded
+def test_only_an_administrator_pins_the_pool_size(auth_site: Site) -> None:
+    site = auth_site
     reader, admin = (site.token("ada", role) for role in (Role.READER, Role.ADMIN))
     path = "/api/v1/pools/lab/pinned-size"
     for verb, url in (("PUT", f"{path}/3"), ("DELETE", path), ("POST", "/pools/lab")):

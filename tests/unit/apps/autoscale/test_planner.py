@@ -31,7 +31,7 @@ WIDE = RequirementClass(language="python", cpus=4, memory=512 * MIB, reserved_me
 GO = RequirementClass(language="go", memory=512 * MIB, reserved_memory=512 * MIB)
 
 
-def an_executor(name="lab-1", state=ExecutorState.ONLINE):
+def make_executor(name="lab-1", state=ExecutorState.ONLINE):
     info = ExecutorInfo(
         name=ExecutorName(name),
         instance_key="k",
@@ -45,14 +45,14 @@ def an_executor(name="lab-1", state=ExecutorState.ONLINE):
     return Executor(info=info, state=state)
 
 
-def a_machine(name="lab-1", *held, state=ExecutorState.ONLINE):
-    return PoolMachine(ExecutorName(name), an_executor(name, state), held)
+def make_machine(name="lab-1", *held, state=ExecutorState.ONLINE):
+    return PoolMachine(ExecutorName(name), make_executor(name, state), held)
 
 
-RECORD = PoolRecord(pool=POOL, executor_profile=an_executor().info, profile_time=1e9)
+RECORD = PoolRecord(pool=POOL, executor_profile=make_executor().info, profile_time=1e9)
 
 
-def a_view(*machines, now=1e9, **fields):
+def make_view(*machines, now=1e9, **fields):
     executors = {m.name: m.executor.state for m in machines if m.executor}
     default: dict[str, Any] = {
         "pending": {},
@@ -75,14 +75,14 @@ def a_view(*machines, now=1e9, **fields):
     ],
 )
 def test_desired_size_fits_the_tasks(waiting, held, wanted):
-    machines = [a_machine("lab-1", *held)] if held else []
-    plan = plan_pool(POOL, RECORD, ScalingTimers(), a_view(*machines, pending=waiting))
+    machines = [make_machine("lab-1", *held)] if held else []
+    plan = plan_pool(POOL, RECORD, ScalingTimers(), make_view(*machines, pending=waiting))
     assert plan.record.desired_size == wanted
 
 
 def test_what_a_pool_cannot_take_is_left_for_the_next_one():
     small = msgspec.structs.replace(POOL, maximum=1)
-    plan = plan_pool(small, RECORD, ScalingTimers(), a_view(pending={PYTHON: 6, GO: 2}))
+    plan = plan_pool(small, RECORD, ScalingTimers(), make_view(pending={PYTHON: 6, GO: 2}))
     assert plan.unserved == {PYTHON: 2, GO: 2}
 
 
@@ -102,15 +102,15 @@ def test_a_pool_that_may_get_no_executors_leaves_all_tasks_for_the_next_one(
 ):
     pool = msgspec.structs.replace(POOL, **pool)
     known = msgspec.structs.replace(RECORD, **known)
-    plan = plan_pool(pool, known, ScalingTimers(**watch), a_view(pending={PYTHON: 6}, **view))
+    plan = plan_pool(pool, known, ScalingTimers(**watch), make_view(pending={PYTHON: 6}, **view))
     assert plan.unserved == {PYTHON: 6}
 
 
 def test_next_pool_gets_the_tasks_while_a_machine_is_late_to_start():
     starting, now = PoolMachine(ExecutorName("lab-1")), 1e9
     record, timers, left = RECORD, ScalingTimers(), []
-    for machine in (starting, starting, starting, a_machine("lab-1", *[PYTHON] * 4)):
-        plan = plan_pool(POOL, record, timers, a_view(machine, now=now, pending={PYTHON: 2}))
+    for machine in (starting, starting, starting, make_machine("lab-1", *[PYTHON] * 4)):
+        plan = plan_pool(POOL, record, timers, make_view(machine, now=now, pending={PYTHON: 2}))
         record, timers = plan.record, plan.timers
         left.append(plan.unserved)
         now += POOL.startup_timeout / 2
@@ -122,17 +122,17 @@ def test_a_machine_that_cannot_be_removed_counts_for_the_maximum():
     record = msgspec.structs.replace(
         RECORD, removal_phases={ExecutorName("lab-1"): RemovalPhase.REMOVED}
     )
-    stuck = a_machine(state=ExecutorState.DRAINING)
-    plan = plan_pool(pool, record, ScalingTimers(), a_view(stuck, pending={PYTHON: 1}))
+    stuck = make_machine(state=ExecutorState.DRAINING)
+    plan = plan_pool(pool, record, ScalingTimers(), make_view(stuck, pending={PYTHON: 1}))
     assert (plan.remove, plan.grow_to) == (("lab-1",), 0)
 
 
 def test_quarantined_executor_counts_toward_the_maximum():
     pool = msgspec.structs.replace(POOL, maximum=1)
-    held = a_machine(state=ExecutorState.QUARANTINED)
-    assert plan_pool(pool, RECORD, ScalingTimers(), a_view(held, pending={PYTHON: 1})).unserved == {
-        PYTHON: 1
-    }
+    held = make_machine(state=ExecutorState.QUARANTINED)
+    assert plan_pool(
+        pool, RECORD, ScalingTimers(), make_view(held, pending={PYTHON: 1})
+    ).unserved == {PYTHON: 1}
 
 
 @pytest.mark.parametrize(("others_come", "taken_back"), [(False, ("lab-1",)), (True, ())])
@@ -142,10 +142,10 @@ def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_c
     record = msgspec.structs.replace(
         RECORD, removal_phases={ExecutorName("lab-1"): RemovalPhase.DRAINING}
     )
-    drained, timers, back = a_machine(state=ExecutorState.DRAINING), ScalingTimers(), []
+    drained, timers, back = make_machine(state=ExecutorState.DRAINING), ScalingTimers(), []
     for number in range(3):
-        others = [a_machine(f"new-{number}", WIDE)] if others_come else []
-        view = a_view(
+        others = [make_machine(f"new-{number}", WIDE)] if others_come else []
+        view = make_view(
             drained, unnamed, *others, now=now, pending={PYTHON: 1}, drain_settle_seconds=1e9
         )
         plan = plan_pool(POOL, record, timers, view)
@@ -157,28 +157,34 @@ def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_c
 
 def test_starting_machines_are_removed_before_idle_ones():
     record = msgspec.structs.replace(RECORD, pinned_size=1)
-    machines = a_machine("lab-1"), PoolMachine(ExecutorName("lab-2")), PoolMachine(ExecutorName(""))
-    plan = plan_pool(POOL, record, ScalingTimers(), a_view(*machines))
+    machines = (
+        make_machine("lab-1"),
+        PoolMachine(ExecutorName("lab-2")),
+        PoolMachine(ExecutorName("")),
+    )
+    plan = plan_pool(POOL, record, ScalingTimers(), make_view(*machines))
     assert plan.record.removal_phases == {"lab-2": RemovalPhase.DRAINING}
 
 
 def test_short_tasks_may_share_a_slot():
     short = msgspec.structs.replace(POOL, tasks_per_slot=10)
     assert (
-        plan_pool(short, RECORD, ScalingTimers(), a_view(pending={PYTHON: 80})).record.desired_size
+        plan_pool(
+            short, RECORD, ScalingTimers(), make_view(pending={PYTHON: 80})
+        ).record.desired_size
         == 2
     )
 
 
 def test_pool_shrinks_to_its_recent_peak_not_its_all_time_peak():
-    machines = [a_machine(f"lab-{n}") for n in range(1, 6)]
+    machines = [make_machine(f"lab-{n}") for n in range(1, 6)]
     record, timers, wanted = RECORD, ScalingTimers(), []
     gone: set[str] = set()
     for second in range(0, 200, 10):
         busy = [m._replace(running=(WIDE,)) for m in machines[: 3 if second < 30 else 1]]
         present = [*busy, *machines[len(busy) :]]
         present = [m for m in present if m.name not in gone]
-        plan = plan_pool(POOL, record, timers, a_view(*present, now=1e9 + second))
+        plan = plan_pool(POOL, record, timers, make_view(*present, now=1e9 + second))
         record, timers = plan.record, plan.timers
         wanted.append(record.desired_size)
         gone |= record.removal_phases.keys()
@@ -189,7 +195,7 @@ def test_decision_history_records_only_changes_and_is_capped():
     record, timers = RECORD, ScalingTimers()
     for n in range(300):
         waiting = {PYTHON: 4 * (1 + n // 2 % 3)}
-        plan = plan_pool(POOL, record, timers, a_view(now=1e9 + n, pending=waiting))
+        plan = plan_pool(POOL, record, timers, make_view(now=1e9 + n, pending=waiting))
         record, timers = plan.record, plan.timers
     assert len(record.decisions) == MAX_DECISION_HISTORY
     assert record.decisions[-1].at - record.decisions[0].at >= 2 * (MAX_DECISION_HISTORY - 1)
@@ -208,20 +214,24 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
     for _ in range(1000):
         now += rng.choice((1.0, 1.0, 5.0))
         for name, machine in machines.items():
-            executor = machine.executor or (an_executor(name) if rng.random() < 0.5 else None)
+            executor = machine.executor or (make_executor(name) if rng.random() < 0.5 else None)
             if executor and rng.random() < 0.02:
-                executor = an_executor(name, rng.choice(states))
+                executor = make_executor(name, rng.choice(states))
             is_online = executor and executor.state is ExecutorState.ONLINE
-            more = (rng.choice((PYTHON, WIDE)),) if is_online and rng.random() < 0.1 else ()
+            extra = (rng.choice((PYTHON, WIDE)),) if is_online and rng.random() < 0.1 else ()
             held = machine.running[1:] if rng.random() < 0.2 else machine.running
-            machines[name] = PoolMachine(machine.name, executor, held + more)
-            is_drained = executor and executor.state is ExecutorState.DRAINING and not (held + more)
+            machines[name] = PoolMachine(machine.name, executor, held + extra)
+            is_drained = (
+                executor and executor.state is ExecutorState.DRAINING and not (held + extra)
+            )
             empty = {n: t for n, t in empty.items() if n != name or is_drained}
             empty |= {name: empty.get(name, now)} if is_drained else {}
         waiting = {PYTHON: rng.randint(1, 60)} if rng.random() < 0.05 else {}
         if rng.random() < 0.02:
             timers = ScalingTimers()
-        plan = plan_pool(pool, record, timers, a_view(*machines.values(), now=now, pending=waiting))
+        plan = plan_pool(
+            pool, record, timers, make_view(*machines.values(), now=now, pending=waiting)
+        )
         record, timers = plan.record, plan.timers
         for name in plan.remove:
             machine = machines.pop(name)
@@ -232,7 +242,7 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
         for name, state in [(n, ExecutorState.ONLINE) for n in plan.resume] + [
             (n, ExecutorState.DRAINING) for n in plan.drain
         ]:
-            machines[name] = machines[name]._replace(executor=an_executor(name, state))
+            machines[name] = machines[name]._replace(executor=make_executor(name, state))
         while not plan.remove and len(machines) < plan.grow_to:
             created += 1
             machines[f"lab-{created}"] = PoolMachine(ExecutorName(f"lab-{created}"))

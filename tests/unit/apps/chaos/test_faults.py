@@ -23,7 +23,7 @@ def test_a_seed_gives_the_same_faults_to_the_same_nodes():
 
 
 def test_every_fault_occurs_before_any_repeats():
-    sequence = [what for what, _ in first_faults(3 * len(FAULTS), 1)]
+    sequence = [kind for kind, _ in first_faults(3 * len(FAULTS), 1)]
     rounds = [sequence[n::1][: len(FAULTS)] for n in range(0, len(sequence), len(FAULTS))]
     assert all(sorted(round_) == sorted(fault.description for fault in FAULTS) for round_ in rounds)
     assert rounds[0] != rounds[1]

@@ -9,13 +9,13 @@ from accord.apps.chaos.campaign import FaultResult
 from accord.apps.chaos.report import CampaignReport, render_html, render_json, with_totals
 
 
-def a_fault(at=0.0, flowed=1.0, **more) -> FaultResult:
+def make_fault(at=0.0, flowed=1.0, **extra) -> FaultResult:
     usual = {"kind": "kill", "description": "the gateway is killed", "target": "gateway-1"}
     counts = {"added": 10, "done": 10, "retried": 1, "violations": []}
-    return FaultResult(**{**usual, **counts, "at": at, "recovery_seconds": flowed, **more})
+    return FaultResult(**{**usual, **counts, "at": at, "recovery_seconds": flowed, **extra})
 
 
-def a_report(*faults: FaultResult, **more) -> CampaignReport:
+def make_report(*faults: FaultResult, **extra) -> CampaignReport:
     fixed = {
         "seed": 4711,
         "repeat_command": "accord chaos --seed 4711",
@@ -26,34 +26,36 @@ def a_report(*faults: FaultResult, **more) -> CampaignReport:
         "nodes": {"judicator": 3, "gateway": 1},
         "violations": [v for fault in faults for v in fault.violations],
     }
-    return with_totals(CampaignReport(**{**fixed, "faults": faults, **more}))
+    return with_totals(CampaignReport(**{**fixed, "faults": faults, **extra}))
 
 
 def test_statistics_are_computed_from_the_faults():
-    summary = a_report(a_fault(0, 2.0), a_fault(20, 9.0), a_fault(40, 4.0))
+    summary = make_report(make_fault(0, 2.0), make_fault(20, 9.0), make_fault(40, 4.0))
     assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (4.0, 9.0)
     assert (summary.added, summary.done, summary.retried) == (30, 30, 3)
     assert summary.summary == "No guarantee was violated."
 
 
 def test_fault_without_recovery_has_no_recovery_time():
-    summary = a_report(a_fault(0, 2.0), a_fault(20, None, violations=["stopped: it hangs"]))
+    summary = make_report(
+        make_fault(0, 2.0), make_fault(20, None, violations=["stopped: it hangs"])
+    )
     assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (2.0, 2.0)
     assert summary.summary == "1 guarantee was violated."
     assert "never" in render_html(summary)
 
 
 def test_campaign_without_faults_proves_nothing():
-    assert a_report().summary == "No fault was injected, so nothing was tested."
-    assert "nothing was tested" in render_html(a_report())
+    assert make_report().summary == "No fault was injected, so nothing was tested."
+    assert "nothing was tested" in render_html(make_report())
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
 def test_html_report_is_complete_and_self_contained(interrupted):
-    broken = a_fault(40, 4.0, violations=["ran twice: replica 0 of <A>"])
+    broken = make_fault(40, 4.0, violations=["ran twice: replica 0 of <A>"])
     page = render_html(
-        a_report(
-            a_fault(20, 9.0),
+        make_report(
+            make_fault(20, 9.0),
             broken,
             interrupted=interrupted,
             evidence="/proof",
@@ -77,7 +79,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
 
 
 def test_json_report_has_the_same_data():
-    summary = json.loads(render_json(a_report(a_fault(1.5, 2.0))))
+    summary = json.loads(render_json(make_report(make_fault(1.5, 2.0))))
     assert summary["faults"][0]["at"] == 1.5
     assert (summary["seed"], summary["max_recovery_seconds"], summary["violations"]) == (
         4711,

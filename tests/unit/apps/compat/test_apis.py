@@ -15,8 +15,8 @@ from accord.config import COMPAT_APIS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
 from accord.ports.reports import Assignment
-from tests.support.builders import a_result, a_step_result
-from tests.support.site import Site, a_site
+from tests.support.builders import make_result, make_step_result
+from tests.support.site import Site, open_site
 from tests.unit.apps.problems.test_api import finish_with_points, put_problem, submit
 from tests.unit.gateway.api.test_execute import call_with_executor
 
@@ -27,18 +27,18 @@ CODE = {"code": "print(6*7)", "language": "python"}
 @pytest.fixture
 def opened(tmp_path: Path) -> Iterator[Site]:
     """A gateway with all compatible APIs enabled and tokens required."""
-    with a_site(tmp_path, tokens=True, compat_apis=COMPAT_APIS) as site:
+    with open_site(tmp_path, tokens=True, compat_apis=COMPAT_APIS) as site:
         yield site
 
 
-def test_compatible_apis_are_disabled_by_default(shared: Site) -> None:
-    assert shared.post("/run_code", json=CODE).status_code == 404
+def test_compatible_apis_are_disabled_by_default(shared_site: Site) -> None:
+    assert shared_site.post("/run_code", json=CODE).status_code == 404
 
 
 def test_identical_request_reuses_the_result(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     first, _ = call_with_executor(
-        opened, lambda: opened.post("/run_code", json=CODE, token=token), a_result(b"42\n")
+        opened, lambda: opened.post("/run_code", json=CODE, token=token), make_result(b"42\n")
     )
     again = opened.post("/run_code", json=CODE, token=token)
     assert first.json == again.json
@@ -61,7 +61,7 @@ def test_internal_failure_is_retried(opened: Site) -> None:
         while len(failed) < 3:
             failed.append(opened.executor.take())
             opened.executor.finish(failed[-1], FAULT)
-        opened.executor.finish(opened.executor.take(), a_result(b"42\n"))
+        opened.executor.finish(opened.executor.take(), make_result(b"42\n"))
 
     failed: list[Assignment] = []
     runner = threading.Thread(target=run)
@@ -89,7 +89,7 @@ def test_oversized_output_is_413(opened: Site, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(common, "_MAX_RESPONSE_OUTPUT_BYTES", 9)
     token = opened.token("ann", Role.SUBMITTER)
     response, _ = call_with_executor(
-        opened, lambda: opened.post("/run_code", json=CODE, token=token), a_result(b"0123456789")
+        opened, lambda: opened.post("/run_code", json=CODE, token=token), make_result(b"0123456789")
     )
     assert response.status_code == 413
 
@@ -122,8 +122,8 @@ def test_repeated_compiler_output_is_truncated(
     opened: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sandboxfusion, "_MAX_REPEATED_OUTPUT_CHARS", 50)
-    compile_step = a_step_result(stderr=b"error" * 100, exit_code=1)
-    result = a_result(verdict=Verdict.COMPILE_ERROR, compile=compile_step, execute=None)
+    compile_step = make_step_result(stderr=b"error" * 100, exit_code=1)
+    result = make_result(verdict=Verdict.COMPILE_ERROR, compile=compile_step, execute=None)
     tests = {"type": "stdin_stdout", "input": ["1"] * 10, "output": ["1"] * 10}
     config = {"language": "cpp", "provided_data": {"test_cases": tests}}
     body = {"completion": "x", "config": config}
@@ -185,10 +185,10 @@ def test_piston_reports_the_default_version_if_none_is_requested(opened: Site) -
     token = opened.token("ann", Role.SUBMITTER)
     opened.executor.languages["python@new"] = "Python 3.13.0"
     opened.submit(token)
-    opened.executor.finish(opened.executor.take(), a_result())
+    opened.executor.finish(opened.executor.take(), make_result())
     body = {"language": "python", "files": [{"content": "1"}]}
     response, _ = call_with_executor(
-        opened, lambda: opened.post("/api/v2/execute", json=body, token=token), a_result()
+        opened, lambda: opened.post("/api/v2/execute", json=body, token=token), make_result()
     )
     assert (response.json or {})["version"] == "3.11.2"
 
@@ -199,7 +199,7 @@ def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:
     body = {"language_id": 71, "source_code": "MQ=="}
     assert opened.post(path, json=body | {"memory_limit": "x"}, token=token).status_code == 422
     response, _ = call_with_executor(
-        opened, lambda: opened.post(path, json=body, token=token), a_result(b"\xff")
+        opened, lambda: opened.post(path, json=body, token=token), make_result(b"\xff")
     )
     assert (response.json or {})["stdout"] == "/w=="
 

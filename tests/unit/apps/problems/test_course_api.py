@@ -18,16 +18,16 @@ COURSES = "/api/v1/courses"
 
 
 @pytest.fixture
-def teachers(guarded: Site) -> dict[str, str]:
+def teachers(auth_site: Site) -> dict[str, str]:
     """Tokens of two teachers and an administrator."""
     roles = {"tina": Role.TEACHER, "tom": Role.TEACHER, "root": Role.ADMIN}
-    return {name: guarded.token(name, role) for name, role in roles.items()}
+    return {name: auth_site.token(name, role) for name, role in roles.items()}
 
 
-def enroll(site: Site, token: str, *students: str, **more: Any) -> dict[str, str | None]:
+def enroll(site: Site, token: str, *students: str, **extra: Any) -> dict[str, str | None]:
     """Add students to the course, and return their new tokens."""
     response = site.post(
-        f"{COURSES}/algo/students", json={"students": students, **more}, token=token
+        f"{COURSES}/algo/students", json={"students": students, **extra}, token=token
     )
     assert response.status_code == 201, response.text
     return {item["user"]: item["token"] for item in (response.json or {})["items"]}
@@ -41,105 +41,108 @@ def update_course(site: Site, token: str, **fields: Any) -> dict[str, Any]:
 
 
 def test_students_get_a_token_once_and_see_the_problems_of_their_course(
-    guarded: Site, teachers: dict[str, str]
+    auth_site: Site, teachers: dict[str, str]
 ) -> None:
     tina = teachers["tina"]
-    put_problem(guarded, tina, audience={})
-    tokens = enroll(guarded, tina, "sam", "zoe")
+    put_problem(auth_site, tina, audience={})
+    tokens = enroll(auth_site, tina, "sam", "zoe")
     sam = tokens["sam"]
-    assert guarded.get("/api/v1/problems/sum", token=sam).status_code == 404
-    update_course(guarded, tina, title="Algorithms", problems=["sum"])
-    assert guarded.get("/api/v1/problems/sum", token=sam).status_code == 200
-    assert enroll(guarded, tina, "sam", "ann").keys() == {"sam", "ann"}
-    assert enroll(guarded, tina, "sam")["sam"] is None
-    (course,) = (guarded.get(COURSES, token=sam).json or {})["items"]
+    assert auth_site.get("/api/v1/problems/sum", token=sam).status_code == 404
+    update_course(auth_site, tina, title="Algorithms", problems=["sum"])
+    assert auth_site.get("/api/v1/problems/sum", token=sam).status_code == 200
+    assert enroll(auth_site, tina, "sam", "ann").keys() == {"sam", "ann"}
+    assert enroll(auth_site, tina, "sam")["sam"] is None
+    (course,) = (auth_site.get(COURSES, token=sam).json or {})["items"]
     assert (course["title"], course["students"], course["problems"]) == (
         "Algorithms",
         None,
         ["sum"],
     )
-    new = enroll(guarded, tina, "sam", reissue=True)["sam"]
+    new = enroll(auth_site, tina, "sam", reissue=True)["sam"]
     assert (new is None, new == sam) == (False, False)
 
 
-def test_only_its_teachers_change_a_course(guarded: Site, teachers: dict[str, str]) -> None:
-    sam = enroll(guarded, teachers["tina"], "sam")["sam"]
+def test_only_its_teachers_change_a_course(auth_site: Site, teachers: dict[str, str]) -> None:
+    sam = enroll(auth_site, teachers["tina"], "sam")["sam"]
     for token in (sam, teachers["tom"]):
         students = {"students": ["eve"]}
-        assert guarded.call("PUT", f"{COURSES}/algo", json={}, token=token).status_code == 403
+        assert auth_site.call("PUT", f"{COURSES}/algo", json={}, token=token).status_code == 403
         assert (
-            guarded.post(f"{COURSES}/algo/students", json=students, token=token).status_code == 403
+            auth_site.post(f"{COURSES}/algo/students", json=students, token=token).status_code
+            == 403
         )
-        assert guarded.call("DELETE", f"{COURSES}/algo", token=token).status_code in {403, 404}
-    assert guarded.get(f"{COURSES}/algo", token=teachers["tom"]).status_code == 404
-    update_course(guarded, teachers["tina"], teachers=["tom"])
-    assert update_course(guarded, teachers["tom"])["students"] == ["sam"]
-    update_course(guarded, teachers["root"], title="Of an administrator")
-    assert guarded.call("DELETE", f"{COURSES}/algo", token=teachers["tina"]).status_code == 204
+        assert auth_site.call("DELETE", f"{COURSES}/algo", token=token).status_code in {403, 404}
+    assert auth_site.get(f"{COURSES}/algo", token=teachers["tom"]).status_code == 404
+    update_course(auth_site, teachers["tina"], teachers=["tom"])
+    assert update_course(auth_site, teachers["tom"])["students"] == ["sam"]
+    update_course(auth_site, teachers["root"], title="Of an administrator")
+    assert auth_site.call("DELETE", f"{COURSES}/algo", token=teachers["tina"]).status_code == 204
 
 
-def test_course_has_only_problems_of_its_teachers(guarded: Site, teachers: dict[str, str]) -> None:
-    put_problem(guarded, teachers["tom"])
+def test_course_has_only_problems_of_its_teachers(
+    auth_site: Site, teachers: dict[str, str]
+) -> None:
+    put_problem(auth_site, teachers["tom"])
     for name in ("sum", "none"):  # else a teacher would see what others submit to somebody else
         options = {"json": {"problems": [name]}, "token": teachers["tina"]}
-        assert guarded.call("PUT", f"{COURSES}/algo", **options).status_code == 422
-    update_course(guarded, teachers["tina"], teachers=["tom"])
+        assert auth_site.call("PUT", f"{COURSES}/algo", **options).status_code == 422
+    update_course(auth_site, teachers["tina"], teachers=["tom"])
     options = {"json": {"problems": ["sum"]}, "token": teachers["tina"]}
-    assert guarded.call("PUT", f"{COURSES}/algo", **options).status_code == 422, "only Tom may"
-    update_course(guarded, teachers["tom"], problems=["sum"])
-    update_course(guarded, teachers["tina"], problems=["sum"], title="Of both")
+    assert auth_site.call("PUT", f"{COURSES}/algo", **options).status_code == 422, "only Tom may"
+    update_course(auth_site, teachers["tom"], problems=["sum"])
+    update_course(auth_site, teachers["tina"], problems=["sum"], title="Of both")
 
 
 def test_all_teachers_of_a_course_see_what_is_submitted_to_its_problems(
-    guarded: Site, teachers: dict[str, str]
+    auth_site: Site, teachers: dict[str, str]
 ) -> None:
     tina, tom = teachers["tina"], teachers["tom"]
-    put_problem(guarded, tina, audience={"courses": ["algo"]})
-    sam = enroll(guarded, tina, "sam")["sam"]
-    task = submit(guarded, sam or "")
-    finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
+    put_problem(auth_site, tina, audience={"courses": ["algo"]})
+    sam = enroll(auth_site, tina, "sam")["sam"]
+    task = submit(auth_site, sam or "")
+    finish_with_points(auth_site, 40, Verdict.WRONG_ANSWER)
     source = f"{task['links']['files']}/source"
     paths = ("/api/v1/problems/sum/submissions", task["links"]["self"], source)
-    assert [guarded.get(path, token=tom).status_code for path in paths] == [404] * 3
-    update_course(guarded, tina, teachers=["tom"])
+    assert [auth_site.get(path, token=tom).status_code for path in paths] == [404] * 3
+    update_course(auth_site, tina, teachers=["tom"])
     programs = set()
     for token in (sam, tina, tom):
-        with guarded.get(source, token=token) as response:
+        with auth_site.get(source, token=token) as response:
             programs.add(response.data)
     assert len(programs) == 1
     for path in paths[:2]:
-        assert guarded.get(path, token=tom).json == guarded.get(path, token=tina).json
-    response = guarded.call("DELETE", "/api/v1/problems/sum", token=tom)
+        assert auth_site.get(path, token=tom).json == auth_site.get(path, token=tina).json
+    response = auth_site.call("DELETE", "/api/v1/problems/sum", token=tom)
     assert response.status_code == 403, "the problem stays Tina's"
-    update_course(guarded, tina, teachers=[])
-    assert [guarded.get(path, token=tom).status_code for path in paths] == [404] * 3
+    update_course(auth_site, tina, teachers=[])
+    assert [auth_site.get(path, token=tom).status_code for path in paths] == [404] * 3
 
 
-def test_a_problem_for_a_course_joins_it(guarded: Site, teachers: dict[str, str]) -> None:
-    sam = enroll(guarded, teachers["tina"], "sam")["sam"]
+def test_a_problem_for_a_course_joins_it(auth_site: Site, teachers: dict[str, str]) -> None:
+    sam = enroll(auth_site, teachers["tina"], "sam")["sam"]
     for _ in range(2):
-        put_problem(guarded, teachers["tina"], audience={"courses": ["algo"]})
-    assert update_course(guarded, teachers["tina"])["problems"] == ["sum"]
-    assert guarded.get("/api/v1/problems/sum", token=sam).status_code == 200
+        put_problem(auth_site, teachers["tina"], audience={"courses": ["algo"]})
+    assert update_course(auth_site, teachers["tina"])["problems"] == ["sum"]
+    assert auth_site.get("/api/v1/problems/sum", token=sam).status_code == 200
     options = SUM | {"audience": {"courses": ["algo"]}}
-    response = guarded.call("PUT", "/api/v1/problems/toms", json=options, token=teachers["tom"])
+    response = auth_site.call("PUT", "/api/v1/problems/toms", json=options, token=teachers["tom"])
     assert response.status_code == 422
 
 
 def test_scores_are_tabulated_by_problem_and_by_test_case(
-    guarded: Site, teachers: dict[str, str]
+    auth_site: Site, teachers: dict[str, str]
 ) -> None:
     tina = teachers["tina"]
-    put_problem(guarded, tina)
-    put_problem(guarded, tina, "other")
-    sam, zoe = enroll(guarded, tina, "sam", "zoe").values()
-    update_course(guarded, tina, problems=["other", "sum"])
+    put_problem(auth_site, tina)
+    put_problem(auth_site, tina, "other")
+    sam, zoe = enroll(auth_site, tina, "sam", "zoe").values()
+    update_course(auth_site, tina, problems=["other", "sum"])
     assert sam
-    task = submit(guarded, sam)
-    finish_with_points(guarded, 40, Verdict.WRONG_ANSWER)
+    task = submit(auth_site, sam)
+    finish_with_points(auth_site, 40, Verdict.WRONG_ANSWER)
 
     def scores(token: str | None, query: str = "") -> Any:
-        response = guarded.get(f"{COURSES}/algo/scores{query}", token=token)
+        response = auth_site.get(f"{COURSES}/algo/scores{query}", token=token)
         return response.json if response.is_json else response.text
 
     assert scores(tina, "?format=csv") == "user,other,sum,total\nsam,,40,40\nzoe,,,0\n"
@@ -151,30 +154,34 @@ def test_scores_are_tabulated_by_problem_and_by_test_case(
 
 
 def test_reusing_a_deleted_course_name_inherits_no_tokens_or_problems(
-    guarded: Site, teachers: dict[str, str]
+    auth_site: Site, teachers: dict[str, str]
 ) -> None:
     tina, tom = teachers["tina"], teachers["tom"]
-    put_problem(guarded, tina, audience={"courses": ["algo"]})
-    enroll(guarded, tina, "sam")
-    guarded.call("DELETE", f"{COURSES}/algo", token=tina)
-    guarded.pass_time(1)
+    put_problem(auth_site, tina, audience={"courses": ["algo"]})
+    enroll(auth_site, tina, "sam")
+    auth_site.call("DELETE", f"{COURSES}/algo", token=tina)
+    auth_site.pass_time(1)
     again = {"students": ["sam"], "reissue": True}
     for _ in ("without a course", "with his own"):
-        assert guarded.post(f"{COURSES}/algo/students", json=again, token=tom).status_code == 422
-        update_course(guarded, tom)
-    assert guarded.get("/api/v1/problems/sum", token=tom).status_code == 404
+        assert auth_site.post(f"{COURSES}/algo/students", json=again, token=tom).status_code == 422
+        update_course(auth_site, tom)
+    assert auth_site.get("/api/v1/problems/sum", token=tom).status_code == 404
 
 
-@pytest.mark.parametrize(("bound", "most"), [("MAX_COURSES", 4), ("MAX_TOTAL_BYTES", 4000)])
+@pytest.mark.parametrize(("bound", "maximum"), [("MAX_COURSES", 4), ("MAX_TOTAL_BYTES", 4000)])
 def test_one_teacher_cannot_use_up_the_course_capacity(
-    guarded: Site, teachers: dict[str, str], monkeypatch: pytest.MonkeyPatch, bound: str, most: int
+    auth_site: Site,
+    teachers: dict[str, str],
+    monkeypatch: pytest.MonkeyPatch,
+    bound: str,
+    maximum: int,
 ) -> None:
-    monkeypatch.setattr(course_handler, bound, most)
+    monkeypatch.setattr(course_handler, bound, maximum)
     students = [f"{number:060}" for number in range(10)]
-    update_course(guarded, teachers["tom"], students=students)
+    update_course(auth_site, teachers["tom"], students=students)
     for name, status in (("tom", 422), ("tina", 200)):
         options = {"json": {"students": students}, "token": teachers[name]}
-        assert guarded.call("PUT", f"{COURSES}/more", **options).status_code == status
+        assert auth_site.call("PUT", f"{COURSES}/more", **options).status_code == status
 
 
 def test_wide_header_with_short_rows_is_rejected() -> None:

@@ -35,16 +35,16 @@ class Classroom:
         """Post a form."""
         return self.site.post(path, token=token or self.tina, headers=ACCEPT_HTML, data=fields)
 
-    def add(self, students: str, **more: Any) -> list[str]:
+    def add(self, students: str, **extra: Any) -> list[str]:
         """Add students through the form, and return their new tokens."""
-        response = self.post("/courses/algo/students", students=students, **more)
+        response = self.post("/courses/algo/students", students=students, **extra)
         assert response.status_code == 200, response.text
         return [token for token, _ in TOKEN_PATTERN.findall(html.unescape(response.text))]
 
 
 @pytest.fixture
-def course(guarded: Site) -> Classroom:
-    return Classroom(guarded)
+def course(auth_site: Site) -> Classroom:
+    return Classroom(auth_site)
 
 
 def test_students_are_added_by_a_list_or_a_table(course: Classroom) -> None:

@@ -94,30 +94,30 @@ class LeakScenario(msgspec.Struct):
 
 
 @pytest.fixture(params=["score", "tests", "tests, in a course"])
-def asked(guarded: Site, request: pytest.FixtureRequest) -> LeakScenario:
+def scenario(auth_site: Site, request: pytest.FixtureRequest) -> LeakScenario:
     """What submitters see depends on the problem, and on whether their token is of a course."""
     show, _, course = request.param.partition(", in a ")
-    teacher = guarded.token("tina", Role.TEACHER)
-    student = guarded.token("sam", Role.SUBMITTER, course)
+    teacher = auth_site.token("tina", Role.TEACHER)
+    student = auth_site.token("sam", Role.SUBMITTER, course)
     document = PROBLEM | {"show": show}
-    response = guarded.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
+    response = auth_site.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
     assert response.status_code == 201, response.text
-    version = ProblemStub(guarded.judicator.channel).get_problem("p", 0, "")
+    version = ProblemStub(auth_site.judicator.channel).get_problem("p", 0, "")
     path = f"{PROBLEMS}/p/submissions"
-    done = guarded.post(path, json=PROGRAM, token=student).json or {}
-    job = guarded.executor.take()
-    guarded.executor.print(job, 0, INPUT.encode())
-    guarded.judicator.write_blob("large", 0, b"large")
-    guarded.judicator.commit_blob("large")
-    guarded.executor.finish(job, leaky_result(INPUT))
-    failed = guarded.post(path, json=PROGRAM, token=student).json or {}
+    done = auth_site.post(path, json=PROGRAM, token=student).json or {}
+    job = auth_site.executor.take()
+    auth_site.executor.print(job, 0, INPUT.encode())
+    auth_site.judicator.write_blob("large", 0, b"large")
+    auth_site.judicator.commit_blob("large")
+    auth_site.executor.finish(job, leaky_result(INPUT))
+    failed = auth_site.post(path, json=PROGRAM, token=student).json or {}
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message=f"The checker died on {INPUT}.")
-    guarded.executor.finish(guarded.executor.take(), broken)
-    batch = guarded.post(path, json=[PROGRAM], token=student).json or {}
-    guarded.executor.finish(guarded.executor.take(), leaky_result(INPUT))
-    running = guarded.post(path, json=PROGRAM, token=student).json or {}
-    job = guarded.executor.take()
-    guarded.executor.print(job, 0, INPUT.encode())
+    auth_site.executor.finish(auth_site.executor.take(), broken)
+    batch = auth_site.post(path, json=[PROGRAM], token=student).json or {}
+    auth_site.executor.finish(auth_site.executor.take(), leaky_result(INPUT))
+    running = auth_site.post(path, json=PROGRAM, token=student).json or {}
+    job = auth_site.executor.take()
+    auth_site.executor.print(job, 0, INPUT.encode())
     digests = [*_digests(version), LARGE.digest]
     ids = {
         "task_id": [done["id"], failed["id"], running["id"]],
@@ -127,7 +127,7 @@ def asked(guarded: Site, request: pytest.FixtureRequest) -> LeakScenario:
         "name": ["p", "stdout", "stderr", "expected", "cases/1/stdin", f"outputs/2/{INPUT}"],
         "group": ["bad_input:bad_input:00000000"],
     }
-    return LeakScenario(guarded, student, ids, [INPUT, EXPECTED_OUTPUT, CHECKER, *digests])
+    return LeakScenario(auth_site, student, ids, [INPUT, EXPECTED_OUTPUT, CHECKER, *digests])
 
 
 def _digests(version: ProblemVersion) -> Iterator[str]:
@@ -137,22 +137,22 @@ def _digests(version: ProblemVersion) -> Iterator[str]:
         yield hashlib.sha256(text.encode()).hexdigest()
 
 
-def _paths(asked: LeakScenario) -> list[str]:
+def _paths(scenario: LeakScenario) -> list[str]:
     """Every path that can be read: of the API as its document has them, and all pages."""
-    document = json.loads(asked.site.get("/api/openapi.json", token=asked.token).text)
+    document = json.loads(scenario.site.get("/api/openapi.json", token=scenario.token).text)
     listed = {
         re.sub(r"{(\w+)}", r"<\1>", p) for p, item in document["paths"].items() if "get" in item
     }
     rules = {
         re.sub(r"<(?:\w+:)?(\w+)>", r"<\1>", rule.rule)
-        for rule in asked.site.app.url_map.iter_rules()
+        for rule in scenario.site.app.url_map.iter_rules()
         if "GET" in (rule.methods or ()) and not rule.endpoint.endswith("static")
     }
     assert listed <= rules
     paths = []
     for rule in sorted(rules):
         names = re.findall(r"<(\w+)>", rule)
-        for values in itertools.product(*(asked.ids.get(name, ["1"]) for name in names)):
+        for values in itertools.product(*(scenario.ids.get(name, ["1"]) for name in names)):
             path = rule
             for name, value in zip(names, values, strict=True):
                 path = path.replace(f"<{name}>", value)
@@ -160,9 +160,9 @@ def _paths(asked: LeakScenario) -> list[str]:
     return paths
 
 
-def _read(asked: LeakScenario, path: str) -> str:
+def _read(scenario: LeakScenario, path: str) -> str:
     """Return the response's headers and body; of a stream, only the first chunks."""
-    response = asked.site.get(path, token=asked.token, buffered=False)
+    response = scenario.site.get(path, token=scenario.token, buffered=False)
     try:
         if response.mimetype == "text/event-stream":
             chunks = itertools.islice(response.response, 2)
@@ -174,54 +174,54 @@ def _read(asked: LeakScenario, path: str) -> str:
     return f"{response.headers}{body.decode('utf-8', 'replace')}"
 
 
-def test_no_route_leaks_hidden_cases_to_a_submitter(asked: LeakScenario) -> None:
-    paths = _paths(asked)
-    assert f"/api/v1/tasks/{asked.ids['task_id'][0]}/attestation" in paths
+def test_no_route_leaks_hidden_cases_to_a_submitter(scenario: LeakScenario) -> None:
+    paths = _paths(scenario)
+    assert f"/api/v1/tasks/{scenario.ids['task_id'][0]}/attestation" in paths
     assert len(paths) > 50
     for path in paths:
-        body = _read(asked, path)
-        for secret in asked.secrets:
+        body = _read(scenario, path)
+        for secret in scenario.secrets:
             assert secret not in body.replace(path, ""), f"{path} tells {secret}"
         assert '"exit_code":71' not in body, path
 
 
-def test_no_write_request_leaks_hidden_cases(asked: LeakScenario) -> None:
-    done, failed, _ = asked.ids["task_id"]
+def test_no_write_request_leaks_hidden_cases(scenario: LeakScenario) -> None:
+    done, failed, _ = scenario.ids["task_id"]
     calls: list[tuple[str, str, Any]] = [
         ("POST", f"/api/v1/tasks/{done}/retry", None),
         ("POST", f"/api/v1/tasks/{done}/retry", {"stdin": "x"}),
         ("POST", f"/api/v1/tasks/{failed}/retry", {"limits": {"wall": 9}}),
         ("POST", f"/api/v1/tasks/{failed}/retry", None),
-        ("POST", f"/api/v1/batches/{asked.ids['batch_id'][0]}/replay", {"stdin": "x"}),
-        ("POST", f"/api/v1/batches/{asked.ids['batch_id'][0]}/retry", None),
+        ("POST", f"/api/v1/batches/{scenario.ids['batch_id'][0]}/replay", {"stdin": "x"}),
+        ("POST", f"/api/v1/batches/{scenario.ids['batch_id'][0]}/retry", None),
         ("DELETE", f"/api/v1/tasks/{done}", None),
-        ("POST", "/api/v1/tasks", {**PROGRAM, "stdin": {"sha256": asked.ids["sha256"][0]}}),
+        ("POST", "/api/v1/tasks", {**PROGRAM, "stdin": {"sha256": scenario.ids["sha256"][0]}}),
         ("POST", "/api/v1/tasks", {**PROGRAM, "stdin": {"sha256": LARGE.digest}}),
     ]
     for method, path, body in calls:
-        response = asked.site.call(method, path, json=body, token=asked.token)
-        for secret in asked.secrets[:-1]:
+        response = scenario.site.call(method, path, json=body, token=scenario.token)
+        for secret in scenario.secrets[:-1]:
             asked_for = json.dumps(body)
             assert secret in asked_for or secret not in response.text, f"{path} tells {secret}"
         if isinstance(body, dict):
             assert response.status_code in {403, 404}, (path, response.text)
 
 
-def test_problem_owner_sees_everything(asked: LeakScenario) -> None:
-    token = asked.site.token("tina", Role.TEACHER)
-    task = asked.site.get(f"/api/v1/tasks/{asked.ids['task_id'][0]}", token=token).json or {}
+def test_problem_owner_sees_everything(scenario: LeakScenario) -> None:
+    token = scenario.site.token("tina", Role.TEACHER)
+    task = scenario.site.get(f"/api/v1/tasks/{scenario.ids['task_id'][0]}", token=token).json or {}
     assert task["feedback"]["actual"] == INPUT
     assert task["stdout"] == f"SHOWN{INPUT}"
 
 
-def test_first_difference_is_shown_if_the_teacher_allows_it(guarded: Site) -> None:
-    teacher, student = guarded.token("tina", Role.TEACHER), guarded.token("sam", Role.SUBMITTER)
+def test_first_difference_is_shown_if_the_teacher_allows_it(auth_site: Site) -> None:
+    teacher, student = auth_site.token("tina", Role.TEACHER), auth_site.token("sam", Role.SUBMITTER)
     document = PROBLEM | {"show": "differences"}
-    guarded.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
-    task = guarded.post(f"{PROBLEMS}/p/submissions", json=PROGRAM, token=student).json or {}
+    auth_site.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
+    task = auth_site.post(f"{PROBLEMS}/p/submissions", json=PROGRAM, token=student).json or {}
     result = msgspec.structs.replace(leaky_result("difference"), output_files={})
-    guarded.executor.finish(guarded.executor.take(), result)
-    body = guarded.get(task["links"]["self"], token=student).json or {}
+    auth_site.executor.finish(auth_site.executor.take(), result)
+    body = auth_site.get(task["links"]["self"], token=student).json or {}
     assert body["feedback"]["actual"] == "difference"
     assert (body["exit_code"], body["exception"], body["outputs"]) == (None, None, [])
     assert [case["verdict"] for case in body["cases"]] == ["ok", "wrong_answer"]

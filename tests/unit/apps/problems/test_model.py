@@ -13,17 +13,17 @@ from accord.ports.store import ProblemAttempt
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 
 
-def an_entry(**changes: Any) -> ProblemEntry:
+def make_entry(**changes: Any) -> ProblemEntry:
     fields: dict[str, Any] = {"name": SUM, "owner": TOM, "version": 1, "latest_version": 9}
     return ProblemEntry(**fields | changes)
 
 
-def an_attempt(
-    id_: str, points: float | None, version: int = 1, of: str | None = None, **more: Any
+def make_attempt(
+    id_: str, points: float | None, version: int = 1, of: str | None = None, **extra: Any
 ) -> ProblemAttempt:
     """A task that judges a submission: its own, or that of another task."""
     status = "pending" if points is None else "wrong_answer"
-    fields: dict[str, Any] = {"user": SAM, "status": status, "retry_of": of and TaskId(of)} | more
+    fields: dict[str, Any] = {"user": SAM, "status": status, "retry_of": of and TaskId(of)} | extra
     return ProblemAttempt(task=TaskId(id_), problem=SUM, version=version, points=points, **fields)
 
 
@@ -38,24 +38,28 @@ def an_attempt(
 )
 def test_the_rules_say_which_submission_counts(rules: dict[str, Any], counts: str) -> None:
     attempts = [
-        an_attempt("c", 2.0),
-        an_attempt("a", 1.0),
-        an_attempt("b", 3.0),
-        an_attempt("d", None),
+        make_attempt("c", 2.0),
+        make_attempt("a", 1.0),
+        make_attempt("b", 3.0),
+        make_attempt("d", None),
     ]
-    (score,) = compute_scores(attempts, an_entry(**rules))
+    (score,) = compute_scores(attempts, make_entry(**rules))
     assert (score.task, score.attempts) == (counts, 4)
 
 
 def test_internal_failure_does_not_use_an_attempt() -> None:
-    attempts = [an_attempt("a", None, status="failed"), an_attempt("b", 2.0), an_attempt("c", 3.0)]
-    (score,) = compute_scores(attempts, an_entry(max_attempts=1))
+    attempts = [
+        make_attempt("a", None, status="failed"),
+        make_attempt("b", 2.0),
+        make_attempt("c", 3.0),
+    ]
+    (score,) = compute_scores(attempts, make_entry(max_attempts=1))
     assert (score.task, score.score, score.attempts) == ("b", 2.0, 2)
 
 
 def test_nothing_has_a_score_until_there_is_a_verdict() -> None:
     (score,) = compute_scores(
-        [an_attempt("a", None), an_attempt("b", None, status="failed")], an_entry()
+        [make_attempt("a", None), make_attempt("b", None, status="failed")], make_entry()
     )
     assert (score.score, score.attempts) == (None, 1)  # what a machine failed at is no attempt
 
@@ -65,32 +69,32 @@ def test_score_comes_from_the_active_version_or_the_latest_before_it(
     used: int, shown: float
 ) -> None:
     attempts = [
-        an_attempt("a", 1.0),
-        an_attempt("b", 2.0, 2, of="a"),
-        an_attempt("c", 4.0, 4, of="b"),
-        an_attempt("d", None, 5, of="a"),
+        make_attempt("a", 1.0),
+        make_attempt("b", 2.0, 2, of="a"),
+        make_attempt("c", 4.0, 4, of="b"),
+        make_attempt("d", None, 5, of="a"),
     ]
-    (score,) = compute_scores(attempts, an_entry(version=used), versions=True)
+    (score,) = compute_scores(attempts, make_entry(version=used), versions=True)
     assert (score.score, score.attempts) == (shown, 1)
     assert score.versions == {1: 1.0, 2: 2.0, 4: 4.0}
 
 
 def test_submission_judged_only_by_a_later_version_counts() -> None:
     (score,) = compute_scores(
-        [an_attempt("a", 3.0, 3), an_attempt("b", 4.0, 4, of="a")], an_entry(version=2)
+        [make_attempt("a", 3.0, 3), make_attempt("b", 4.0, 4, of="a")], make_entry(version=2)
     )
     assert (score.score, score.version) == (3.0, 3)
 
 
 def test_rejudge_skips_submissions_already_judged_by_the_version() -> None:
     attempts = [
-        an_attempt("a", 1.0),
-        an_attempt("b", 1.0),
-        an_attempt("c", 1.0, 2, of="a"),
-        an_attempt("d", None, 2, of="b", status="failed"),
-        an_attempt("e", None, 2),
+        make_attempt("a", 1.0),
+        make_attempt("b", 1.0),
+        make_attempt("c", 1.0, 2, of="a"),
+        make_attempt("d", None, 2, of="b", status="failed"),
+        make_attempt("e", None, 2),
     ]
     assert select_for_rejudge(attempts, 2) == ["b"]
     assert select_for_rejudge(
-        [an_attempt("c", 1.0, of="gone"), an_attempt("d", 1.0, of="gone")], 2
+        [make_attempt("c", 1.0, of="gone"), make_attempt("d", 1.0, of="gone")], 2
     ) == ["c"]

@@ -50,8 +50,8 @@ ALL = tuple(map(initial_member, ADDRESSES))
 
 
 class TestDiscovered:
-    def decide(self, own, heard, size=0):
-        return decide_by_discovery(initial_member(own), own, heard, size)
+    def decide(self, own, peers, size=0):
+        return decide_by_discovery(initial_member(own), own, peers, size)
 
     def test_lone_node_bootstraps(self):
         assert self.decide(B, {}) == Bootstrap(initial_members=(initial_member(B),))
@@ -89,26 +89,26 @@ class TestDiscovered:
         assert self.decide(A, {B: None, C: existing}) == Join(cluster=existing)
 
     @given(
-        sights=st.fixed_dictionaries(
+        observations=st.fixed_dictionaries(
             {a: st.sets(st.sampled_from([o for o in ADDRESSES if o != a])) for a in ADDRESSES}
         ),
         order=st.permutations(ADDRESSES),
     )
-    def test_two_nodes_that_see_each_other_never_both_bootstrap(self, sights, order):
+    def test_two_nodes_that_see_each_other_never_both_bootstrap(self, observations, order):
         """Each node probes the peers it sees. A node that has bootstrapped no longer reports that it is
         waiting. A node probed by one that is about to bootstrap does not bootstrap
         (``boot.etcd.discovery``).
         """
         begun, promised = set(), set()
         for own in order:
-            responses = {o: None if o in begun else waiting(o) for o in sights[own]}
+            responses = {o: None if o in begun else waiting(o) for o in observations[own]}
             step = self.decide(own, responses)
             if own == min([own, *responses], key=ADDRESSES.index):
                 promised |= {o for o, response in responses.items() if response}
             if isinstance(step, Bootstrap) and own not in promised:
                 begun.add(own)
         for one, other in itertools.permutations(begun, 2):
-            assert other not in sights[one]
+            assert other not in observations[one]
 
 
 class TestListed:

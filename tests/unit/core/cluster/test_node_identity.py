@@ -34,33 +34,35 @@ def test_invalid_role_or_name_is_rejected(role, name):
 # -- join tokens ---------------------------------------------------------------------------
 
 
-def a_token(**changes) -> JoinToken:
+def make_token(**changes) -> JoinToken:
     fields = {"id": b"12345678", "role": "executor", "expires": 1000, **changes}
     return JoinToken(judicators=("j1:7001", "[::1]:7001"), **fields)
 
 
 def test_token_round_trips():
-    text = join_token.encode_token(a_token(), SECRET)
+    text = join_token.encode_token(make_token(), SECRET)
     assert join_token.is_join_token(text)
     assert (
         join_token.decode_unverified(text)
         == join_token.verify_token(f" {text}\n", SECRET, now=999.9)
-        == a_token()
+        == make_token()
     )
 
 
 def test_token_expires():
     with pytest.raises(Forbidden, match="expired"):
-        join_token.verify_token(join_token.encode_token(a_token(), SECRET), SECRET, now=1000.0)
+        join_token.verify_token(join_token.encode_token(make_token(), SECRET), SECRET, now=1000.0)
 
 
 def test_a_token_of_another_cluster_is_refused():
     with pytest.raises(Forbidden, match="belongs to another cluster"):
-        join_token.verify_token(join_token.encode_token(a_token(), b"another's"), SECRET, now=1.0)
+        join_token.verify_token(
+            join_token.encode_token(make_token(), b"another's"), SECRET, now=1.0
+        )
 
 
 def test_no_character_of_a_token_can_be_changed():
-    text = join_token.encode_token(a_token(), SECRET)
+    text = join_token.encode_token(make_token(), SECRET)
     for at in range(len("accord-node-"), len(text) - 1):  # of the last, some bits mean nothing
         changed = text[:at] + ("A" if text[at] != "A" else "B") + text[at + 1 :]
         with pytest.raises((Forbidden, Invalid)):

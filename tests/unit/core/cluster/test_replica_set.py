@@ -33,7 +33,7 @@ def nodes(names: str) -> Mapping[str, str]:
     return {name: address_for(name) for name in names}
 
 
-def a_view(names: str, *, silent: str = "", **changes) -> ReplicaSetView:
+def make_view(names: str, *, silent: str = "", **changes) -> ReplicaSetView:
     """Return a view with one member per letter, all registered, and healthy unless silent. The first is
     primary.
     """
@@ -53,16 +53,16 @@ def addresses_for(names: str) -> frozenset[str]:
 
 
 def test_set_matching_the_registry_needs_no_change():
-    assert next_change(a_view("abc")) is None
+    assert next_change(make_view("abc")) is None
 
 
 def test_a_node_that_registers_becomes_a_member_with_a_vote():
-    change = next_change(a_view("a", registered=nodes("ab"), joining=addresses_for("b")))
+    change = next_change(make_view("a", registered=nodes("ab"), joining=addresses_for("b")))
     assert change == AddMember(member=ReplicaSetMember(id=1, name="b", address=address_for("b")))
 
 
 def test_nodes_are_added_one_after_the_other():
-    view = a_view("a", registered=nodes("abc"), joining=addresses_for("bc"))
+    view = make_view("a", registered=nodes("abc"), joining=addresses_for("bc"))
     first = next_change(view)
     assert isinstance(first, AddMember)
     grown = msgspec.structs.replace(
@@ -78,21 +78,21 @@ def test_nodes_are_added_one_after_the_other():
 
 
 def test_unresponsive_node_is_not_added():
-    assert next_change(a_view("a", registered=nodes("ab"))) is None
+    assert next_change(make_view("a", registered=nodes("ab"))) is None
 
 
 def test_a_silent_member_stays():
-    assert next_change(a_view("abc", silent="c", dead=addresses_for("c"))) is None
+    assert next_change(make_view("abc", silent="c", dead=addresses_for("c"))) is None
 
 
 def test_unregistered_silent_member_is_removed():
-    change = next_change(a_view("abc", silent="c", registered=nodes("ab")))
+    change = next_change(make_view("abc", silent="c", registered=nodes("ab")))
     assert isinstance(change, RemoveMember)
     assert change.member.name == "c"
 
 
 def test_a_new_node_takes_the_place_of_one_dead_member_in_the_same_step():
-    view = a_view(
+    view = make_view(
         "abcde",
         silent="de",
         dead=addresses_for("de"),
@@ -108,7 +108,7 @@ def test_a_new_node_takes_the_place_of_one_dead_member_in_the_same_step():
 
 
 def test_a_member_that_is_silent_for_a_moment_keeps_its_place():
-    view = a_view("abc", silent="c", registered=nodes("abcd"), joining=addresses_for("d"))
+    view = make_view("abc", silent="c", registered=nodes("abcd"), joining=addresses_for("d"))
     change = next_change(view)
     assert isinstance(change, AddMember)
     assert change.replaces is None
@@ -116,7 +116,7 @@ def test_a_member_that_is_silent_for_a_moment_keeps_its_place():
 
 def test_a_node_that_comes_back_at_another_address_is_another_member():
     moved = {**nodes("ab"), "c": "c.example:27018"}
-    view = a_view("abc", silent="c", registered=moved, joining=frozenset({"c.example:27018"}))
+    view = make_view("abc", silent="c", registered=moved, joining=frozenset({"c.example:27018"}))
     gone = next_change(view)
     assert isinstance(gone, RemoveMember)
     assert gone.member.address == address_for("c")
@@ -127,27 +127,27 @@ def test_a_node_that_comes_back_at_another_address_is_another_member():
 
 
 def test_a_leaving_primary_hands_over_first():
-    assert next_change(a_view("abc", registered=nodes("bc"))) == StepDown()
+    assert next_change(make_view("abc", registered=nodes("bc"))) == StepDown()
 
 
 def test_the_last_member_stays():
-    assert next_change(a_view("a", registered={})) is None
+    assert next_change(make_view("a", registered={})) is None
 
 
 def test_healthy_member_is_removed_only_if_a_majority_remains():
-    assert next_change(a_view("abc", silent="c", registered=nodes("ac"))) is None
-    change = next_change(a_view("abc", registered=nodes("ac")))
+    assert next_change(make_view("abc", silent="c", registered=nodes("ac"))) is None
+    change = next_change(make_view("abc", registered=nodes("ac")))
     assert isinstance(change, RemoveMember)
 
 
 def test_only_silent_members_are_removed_while_a_new_member_syncs():
-    assert next_change(a_view("abc", active_voters=2, registered=nodes("ac"))) is None
-    change = next_change(a_view("abc", active_voters=2, silent="b", registered=nodes("ac")))
+    assert next_change(make_view("abc", active_voters=2, registered=nodes("ac"))) is None
+    change = next_change(make_view("abc", active_voters=2, silent="b", registered=nodes("ac")))
     assert isinstance(change, RemoveMember)
 
 
 def test_member_that_died_during_initial_sync_is_removed():
-    view = a_view(
+    view = make_view(
         "abc", silent="c", active_voters=2, registered=nodes("abcd"), joining=addresses_for("d")
     )
     assert next_change(view) is None, "it may come back"
@@ -158,10 +158,12 @@ def test_member_that_died_during_initial_sync_is_removed():
 
 def test_eighth_member_has_no_vote_until_one_is_free():
     names = "abcdefg"
-    change = next_change(a_view(names, registered=nodes(names + "h"), joining=addresses_for("h")))
+    change = next_change(
+        make_view(names, registered=nodes(names + "h"), joining=addresses_for("h"))
+    )
     assert isinstance(change, AddMember)
     assert not change.member.votes
-    eight = a_view(names + "h")
+    eight = make_view(names + "h")
     assert next_change(eight) is None
     seven = msgspec.structs.replace(
         eight,
@@ -252,7 +254,7 @@ def test_membership_converges_to_the_registry_in_safe_steps(began, wanted, silen
 
 
 def test_node_reusing_a_member_address_renames_that_member():
-    view = a_view("abc", silent="b", registered={"a": address_for("a"), "b": address_for("c")})
+    view = make_view("abc", silent="b", registered={"a": address_for("a"), "b": address_for("c")})
     first = next_change(view)
     assert first == RenameMember(member=view.members[2], name="b")
     renamed = msgspec.structs.replace(view, members=apply_change(view.members, first))

@@ -23,7 +23,7 @@ from accord.core.model.spec import (
     Source,
     contents_in,
 )
-from tests.support.builders import a_spec, a_step
+from tests.support.builders import make_spec, make_step
 
 LARGE = b"x" * 100_000
 CASES = (
@@ -38,7 +38,7 @@ CASES = (
 )
 
 
-def a_set(**changes: Any) -> case_pack.TestSet:
+def make_test_set(**changes: Any) -> case_pack.TestSet:
     return case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
 
 
@@ -62,10 +62,10 @@ def pack_ref(tests: case_pack.TestSet, problem: str = "") -> CasePackRef:
 
 def test_each_content_is_readable_independently():
     checker = CustomChecker(
-        source=Source(files={"judge.py": inline_content(b"import sys")}), execute=a_step()
+        source=Source(files={"judge.py": inline_content(b"import sys")}), execute=make_step()
     )
     pack = open_pack(
-        pack_bytes(a_set(expected=checker, files={"lib.py": inline_content(b"lib")})),
+        pack_bytes(make_test_set(expected=checker, files={"lib.py": inline_content(b"lib")})),
         max_read_bytes=1000,
     )
     assert [case.name for case in pack.tests.cases] == ["one", "", ""]
@@ -80,7 +80,7 @@ def test_each_content_is_readable_independently():
 
 def test_blob_contents_are_fetched_into_the_pack():
     blob = msgspec.structs.replace(inline_content(LARGE), inline=None)
-    tests = a_set(cases=(Case(stdin=blob),))
+    tests = make_test_set(cases=(Case(stdin=blob),))
     data = b"".join(case_pack.encode_pack(tests, lambda item: (LARGE,) if item == blob else ()))
     assert b"".join(open_pack(data).chunks(blob)) == LARGE
     with pytest.raises(Corrupt):
@@ -89,21 +89,21 @@ def test_blob_contents_are_fetched_into_the_pack():
 
 def test_salt_changes_the_pack_digest():
     assert (
-        inline_content(pack_bytes(a_set())).digest
-        != inline_content(pack_bytes(a_set(salt=b"other"))).digest
+        inline_content(pack_bytes(make_test_set())).digest
+        != inline_content(pack_bytes(make_test_set(salt=b"other"))).digest
     )
 
 
 @pytest.mark.parametrize("at", [0, 20, 45, 60, -1])
 def test_corruption_is_detected(at):
-    data = bytearray(pack_bytes(a_set()))
+    data = bytearray(pack_bytes(make_test_set()))
     data[at] ^= 1
     with pytest.raises(Corrupt):
         read_all(bytes(data))
 
 
 def test_truncated_pack_is_detected():
-    data = pack_bytes(a_set())
+    data = pack_bytes(make_test_set())
     with pytest.raises(Corrupt):
         open_pack(data[:30])
     pack = open_pack(data[:-1])
@@ -114,7 +114,9 @@ def test_truncated_pack_is_detected():
 
 
 def test_pack_ref_summarizes_count_points_and_limits():
-    ref = pack_ref(a_set(expected=CustomChecker(execute=a_step(limits=Limits(wall=7.0)))))
+    ref = pack_ref(
+        make_test_set(expected=CustomChecker(execute=make_step(limits=Limits(wall=7.0))))
+    )
     assert (ref.case_count, ref.points, ref.check_seconds) == (3, 7.5, 7.0)
     assert ref.limits == Limits(wall=60.0, memory=1 << 30)
 
@@ -124,7 +126,7 @@ def test_group_scores_all_or_nothing():
         case_pack.TestGroup(name="samples", sample=True, number=1),
         case_pack.TestGroup(name="all", points=10.0, number=2),
     )
-    tests = a_set(groups=groups)
+    tests = make_test_set(groups=groups)
     ok, wrong = CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER)
     assert case_pack.sample_indexes(tests) == {0}
     assert case_pack.max_points(tests) == 11
@@ -134,14 +136,14 @@ def test_group_scores_all_or_nothing():
 
 
 def test_submission_cannot_override_the_checks_of_a_problem():
-    own = a_spec(check=(RegexFormat(pattern="a"),), case_pack=pack_ref(a_set()))
-    assert case_pack.expand_spec(own, a_set()).check == own.check
-    submitted = a_spec(
+    own = make_spec(check=(RegexFormat(pattern="a"),), case_pack=pack_ref(make_test_set()))
+    assert case_pack.expand_spec(own, make_test_set()).check == own.check
+    submitted = make_spec(
         check=own.check,
-        expected=CustomChecker(execute=a_step()),
-        case_pack=pack_ref(a_set(), problem="sums"),
+        expected=CustomChecker(execute=make_step()),
+        case_pack=pack_ref(make_test_set(), problem="sums"),
     )
-    expanded = case_pack.expand_spec(submitted, a_set())
+    expanded = case_pack.expand_spec(submitted, make_test_set())
     assert (expanded.check, expanded.expected, expanded.case_pack) == ((), ExpectedLines(), None)
 
 
@@ -150,16 +152,21 @@ def test_files_of_a_problem_replace_those_of_the_submission():
         "main.py": inline_content(b"1"),
         "test.py": inline_content(b"cheat"),
     }
-    spec = a_spec(source=Source(files=files), case_pack=pack_ref(a_set()))
-    source = case_pack.expand_spec(spec, a_set(files={"test.py": inline_content(b"assert")})).source
+    spec = make_spec(source=Source(files=files), case_pack=pack_ref(make_test_set()))
+    source = case_pack.expand_spec(
+        spec, make_test_set(files={"test.py": inline_content(b"assert")})
+    ).source
     assert source is not None
     assert source.files == {"main.py": inline_content(b"1"), "test.py": inline_content(b"assert")}
 
 
 def test_case_arguments_are_appended_to_the_checker_command() -> None:
-    fields: dict[str, Any] = {"source": Source(), "execute": a_step(args=("strict",))}
+    fields: dict[str, Any] = {"source": Source(), "execute": make_step(args=("strict",))}
     case = Case(checker_args=("3",))
-    for spec in (a_spec(expected=CustomChecker(**fields)), a_spec(interactor=Interactor(**fields))):
+    for spec in (
+        make_spec(expected=CustomChecker(**fields)),
+        make_spec(interactor=Interactor(**fields)),
+    ):
         case_spec = spec_for_case(spec, case)
         checker = case_spec.interactor or case_spec.expected
         assert isinstance(checker, CustomChecker | Interactor)

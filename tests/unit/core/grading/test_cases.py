@@ -24,8 +24,8 @@ from accord.core.model.spec import (
     ExpectedLines,
     LinesComparator,
 )
-from tests.support.builders import a_spec, a_step, a_step_result, a_task
-from tests.support.judicator_helpers import a_task_request
+from tests.support.builders import make_spec, make_step, make_step_result, make_task
+from tests.support.judicator_helpers import make_task_request
 
 OK, WRONG, SLOW = Verdict.OK, Verdict.WRONG_ANSWER, Verdict.TIME_LIMIT
 
@@ -33,7 +33,7 @@ OK, WRONG, SLOW = Verdict.OK, Verdict.WRONG_ANSWER, Verdict.TIME_LIMIT
 def merged_result(*verdicts: Verdict, printed: bytes = b"") -> Result:
     cases = [CaseResult(verdict=verdict) for verdict in verdicts]
     steps = [
-        a_step_result(exit_code=n, wall_time=1.0, cpu_time=0.5, peak_memory=n)
+        make_step_result(exit_code=n, wall_time=1.0, cpu_time=0.5, peak_memory=n)
         for n in range(len(verdicts))
     ]
     return combine_case_results(None, cases, steps, inline_content(printed), EMPTY_CONTENT)
@@ -54,11 +54,11 @@ def test_first_failure_sets_the_verdict_and_times_add_up(verdicts, verdict, exit
 
 def test_only_passed_cases_earn_points():
     cases = tuple(Case(points=n) for n in (1, 2.5, 4))
-    spec = a_spec(cases=cases)
+    spec = make_spec(cases=cases)
     assert points_per_case(spec, merged_result(OK, WRONG)) == (1, 0)
     assert score_of(spec, merged_result(OK, WRONG, OK)) == (5, 7.5)
     assert score_of(spec, None) == (0, 7.5)
-    assert score_of(a_spec(), merged_result(OK)) is None
+    assert score_of(make_spec(), merged_result(OK)) is None
 
 
 def test_runs_that_failed_different_cases_disagree():
@@ -81,7 +81,7 @@ def test_same_output_split_differently_across_cases_disagrees(comparator):
 
 
 def test_case_results_for_a_compile_error_never_agree():
-    honest = Result(verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1))
+    honest = Result(verdict=Verdict.COMPILE_ERROR, compile=make_step_result(exit_code=1))
     liar = msgspec.structs.replace(honest, cases=(CaseResult(verdict=OK),))
     assert not replicas_agree(DefaultComparator(), honest, liar)
     assert not replicas_agree(
@@ -94,10 +94,10 @@ def test_case_results_for_a_compile_error_never_agree():
 
 
 def test_delay_bound_covers_all_cases_and_their_checkers():
-    step = a_step(limits=Limits(wall=10.0))
-    checker = CustomChecker(execute=a_step(limits=Limits(wall=3.0)))
+    step = make_step(limits=Limits(wall=10.0))
+    checker = CustomChecker(execute=make_step(limits=Limits(wall=3.0)))
     cases = (Case(), Case(limits=Limits(wall=20.0)))
-    task = a_task(spec=a_spec(execute=step, cases=cases, expected=checker))
+    task = make_task(spec=make_spec(execute=step, cases=cases, expected=checker))
     assert delay_bound(task, Policy(grace=1.0)) == 10 + 20 + 2 * 3 + 1
 
 
@@ -108,7 +108,7 @@ def test_a_template_fills_expected_outputs_and_cases():
     cases = (Case(name="{n}", stdin=held("{n}"), expected=held("{n}!")),)
     expected = ExpectedLines(text=held("is {n}"))
     checks = (CsvFormat(file="{n}.csv", columns=("{n}",)),)
-    new = a_task_request(cases=cases, expected=expected, check=checks)
+    new = make_task_request(cases=cases, expected=expected, check=checks)
     spec = fill_template(new, {"n": 5}).spec
     assert spec.cases == (Case(name="5", stdin=held("5"), expected=held("5!")),)
     assert spec.expected == msgspec.structs.replace(expected, text=held("is 5"))

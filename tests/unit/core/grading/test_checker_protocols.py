@@ -15,7 +15,7 @@ from accord.core.grading.checks import Check, CheckResult
 from accord.core.model.errors import Invalid
 from accord.core.model.result import StepResult, Verdict
 from accord.core.model.spec import CustomChecker
-from tests.support.builders import a_step
+from tests.support.builders import make_step
 
 
 def check_result(
@@ -28,7 +28,7 @@ def check_result(
     limit: str | None = None,
     **files: str,
 ) -> CheckResult | None:
-    program = CustomChecker(execute=a_step(), protocol=protocol)
+    program = CustomChecker(execute=make_step(), protocol=protocol)
     checker_output = CheckerOutput(
         verdict=Verdict.RUNTIME_ERROR if code or limit else Verdict.OK,
         step=StepResult(exit_code=code, limit=limit),
@@ -87,7 +87,7 @@ def test_kattis_validator_output_is_parsed(code, files, expected):
 
 
 @pytest.mark.parametrize(
-    ("protocol", "code", "stderr", "more"),
+    ("protocol", "code", "stderr", "extra"),
     [
         ("testlib", 1, "Traceback (most recent call last):", {}),
         ("testlib", 3, "FAIL the answer is missing", {}),
@@ -99,13 +99,13 @@ def test_kattis_validator_output_is_parsed(code, files, expected):
         ("accord", 1, "wrong answer", {}),
     ],
 )
-def test_broken_checker_never_causes_wrong_answer(protocol, code, stderr, more):
+def test_broken_checker_never_causes_wrong_answer(protocol, code, stderr, extra):
     with pytest.raises(Invalid, match="The program in expected failed"):
-        check_result(protocol, code, stderr, **more)
+        check_result(protocol, code, stderr, **extra)
 
 
 def test_each_protocol_has_its_arguments():
-    own = a_step(command=("./judge",), args=("strict",))
+    own = make_step(command=("./judge",), args=("strict",))
     calls = {
         name: checker_spec(CustomChecker(execute=own, protocol=name), 0).execute.args
         for name in ("accord", "testlib", "kattis")

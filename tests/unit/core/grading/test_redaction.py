@@ -23,7 +23,7 @@ from accord.core.model.result import (
     inline_content,
 )
 from accord.core.model.spec import CasePackRef
-from tests.support.builders import a_replica, a_spec, a_step_result, a_task
+from tests.support.builders import make_replica, make_spec, make_step_result, make_task
 
 FEEDBACK = Feedback(check="lines", message="Line 1 differs: expected 42, got 1.")
 WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, feedback=FEEDBACK)
@@ -32,7 +32,7 @@ RIGHT = CaseResult(verdict=Verdict.OK, exit_code=0)
 
 def redacted_result(cases: list[CaseResult], show: str) -> Result:
     """Return what a submitter sees of these results. The first two test cases are samples."""
-    steps = [a_step_result(exit_code=case.exit_code) for case in cases]
+    steps = [make_step_result(exit_code=case.exit_code) for case in cases]
     full_result = spill_case_results(
         combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT),
         cases,
@@ -40,7 +40,7 @@ def redacted_result(cases: list[CaseResult], show: str) -> Result:
     )
     fields: dict[str, Any] = {"case_count": len(cases), "points": 1.0, "samples": 2, "show": show}
     tests = CasePackRef(pack=inline_content(b"?"), problem="sums", **fields)
-    task = a_task(spec=a_spec(case_pack=tests), replicas=(a_replica(result=full_result),))
+    task = make_task(spec=make_spec(case_pack=tests), replicas=(make_replica(result=full_result),))
     result = redact_hidden_cases(task).replicas[0].result
     assert result is not None
     return result

@@ -48,7 +48,7 @@ from accord.core.model.result import ErrorClass, Result
 from accord.core.model.spec import Spec
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from accord.core.scheduling.matching import is_excluded
-from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_task_id
+from tests.support.builders import NOW, make_failure, make_new_task, make_result, make_task_id
 from tests.support.effects import Decision, StopRun, TaskEnded, decide
 from tests.unit.core.lifecycle.oracle import missed_deadlines, naive_status
 
@@ -123,8 +123,8 @@ class Cluster:
     # -- the judicator -------------------------------------------------------------------
 
     def submit(self, spec: Spec) -> TaskId:
-        task_id = a_task_id(len(self.store) + 1)
-        task = state_machine.create_task(a_new_task(spec=spec), task_id, self.now, self.policy)
+        task_id = make_task_id(len(self.store) + 1)
+        task = state_machine.create_task(make_new_task(spec=spec), task_id, self.now, self.policy)
         self.store[task_id] = task
         self._check_write(None, task)
         return task_id
@@ -254,7 +254,7 @@ class Cluster:
         if not decision.refused and self.write(decision, fault) and arrives and run:
             host.comparisons[task_id] = (run.number, host.registration)
 
-    def end_comparison(self, host: Host, task_id: TaskId, how: str) -> None:
+    def end_comparison(self, host: Host, task_id: TaskId, ending: str) -> None:
         """End a comparison run. It considers the outputs b and c equal."""
         number, registration = host.comparisons.pop(task_id)
         identity: dict[str, Any] = {
@@ -262,13 +262,13 @@ class Cluster:
             "executor": host.name,
             "registration": registration,
         }
-        if how == "hand back":
+        if ending == "hand back":
             host.spool.append(Message(task_id, ComparisonReturned(**identity)))
-        elif how == "answer":
+        elif ending == "answer":
             end = _comparison_result(self.store[task_id])
             host.spool.append(Message(task_id, ComparisonReported(**identity, end=end)))
         else:
-            host.spool.append(Message(task_id, ComparisonReported(**identity, end=a_failure())))
+            host.spool.append(Message(task_id, ComparisonReported(**identity, end=make_failure())))
 
     def _kill_comparison(self, host: Host, task_id: TaskId) -> None:
         if task_id in host.comparisons:
@@ -277,18 +277,18 @@ class Cluster:
     def start(self, host: Host, key: Key) -> None:
         host.runs[key].started = True
 
-    def end(self, host: Host, key: Key, how: str, stdout: bytes = b"a") -> None:
+    def end(self, host: Host, key: Key, ending: str, stdout: bytes = b"a") -> None:
         """A run ends; the message about it goes to the spool."""
         run = host.runs.pop(key)
-        run.started = run.started or how == "result"
-        how = "internal_fail" if how == "hand back" and run.started else how
+        run.started = run.started or ending == "result"
+        ending = "internal_fail" if ending == "hand back" and run.started else ending
         identity = HandedBack(number=key[1], executor=host.name, registration=run.registration)
         host.spool.append(
-            Message(key[0], self.end_event(identity, how, stdout, started=run.started))
+            Message(key[0], self.end_event(identity, ending, stdout, started=run.started))
         )
 
     def end_event(
-        self, original: End, how: str, stdout: bytes, *, started: bool = False
+        self, original: End, ending: str, stdout: bytes, *, started: bool = False
     ) -> Reported | HandedBack:
         """Return an end event of the given kind for the same replica as ``original``."""
         identity: dict[str, Any] = {
@@ -296,11 +296,11 @@ class Cluster:
             "executor": original.executor,
             "registration": original.registration,
         }
-        if how == "hand back":
+        if ending == "hand back":
             return HandedBack(**identity)
-        if how == "result":
-            return Reported(**identity, end=a_result(stdout))
-        return Reported(**identity, end=a_failure(ErrorClass(how), started=started))
+        if ending == "result":
+            return Reported(**identity, end=make_result(stdout))
+        return Reported(**identity, end=make_failure(ErrorClass(ending), started=started))
 
     def _kill(self, host: Host, key: Key) -> None:
         run = host.runs.pop(key, None)

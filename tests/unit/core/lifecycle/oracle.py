@@ -62,4 +62,4 @@ def missed_deadlines(task: Task) -> str:
         times.append((1e17, "the safety net"))
         if task.spec.deadline is not None and not cancelling:
             times.append((task.add_time + task.spec.deadline, "its own deadline"))
-    return ", ".join(what for when, what in times if when < task.transition_time)
+    return ", ".join(reason for when, reason in times if when < task.transition_time)

@@ -47,14 +47,14 @@ from accord.core.model.spec import (
 from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import (
     NOW,
-    a_compile_step,
-    a_finished_replica,
-    a_result,
-    a_spec,
-    a_step,
-    a_step_result,
-    a_task,
-    a_task_of,
+    make_compile_step,
+    make_finished_replica,
+    make_result,
+    make_spec,
+    make_step,
+    make_step_result,
+    make_task,
+    make_task_from_codes,
 )
 
 KEY = bytes(range(32))
@@ -69,7 +69,7 @@ def statement_for(task: Task) -> Statement:
 
 def validated_task(codes: str, **changes: Any) -> Task:
     """Return a validated task with the given replica codes."""
-    return validate(a_task_of(codes, need_validate=True, **changes), NOW, POLICY)
+    return validate(make_task_from_codes(codes, need_validate=True, **changes), NOW, POLICY)
 
 
 # -- the statement -----------------------------------------------------------------------
@@ -77,7 +77,7 @@ def validated_task(codes: str, **changes: Any) -> Task:
 
 def test_single_result_is_stated_as_unconfirmed():
     task = validate(
-        a_task(replicas=(a_finished_replica(owner="lab"),), need_validate=True, name="sum"),
+        make_task(replicas=(make_finished_replica(owner="lab"),), need_validate=True, name="sum"),
         NOW,
         POLICY,
     )
@@ -130,9 +130,11 @@ def test_statement_counts_agreeing_replicas_and_lists_all_sent_ones(quorum):
 
 def test_late_result_counts_once_validated():
     task = validated_task("S=a S=a")
-    more = replace(task, replicas=(*task.replicas, a_finished_replica(2, result=a_result(b"a"))))
-    assert statement_for(more).agreeing_count == 2
-    late = validate(replace(more, need_validate=True), NOW, POLICY)
+    extra = replace(
+        task, replicas=(*task.replicas, make_finished_replica(2, result=make_result(b"a")))
+    )
+    assert statement_for(extra).agreeing_count == 2
+    late = validate(replace(extra, need_validate=True), NOW, POLICY)
     assert statement_for(late).agreeing_count == 3
 
 
@@ -151,11 +153,11 @@ def test_results_within_the_tolerance_agree():
 
 
 def test_comparator_program_is_stated_by_digest_with_its_executor():
-    program = ProgramComparator(execute=a_step(command="x" * 100_000))
+    program = ProgramComparator(execute=make_step(command="x" * 100_000))
     e9, s9 = ExecutorName("e9"), RegistrationId("s9")
-    task = a_task_of("S=1.0 P", comparator=program)
+    task = make_task_from_codes("S=1.0 P", comparator=program)
     end = Reported(
-        number=1, executor=ExecutorName("e1"), registration=RegistrationId("s1"), end=a_result()
+        number=1, executor=ExecutorName("e1"), registration=RegistrationId("s1"), end=make_result()
     )
     task = state_machine.decide(task, end, NOW, POLICY).task
     task = state_machine.decide(
@@ -174,62 +176,74 @@ def test_comparator_program_is_stated_by_digest_with_its_executor():
 
 def test_majority_of_the_quorum_suffices():
     statement = statement_for(
-        a_task_of("SV=a SI=b SV=a", canonical=0, min_quorum=3, target_replicas=3)
+        make_task_from_codes("SV=a SI=b SV=a", canonical=0, min_quorum=3, target_replicas=3)
     )
     assert (statement.agreeing_count, statement.majority, statement.quorum) == (2, 2, 3)
 
 
 def test_compared_by_is_preserved_during_a_later_comparison_run():
     later = ComparisonRun(number=1, candidates=(0, 2), state=ComparisonState.UNSENT)
-    task = a_task_of("SV=a SV=b S=c", canonical=0, comparison=later, compared_by=ExecutorName("e9"))
+    task = make_task_from_codes(
+        "SV=a SV=b S=c", canonical=0, comparison=later, compared_by=ExecutorName("e9")
+    )
     assert statement_for(task).compared_by == "e9"
 
 
 def test_unfinished_comparison_run_is_not_stated():
     in_progress = ComparisonRun(state=ComparisonState.IN_PROGRESS, executor=ExecutorName("e9"))
     assert (
-        statement_for(a_task_of("SV=a SV=a", canonical=0, comparison=in_progress)).compared_by
+        statement_for(
+            make_task_from_codes("SV=a SV=a", canonical=0, comparison=in_progress)
+        ).compared_by
         is None
     )
 
 
 def test_disputed_result_names_the_audit():
-    task = a_task_of("SV=a SV=a", canonical=0, disputed_by=TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV"))
+    task = make_task_from_codes(
+        "SV=a SV=a", canonical=0, disputed_by=TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
+    )
     assert statement_for(task).disputed_by == "01ARZ3NDEKTSV4RRFFQ69G5FAV"
-    assert statement_for(a_task_of("SV=a SV=a", canonical=0)).disputed_by is None
+    assert statement_for(make_task_from_codes("SV=a SV=a", canonical=0)).disputed_by is None
 
 
 def test_only_successful_replicas_agree():
-    lost = a_finished_replica(2, Outcome.NO_REPLY, validity=Validity.VALID)
+    lost = make_finished_replica(2, Outcome.NO_REPLY, validity=Validity.VALID)
     task = validated_task("S=a S=a")
     assert statement_for(replace(task, replicas=(*task.replicas, lost))).agreeing_count == 2
 
 
 def test_output_files_are_listed_and_compile_error_has_no_stdout():
     files = {"b/é.csv": inline_content(b"1"), "a": inline_content(b"")}
-    result = a_result(output_files=files)
+    result = make_result(output_files=files)
     statement = statement_for(
         validated_task(
             "S S",
-            replicas=(a_finished_replica(0, result=result), a_finished_replica(1, result=result)),
+            replicas=(
+                make_finished_replica(0, result=result),
+                make_finished_replica(1, result=result),
+            ),
         )
     )
     assert {path: file.size for path, file in statement.output_files.items()} == {
         "b/é.csv": 1,
         "a": 0,
     }
-    broken = a_result(verdict=Verdict.COMPILE_ERROR, compile=a_step_result(), execute=None)
+    broken = make_result(verdict=Verdict.COMPILE_ERROR, compile=make_step_result(), execute=None)
     statement = statement_for(
         validated_task(
             "S S",
-            replicas=(a_finished_replica(0, result=broken), a_finished_replica(1, result=broken)),
+            replicas=(
+                make_finished_replica(0, result=broken),
+                make_finished_replica(1, result=broken),
+            ),
         )
     )
     assert (statement.verdict, statement.stdout) == (Verdict.COMPILE_ERROR, None)
 
 
 def test_statement_is_unchanged_after_files_are_deleted():
-    task = validated_task("S=a S=a", spec=a_spec(min_quorum=2, data=inline_content(b"zip")))
+    task = validated_task("S=a S=a", spec=make_spec(min_quorum=2, data=inline_content(b"zip")))
     deleted = replace(
         task,
         file_delete_state=Stage.DONE,
@@ -253,12 +267,16 @@ def test_task_can_be_attested_after_the_deletion_delay():
 @pytest.mark.parametrize(
     ("task", "error", "status"),
     [
-        (a_task(), NotDone, "pending"),
-        (a_task_of("SV=a P"), NotDone, "running"),
-        (a_task_of("E E E", error_mask=ErrorMask.TOO_MANY_ERRORS), NoResult, "failed"),
-        (a_task_of("S=a S=b", error_mask=ErrorMask.TOO_MANY_SUCCESSES), NoResult, "failed"),
-        (a_task_of("G G", error_mask=ErrorMask.CANCELLED), NoResult, "cancelled"),
-        (a_task_of("P G", error_mask=ErrorMask.CANCELLED), NotDone, "cancelling"),
+        (make_task(), NotDone, "pending"),
+        (make_task_from_codes("SV=a P"), NotDone, "running"),
+        (make_task_from_codes("E E E", error_mask=ErrorMask.TOO_MANY_ERRORS), NoResult, "failed"),
+        (
+            make_task_from_codes("S=a S=b", error_mask=ErrorMask.TOO_MANY_SUCCESSES),
+            NoResult,
+            "failed",
+        ),
+        (make_task_from_codes("G G", error_mask=ErrorMask.CANCELLED), NoResult, "cancelled"),
+        (make_task_from_codes("P G", error_mask=ErrorMask.CANCELLED), NotDone, "cancelling"),
     ],
     ids=["pending", "running", "failed", "no consensus", "cancelled", "cancelling"],
 )
@@ -271,7 +289,7 @@ def test_task_without_a_result_raises_with_its_status(task, error, status):
 
 def test_canonical_result_without_a_majority_is_not_attested():
     with pytest.raises(NoResult, match="requires 2 agreeing results, but the task has 1"):
-        statement_for(a_task_of("SV=a SI=b", canonical=0))
+        statement_for(make_task_from_codes("SV=a SI=b", canonical=0))
 
 
 # -- digests -----------------------------------------------------------------------------
@@ -284,21 +302,21 @@ def blob(data: bytes) -> Content:
 
 def test_digests_are_the_same_for_inline_and_blob_content():
     def spec(make_content: Any) -> Any:
-        return a_spec(
+        return make_spec(
             source=Source(files={"main.c": make_content(b"c"), "x": make_content(b"y")}),
             data=make_content(b"zip"),
-            compile=a_compile_step(stdin=make_content(b"c")),
-            execute=a_step(
+            compile=make_compile_step(stdin=make_content(b"c")),
+            execute=make_step(
                 stdin=make_content(b"in"), env={"inline": "x", "digest": "y", "size": "1"}
             ),
-            comparator=ProgramComparator(execute=a_step(stdin=make_content(b"p"))),
+            comparator=ProgramComparator(execute=make_step(stdin=make_content(b"p"))),
         )
 
     assert spec_digest(spec(inline_content)) == spec_digest(spec(blob))
-    step = a_step_result(stdout=b"")
+    step = make_step_result(stdout=b"")
 
     def result(make_content: Any) -> Any:
-        return a_result(
+        return make_result(
             execute=replace(step, stdout=make_content(b"out")),
             output_files={"a": make_content(b"b")},
         )
@@ -306,7 +324,7 @@ def test_digests_are_the_same_for_inline_and_blob_content():
     assert result_digest(result(inline_content)) == result_digest(result(blob))
 
 
-SPEC = a_spec(data=inline_content(b"zip"), language="c")
+SPEC = make_spec(data=inline_content(b"zip"), language="c")
 
 
 @pytest.mark.parametrize(
@@ -316,10 +334,10 @@ SPEC = a_spec(data=inline_content(b"zip"), language="c")
         {"data": inline_content(b"zap")},
         {"language": "cpp"},
         {"network": True},
-        {"execute": a_step(command="/bin/echo hello")},
-        {"execute": a_step(args=("hello",))},
-        {"execute": a_step(env={"inline": "1"})},
-        {"execute": a_step(limits=replace(a_step().limits, wall=61.0))},
+        {"execute": make_step(command="/bin/echo hello")},
+        {"execute": make_step(args=("hello",))},
+        {"execute": make_step(env={"inline": "1"})},
+        {"execute": make_step(limits=replace(make_step().limits, wall=61.0))},
         {"outputs": ("*",)},
         {"deadline": 5.0},
         {"redundancy": replace(SPEC.redundancy, min_quorum=2)},
@@ -333,7 +351,7 @@ def test_spec_digest_covers_each_field(changes):
 
 def test_spec_digest_does_not_depend_on_secret_values():
     def spec(value: str | Secret) -> Spec:
-        return a_spec(execute=a_step(env={"A": "1", "T": value}))
+        return make_spec(execute=make_step(env={"A": "1", "T": value}))
 
     hush, rush = Secret(secret="hush"), Secret(secret="rush")
     assert spec_digest(spec(hush)) == spec_digest(spec(rush))
@@ -345,8 +363,8 @@ def test_spec_digest_does_not_depend_on_secret_values():
     assert digest_input["execute"].items() >= expected.items()
 
 
-RESULT = a_result(output_files={"a": inline_content(b"b")})
-STEP = a_step_result()
+RESULT = make_result(output_files={"a": inline_content(b"b")})
+STEP = make_step_result()
 
 
 @pytest.mark.parametrize(
@@ -369,7 +387,7 @@ def test_result_digest_covers_what_comparators_see(changes):
 @pytest.mark.parametrize(
     "changes",
     [
-        {"compile": a_step_result(b"warning")},
+        {"compile": make_step_result(b"warning")},
         {"execute": replace(STEP, wall_time=9.0, cpu_time=8.0, peak_memory=7, processes=6)},
         {"execute": replace(STEP, stderr=inline_content(b"at 12:30"))},
         {"dropped_output_files": ("too-large",)},
@@ -395,10 +413,10 @@ class LaterLimits(Limits, frozen=True, kw_only=True):
 
 def test_digests_are_stable_across_versions():
     """Old attestations must stay comparable with those of later versions."""
-    assert spec_digest(a_spec()) == SPEC_DIGEST
+    assert spec_digest(make_spec()) == SPEC_DIGEST
     later = LaterStep(command=("/bin/echo", "hello"), limits=LaterLimits())
-    assert spec_digest(a_spec(execute=later)) == SPEC_DIGEST
-    assert result_digest(a_result()) == RESULT_DIGEST
+    assert spec_digest(make_spec(execute=later)) == SPEC_DIGEST
+    assert result_digest(make_result()) == RESULT_DIGEST
 
 
 SPEC_DIGEST = "2833cbb09a1e0f04d88c73a77f7ba994c544e06fc509fff71c0353a81dd88892"

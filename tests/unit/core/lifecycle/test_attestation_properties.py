@@ -23,14 +23,16 @@ from accord.core.lifecycle.dsse import BadSignature, MalformedEnvelope, sign_env
 from accord.core.lifecycle.validator import validate
 from accord.core.model.policy import Policy
 from accord.judicator.signing import StoreSigner, verify
-from tests.support.builders import NOW, a_task_of
+from tests.support.builders import NOW, make_task_from_codes
 from tests.support.clock import FakeClock
 from tests.support.memory.store import MemoryStore
 
 SIGNER = StoreSigner(MemoryStore(FakeClock()))
 OTHER_SIGNER = StoreSigner(MemoryStore(FakeClock()))
 KEY = SIGNER.public_key
-TASK = validate(a_task_of("S=a S=b S=a", name='"é\u2028\x7f\\', need_validate=True), NOW, Policy())
+TASK = validate(
+    make_task_from_codes("S=a S=b S=a", name='"é\u2028\x7f\\', need_validate=True), NOW, Policy()
+)
 STATEMENT = build_statement(TASK, KEY, NOW + 60)
 ATTESTATION = sign_statement(STATEMENT, SIGNER.sign)
 ENVELOPE = json.loads(ATTESTATION)

@@ -43,12 +43,12 @@ from accord.core.model.parameters import (
 )
 from accord.core.model.result import inline_content
 from accord.core.model.spec import Source
-from tests.support.judicator_helpers import a_step, a_task_request
+from tests.support.judicator_helpers import make_step, make_task_request
 
 BATCH = BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 
-def a_batch(**changes):
+def make_batch(**changes):
     fields: dict[str, Any] = {
         "id": BATCH,
         "user": UserName("alice"),
@@ -65,80 +65,80 @@ def counters(**counts):
     return BatchCounters(counts={Status(k): n for k, n in counts.items()})
 
 
-REDUCE_TASK = a_task_request()
+REDUCE_TASK = make_task_request()
 
 STEPS = [
-    (a_batch(), counters(pending=1, success=2), False, BatchStep.NOTHING, BatchStatus.RUNNING),
-    (a_batch(), counters(success=3), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
-    (a_batch(), counters(), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
-    (a_batch(closed=None), counters(success=3), False, BatchStep.NOTHING, BatchStatus.RECEIVING),
+    (make_batch(), counters(pending=1, success=2), False, BatchStep.NOTHING, BatchStatus.RUNNING),
+    (make_batch(), counters(success=3), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
+    (make_batch(), counters(), False, BatchStep.MARK_DONE, BatchStatus.RUNNING),
+    (make_batch(closed=None), counters(success=3), False, BatchStep.NOTHING, BatchStatus.RECEIVING),
     (
-        a_batch(reduce=REDUCE_TASK),
+        make_batch(reduce=REDUCE_TASK),
         counters(success=3),
         False,
         BatchStep.REDUCE,
         BatchStatus.FINISHING,
     ),
     (
-        a_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
+        make_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.NOTHING,
         BatchStatus.FINISHING,
     ),
     (
-        a_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
+        make_batch(reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         True,
         BatchStep.MARK_DONE,
         BatchStatus.FINISHING,
     ),
-    (a_batch(done=2.0), counters(success=3), False, BatchStep.NOTHING, BatchStatus.DONE),
+    (make_batch(done=2.0), counters(success=3), False, BatchStep.NOTHING, BatchStatus.DONE),
     (
-        a_batch(total=9, cushion=4),
+        make_batch(total=9, cushion=4),
         counters(pending=2, running=1),
         False,
         BatchStep.GENERATE,
         BatchStatus.RUNNING,
     ),
     (
-        a_batch(total=9, cushion=4),
+        make_batch(total=9, cushion=4),
         counters(pending=2, retrying=1),
         False,
         BatchStep.NOTHING,
         BatchStatus.RUNNING,
     ),
-    (a_batch(total=9), counters(success=3), False, BatchStep.GENERATE, BatchStatus.RUNNING),
+    (make_batch(total=9), counters(success=3), False, BatchStep.GENERATE, BatchStatus.RUNNING),
     (
-        a_batch(cancel_requested_at=2.0, total=9),
+        make_batch(cancel_requested_at=2.0, total=9),
         counters(cancelling=1),
         False,
         BatchStep.CANCEL,
         BatchStatus.CANCELLING,
     ),
     (
-        a_batch(cancel_requested_at=2.0, total=9),
+        make_batch(cancel_requested_at=2.0, total=9),
         counters(cancelled=3),
         False,
         BatchStep.MARK_DONE,
         BatchStatus.CANCELLING,
     ),
     (
-        a_batch(cancel_requested_at=2.0, reduce=REDUCE_TASK, reduce_task=TaskId("t")),
+        make_batch(cancel_requested_at=2.0, reduce=REDUCE_TASK, reduce_task=TaskId("t")),
         counters(success=3),
         False,
         BatchStep.CANCEL,
         BatchStatus.CANCELLING,
     ),
     (
-        a_batch(cancel_requested_at=2.0, done=3.0),
+        make_batch(cancel_requested_at=2.0, done=3.0),
         counters(cancelled=3),
         False,
         BatchStep.NOTHING,
         BatchStatus.CANCELLED,
     ),
-    (a_batch(retry_before=2.0), counters(failed=3), False, BatchStep.RETRY, BatchStatus.RUNNING),
-    (a_batch(done=2.0, purging=True), counters(), False, BatchStep.PURGE, BatchStatus.DONE),
+    (make_batch(retry_before=2.0), counters(failed=3), False, BatchStep.RETRY, BatchStatus.RUNNING),
+    (make_batch(done=2.0, purging=True), counters(), False, BatchStep.PURGE, BatchStatus.DONE),
 ]
 
 
@@ -156,10 +156,10 @@ def test_marks_select_every_batch_with_a_due_step(batch, counts, finished, step,
 
 
 def test_batch_waiting_only_for_its_tasks_is_not_selected():
-    assert due_thresholds(a_batch()).open == 0
-    assert due_thresholds(a_batch(closed=None)).open < 0
-    assert due_thresholds(a_batch(done=2.0)).open < 0
-    assert due_thresholds(a_batch(cancel_requested_at=2.0)).open == ALWAYS_DUE
+    assert due_thresholds(make_batch()).open == 0
+    assert due_thresholds(make_batch(closed=None)).open < 0
+    assert due_thresholds(make_batch(done=2.0)).open < 0
+    assert due_thresholds(make_batch(cancel_requested_at=2.0)).open == ALWAYS_DUE
 
 
 @given(st.integers(0, MAX_BATCH_INDEXES - 1), st.integers(0, MAX_ATTEMPTS_PER_INDEX - 1))
@@ -227,14 +227,14 @@ def test_a_placeholder_is_filled_once(text, filled):
 
 
 def test_placeholders_are_filled_in_every_supported_field():
-    step = a_step(
+    step = make_step(
         command=("{n}", "x"), args=("{n}",), env={"K": "{n}"}, stdin=inline_content(b"{n}\xff")
     )
-    template = a_task_request(
+    template = make_task_request(
         name="{n}",
         labels={"l": "{n}"},
         execute=step,
-        compile=a_step(command="make {n}"),
+        compile=make_step(command="make {n}"),
         source=Source(files={"{n}.txt": inline_content(b"{n}")}),
         outputs=("{n}/*",),
     )
@@ -251,7 +251,7 @@ def test_placeholders_are_filled_in_every_supported_field():
 
 
 def test_file_name_collision_after_filling_is_rejected():
-    template = a_task_request(
+    template = make_task_request(
         source=Source(files={"{n}": inline_content(b"a"), "x": inline_content(b"b")})
     )
     with pytest.raises(Invalid):
@@ -288,7 +288,7 @@ def test_a_batch_says_how_its_tasks_failed_most_frequent_first() -> None:
 
 
 def test_filled_template_must_respect_the_task_size_limit() -> None:
-    few_bytes = a_task_request(execute=a_step(args=("{x}" * 200,)))
+    few_bytes = make_task_request(execute=make_step(args=("{x}" * 200,)))
     assert fill_template(few_bytes, {"x": "y" * 600}).spec.execute.args == ("y" * 120_000,)
     with pytest.raises(Invalid, match="128 KiB"):
         fill_template(few_bytes, {"x": "y" * 1000})

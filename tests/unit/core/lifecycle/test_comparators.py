@@ -20,7 +20,7 @@ from accord.core.model.spec import (
     ProgramComparator,
     TokensComparator,
 )
-from tests.support.builders import a_result, a_step, a_step_result
+from tests.support.builders import make_result, make_step, make_step_result
 
 
 def agree_by_default(one: Result, other: Result) -> bool | None:
@@ -28,7 +28,7 @@ def agree_by_default(one: Result, other: Result) -> bool | None:
 
 
 def result(**changes: Any) -> Result:
-    return a_result(execute=a_step_result(**changes))
+    return make_result(execute=make_step_result(**changes))
 
 
 @pytest.mark.parametrize(
@@ -37,9 +37,9 @@ def result(**changes: Any) -> Result:
         result(exit_code=1),
         result(exit_code=None, signal=11),
         result(stdout=b"hello"),
-        a_result(verdict=Verdict.WRONG_ANSWER),
-        a_result(output_files={"out.txt": inline_content(b"1")}),
-        a_result(execute=None),
+        make_result(verdict=Verdict.WRONG_ANSWER),
+        make_result(output_files={"out.txt": inline_content(b"1")}),
+        make_result(execute=None),
     ],
     ids=["exit code", "signal", "stdout", "verdict", "output files", "not executed"],
 )
@@ -53,8 +53,8 @@ def test_results_differ_by_what_the_program_did(other: Result) -> None:
     [
         result(stderr=b"warning"),
         result(wall_time=9.0, cpu_time=9.0, peak_memory=1),
-        a_result(compile=a_step_result(b"gcc 13")),
-        a_result(dropped_output_files=("big",)),
+        make_result(compile=make_step_result(b"gcc 13")),
+        make_result(dropped_output_files=("big",)),
     ],
     ids=["stderr", "usage", "what the compiler printed", "dropped output files"],
 )
@@ -63,11 +63,11 @@ def test_results_agree_whatever_else_differs(other: Result) -> None:
 
 
 def test_output_files_are_compared_by_content_not_order() -> None:
-    one = a_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"2")})
-    two = a_result(output_files={"b": inline_content(b"2"), "a": inline_content(b"1")})
+    one = make_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"2")})
+    two = make_result(output_files={"b": inline_content(b"2"), "a": inline_content(b"1")})
     assert agree_by_default(one, two)
     assert not agree_by_default(
-        one, a_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"3")})
+        one, make_result(output_files={"a": inline_content(b"1"), "b": inline_content(b"3")})
     )
 
 
@@ -81,14 +81,14 @@ ALL_COMPARATORS: list[Comparator] = [
     NumbersComparator(abs=1.0),
     JsonComparator(),
     FilesComparator(paths=("out.txt",)),
-    ProgramComparator(execute=a_step()),
+    ProgramComparator(execute=make_step()),
 ]
 
 
 @pytest.mark.parametrize("comparator", ALL_COMPARATORS, ids=lambda c: type(c).__name__)
 def test_results_that_ended_differently_never_agree(comparator: Comparator) -> None:
     crashed = result(exit_code=None, signal=11)
-    failed = a_result(verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(exit_code=3))
+    failed = make_result(verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(exit_code=3))
     assert replicas_agree(comparator, result(), crashed) is False
     assert replicas_agree(comparator, result(), failed) is False
 
@@ -97,9 +97,9 @@ def test_results_that_ended_differently_never_agree(comparator: Comparator) -> N
 @pytest.mark.parametrize(
     "failed",
     [
-        a_result(verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(b"x", exit_code=3)),
-        a_result(verdict=Verdict.COMPILE_ERROR, execute=None, compile=a_step_result(b"oh")),
-        a_result(verdict=Verdict.TIME_LIMIT, execute=a_step_result(b"x", signal=9)),
+        make_result(verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(b"x", exit_code=3)),
+        make_result(verdict=Verdict.COMPILE_ERROR, execute=None, compile=make_step_result(b"oh")),
+        make_result(verdict=Verdict.TIME_LIMIT, execute=make_step_result(b"x", signal=9)),
     ],
     ids=lambda r: str(r.verdict),
 )
@@ -109,17 +109,17 @@ def test_two_that_fail_alike_agree(comparator: Comparator, failed: Result) -> No
 
 def test_partial_output_before_a_limit_is_ignored() -> None:
     slow, later = (
-        a_result(verdict=Verdict.TIME_LIMIT, execute=a_step_result(out, signal=signal))
+        make_result(verdict=Verdict.TIME_LIMIT, execute=make_step_result(out, signal=signal))
         for out, signal in ((b"1 2", 9), (b"1 2 3", 24))
     )
     assert all(replicas_agree(comparator, slow, later) is True for comparator in ALL_COMPARATORS)
-    in_compiler = a_result(verdict=Verdict.TIME_LIMIT, execute=None, compile=a_step_result())
+    in_compiler = make_result(verdict=Verdict.TIME_LIMIT, execute=None, compile=make_step_result())
     assert replicas_agree(DefaultComparator(), slow, in_compiler) is False
 
 
 def test_output_of_failed_runs_is_compared_exactly_or_ignored() -> None:
     one, other = (
-        a_result(verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(out, exit_code=1))
+        make_result(verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(out, exit_code=1))
         for out in (b"1", b"2")
     )
     assert replicas_agree(DefaultComparator(), one, other) is False
@@ -161,12 +161,14 @@ def test_output_of_failed_runs_is_compared_exactly_or_ignored() -> None:
 def test_standard_output_is_interpreted(
     comparator: Comparator, one: bytes, other: bytes, same: bool
 ) -> None:
-    assert replicas_agree(comparator, a_result(one), a_result(other)) is same
-    assert replicas_agree(comparator, a_result(other), a_result(one)) is same
+    assert replicas_agree(comparator, make_result(one), make_result(other)) is same
+    assert replicas_agree(comparator, make_result(other), make_result(one)) is same
 
 
 def test_output_files_matter_only_to_the_default_and_files_comparators() -> None:
-    one, other = (a_result(output_files={"out.txt": inline_content(data)}) for data in (b"1", b"2"))
+    one, other = (
+        make_result(output_files={"out.txt": inline_content(data)}) for data in (b"1", b"2")
+    )
     for comparator in (
         ExactComparator(),
         LinesComparator(),
@@ -181,22 +183,22 @@ def test_output_files_matter_only_to_the_default_and_files_comparators() -> None
 
 def test_named_files_are_compared_and_nothing_else() -> None:
     kept = {"out.txt": inline_content(b"1")}
-    one = a_result(b"x", output_files=kept)
-    other = a_result(b"y", output_files={**kept, "log": inline_content(b"noise")})
+    one = make_result(b"x", output_files=kept)
+    other = make_result(b"y", output_files={**kept, "log": inline_content(b"noise")})
     assert replicas_agree(FilesComparator(paths=("out.txt",)), one, other) is True
 
 
 def test_results_lacking_a_named_file_agree_only_if_identical() -> None:
     named = FilesComparator(paths=("out.txt", "more.txt"))
-    one = a_result(b"x", output_files={"out.txt": inline_content(b"1")})
+    one = make_result(b"x", output_files={"out.txt": inline_content(b"1")})
     assert replicas_agree(named, one, one) is True
-    assert replicas_agree(named, one, a_result(b"y", output_files=one.output_files)) is False
+    assert replicas_agree(named, one, make_result(b"y", output_files=one.output_files)) is False
 
 
 def test_program_comparator_is_needed_only_if_the_bytes_differ() -> None:
-    program = ProgramComparator(execute=a_step())
-    assert replicas_agree(program, a_result(b"1"), a_result(b"1")) is True
-    assert replicas_agree(program, a_result(b"1"), a_result(b"2")) is None
+    program = ProgramComparator(execute=make_step())
+    assert replicas_agree(program, make_result(b"1"), make_result(b"1")) is True
+    assert replicas_agree(program, make_result(b"1"), make_result(b"2")) is None
 
 
 # -- what core cannot decide ---------------------------------------------------------------
@@ -207,17 +209,17 @@ LARGE = b"1 " * MAX_PARSE_BYTES
 def result_in_blob_store(data: bytes) -> Result:
     """A result whose standard output lies in the blob store."""
     blob = msgspec.structs.replace(inline_content(data), inline=None)
-    return a_result(execute=msgspec.structs.replace(a_step_result(), stdout=blob))
+    return make_result(execute=msgspec.structs.replace(make_step_result(), stdout=blob))
 
 
 @pytest.mark.parametrize("comparator", ALL_COMPARATORS[2:6], ids=lambda c: type(c).__name__)
 @pytest.mark.parametrize(
-    "large", [a_result(LARGE), result_in_blob_store(b"1")], ids=["large", "in blob store"]
+    "large", [make_result(LARGE), result_in_blob_store(b"1")], ids=["large", "in blob store"]
 )
 def test_large_or_offloaded_output_needs_a_comparison_run(
     comparator: Comparator, large: Result
 ) -> None:
-    assert replicas_agree(comparator, large, a_result(b"1 2")) is None
+    assert replicas_agree(comparator, large, make_result(b"1 2")) is None
     assert replicas_agree(comparator, large, large) is True
     assert not unreadable_reason(comparator, large)
 
@@ -225,10 +227,10 @@ def test_large_or_offloaded_output_needs_a_comparison_run(
 @pytest.mark.parametrize(
     ("comparator", "bad"),
     [
-        (JsonComparator(), a_result(b"{")),
-        (JsonComparator(), a_result(b"NaN")),
-        (JsonComparator(), a_result(b"\xff")),
-        (FilesComparator(paths=("a",)), a_result()),
+        (JsonComparator(), make_result(b"{")),
+        (JsonComparator(), make_result(b"NaN")),
+        (JsonComparator(), make_result(b"\xff")),
+        (FilesComparator(paths=("a",)), make_result()),
     ],
 )
 def test_malformed_or_missing_output_is_unreadable(comparator: Comparator, bad: Result) -> None:

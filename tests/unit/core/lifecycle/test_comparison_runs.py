@@ -26,7 +26,14 @@ from accord.core.model.replica import ComparisonResult, ComparisonRun, Compariso
 from accord.core.model.spec import ProgramComparator
 from accord.core.model.task import NEVER, Task
 from accord.core.scheduling.matching import should_avoid_for_comparison
-from tests.support.builders import NOW, a_failure, a_result, a_step, a_task_of, replica_codes
+from tests.support.builders import (
+    NOW,
+    make_failure,
+    make_result,
+    make_step,
+    make_task_from_codes,
+    replica_codes,
+)
 from tests.support.effects import ComparisonReady, Decision, StopRun, decide
 
 POLICY = Policy()
@@ -37,10 +44,10 @@ ON_E9: dict[str, Any] = {"executor": E9, "registration": S1}
 def task_awaiting_comparison(codes: str = "S=a S=b", **changes: Any) -> Task:
     """A task whose results only a comparator program can compare."""
     fields: dict[str, Any] = {
-        "comparator": ProgramComparator(execute=a_step()),
+        "comparator": ProgramComparator(execute=make_step()),
         "target_replicas": 3,
     }
-    task = a_task_of(codes, **fields | {"target_replicas": 2} | changes)
+    task = make_task_from_codes(codes, **fields | {"target_replicas": 2} | changes)
     return apply_events(task, Tick())
 
 
@@ -68,25 +75,28 @@ def refusal(task: Task, event: Event, now: float = NOW) -> str:
     return decision.refused
 
 
-def reported(*groups: tuple[int, ...], number: int = 1, **who: Any) -> ComparisonReported:
-    return ComparisonReported(number=number, **ON_E9 | who, end=ComparisonResult(groups=groups))
+def reported(*groups: tuple[int, ...], number: int = 1, **sender: Any) -> ComparisonReported:
+    return ComparisonReported(number=number, **ON_E9 | sender, end=ComparisonResult(groups=groups))
 
 
 def failed(number: int = 1) -> ComparisonReported:
-    return ComparisonReported(number=number, **ON_E9, end=a_failure())
+    return ComparisonReported(number=number, **ON_E9, end=make_failure())
 
 
 def test_task_awaiting_comparison_is_validating_and_wakes_polls() -> None:
     decision = decide(
-        a_task_of("S=a S=b", comparator=ProgramComparator(execute=a_step())), Tick(), NOW, POLICY
+        make_task_from_codes("S=a S=b", comparator=ProgramComparator(execute=make_step())),
+        Tick(),
+        NOW,
+        POLICY,
     )
     assert status_of(decision.task) is Status.VALIDATING
     assert ComparisonReady(task=decision.task.id) in decision.effects
 
 
 def test_result_that_completes_the_quorum_requests_a_comparison_at_once() -> None:
-    task = a_task_of("S=a P", comparator=ProgramComparator(execute=a_step()))
-    last = Reported(number=1, executor=ExecutorName("e1"), registration=S1, end=a_result(b"b"))
+    task = make_task_from_codes("S=a P", comparator=ProgramComparator(execute=make_step()))
+    last = Reported(number=1, executor=ExecutorName("e1"), registration=S1, end=make_result(b"b"))
     assert run_of(apply_events(task, last)).candidates == (0, 1)
 
 
@@ -249,7 +259,7 @@ def test_comparison_result_is_combined_with_byte_equality() -> None:
     task = apply_events(
         task_awaiting_comparison("S=a S=b P", target_replicas=3), ComparisonClaimed(**ON_E9)
     )
-    third = Reported(number=2, executor=ExecutorName("e2"), registration=S1, end=a_result(b"a"))
+    third = Reported(number=2, executor=ExecutorName("e2"), registration=S1, end=make_result(b"a"))
     task = apply_events(task, third)
     assert run_of(task).state is ComparisonState.IN_PROGRESS
     assert replica_codes(apply_events(task, reported((0,), (1,)))) == "SV SI SV"
@@ -259,7 +269,7 @@ def test_result_not_covered_by_a_comparison_triggers_another_run() -> None:
     task = apply_events(
         task_awaiting_comparison("S=a S=b P", target_replicas=3), ComparisonClaimed(**ON_E9)
     )
-    third = Reported(number=2, executor=ExecutorName("e2"), registration=S1, end=a_result(b"c"))
+    third = Reported(number=2, executor=ExecutorName("e2"), registration=S1, end=make_result(b"c"))
     task = apply_events(task, third, reported((0,), (1,)))
     run = run_of(task)
     assert (run.state, run.candidates, run.number) == (ComparisonState.UNSENT, (0, 1, 2), 1)

@@ -26,24 +26,24 @@ from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
 from accord.core.scheduling.matching import requirement_class
 from tests.support.builders import (
     NOW,
-    a_compile_step,
-    a_finished_replica,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_spec,
-    a_step,
-    a_step_result,
-    a_task,
-    a_task_of,
-    an_executor,
+    make_compile_step,
+    make_executor,
+    make_finished_replica,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_spec,
+    make_step,
+    make_step_result,
+    make_task,
+    make_task_from_codes,
 )
 
 
 def explanation(task: Task, **snapshot: Any) -> str:
     fields: dict[str, Any] = {
         "now": NOW,
-        "executors": (an_executor("e1"), an_executor("e2")),
+        "executors": (make_executor("e1"), make_executor("e2")),
         "min_isolation": "bwrap+poll",
     }
     return explain(task, ClusterSnapshot(**fields | snapshot))
@@ -53,8 +53,8 @@ def explanation(task: Task, **snapshot: Any) -> str:
 
 
 def test_pending_task_reports_matching_executors_and_queue_position() -> None:
-    executors = (an_executor("e1"), an_executor("e2", languages={"go": "1.22"}))
-    task = a_task(spec=a_spec(language="cpp"))
+    executors = (make_executor("e1"), make_executor("e2", languages={"go": "1.22"}))
+    task = make_task(spec=make_spec(language="cpp"))
     assert explanation(task, executors=executors, queue_position=3) == (
         "Waiting for an executor. 1 of 2 online executors can run it."
         " 3 tasks are before it in the queue."
@@ -63,7 +63,7 @@ def test_pending_task_reports_matching_executors_and_queue_position() -> None:
 
 
 def test_task_waiting_for_a_pool_does_not_ask_to_start_an_executor() -> None:
-    task = a_task(spec=a_spec(language="cpp"))
+    task = make_task(spec=make_spec(language="cpp"))
     forecasts = {requirement_class(task): "Pool lab starts an executor for it."}
     assert explanation(task, executors=(), forecasts=forecasts) == (
         "Waiting for an executor. Pool lab starts an executor for it."
@@ -74,17 +74,17 @@ def test_task_waiting_for_a_pool_does_not_ask_to_start_an_executor() -> None:
 
 def test_pending_task_lists_executors_blocked_for_its_class() -> None:
     standings = [Standing(task_class="cpp", note="n"), Standing(task_class="any", note="other")]
-    executors = [an_executor(f"e{n}", standings=tuple(standings)) for n in range(5)]
-    task = a_task(spec=a_spec(language="cpp"))
-    text = explanation(task, executors=(*executors, an_executor("e9")))
+    executors = [make_executor(f"e{n}", standings=tuple(standings)) for n in range(5)]
+    task = make_task(spec=make_spec(language="cpp"))
+    text = explanation(task, executors=(*executors, make_executor("e9")))
     assert text.endswith(" These executors do not get it now: e0 (n), e1 (n), e2 (n), and 2 more.")
     assert "do not get it" not in explanation(
-        a_task(spec=a_spec(language="c")), executors=tuple(executors)
+        make_task(spec=make_spec(language="c")), executors=tuple(executors)
     )
 
 
 def test_missing_language_is_named_with_the_available_ones() -> None:
-    text = explanation(a_task(spec=a_spec(language="go")), now=NOW + 600)
+    text = explanation(make_task(spec=make_spec(language="go")), now=NOW + 600)
     assert text == (
         "Waiting for an executor. No executor has language go. Available: c, cpp, python."
         " If no such executor comes, the task fails as unsendable in 50 min."
@@ -111,36 +111,39 @@ def test_missing_language_is_named_with_the_available_ones() -> None:
     ],
 )
 def test_unmet_requirement_is_named(spec: dict[str, Any], words: str) -> None:
-    weak = (an_executor(isolation=Isolation(level="bwrap+poll")),)
-    assert words in explanation(a_task(spec=a_spec(**spec)), executors=weak)
+    weak = (make_executor(isolation=Isolation(level="bwrap+poll")),)
+    assert words in explanation(make_task(spec=make_spec(**spec)), executors=weak)
 
 
 def test_different_unmet_requirements_are_listed_per_executor() -> None:
-    executors = (an_executor("e1", tags=("gpu",)), an_executor("e2", languages={"go": "1.22"}))
-    task = a_task(spec=a_spec(language="go", requires=Requirements(tags=("gpu",))))
+    executors = (make_executor("e1", tags=("gpu",)), make_executor("e2", languages={"go": "1.22"}))
+    task = make_task(spec=make_spec(language="go", requires=Requirements(tags=("gpu",))))
     assert "e1 lacks language go; e2 lacks tag gpu" in explanation(task, executors=executors)
 
 
 def test_a_cluster_without_executors_says_so() -> None:
-    assert "There is no executor. Start one." in explanation(a_task(), executors=())
+    assert "There is no executor. Start one." in explanation(make_task(), executors=())
 
 
 def test_executors_that_match_but_take_no_work_are_named_with_their_state() -> None:
     executors = (
-        an_executor("e1", state=ExecutorState.DRAINING),
-        an_executor("e2", state=ExecutorState.LOST),
+        make_executor("e1", state=ExecutorState.DRAINING),
+        make_executor("e2", state=ExecutorState.LOST),
     )
-    assert "e1 is draining, e2 is lost" in explanation(a_task(), executors=executors)
+    assert "e1 is draining, e2 is lost" in explanation(make_task(), executors=executors)
 
 
 def test_a_task_that_is_about_to_fail_as_unsendable_says_so() -> None:
-    task = a_task(spec=a_spec(language="go"))
+    task = make_task(spec=make_spec(language="go"))
     assert "about to fail as unsendable" in explanation(task, now=NOW + 4000)
 
 
 def test_task_in_backoff_reports_the_failure_and_the_next_attempt() -> None:
-    task = a_task(
-        replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1, not_before=NOW + 4))
+    task = make_task(
+        replicas=(
+            make_finished_replica(0, Outcome.CLIENT_ERROR),
+            make_replica(1, not_before=NOW + 4),
+        )
     )
     assert explanation(task) == (
         "Attempt 1 failed on e1: The disk is full. At most 9 more attempts will follow."
@@ -149,17 +152,17 @@ def test_task_in_backoff_reports_the_failure_and_the_next_attempt() -> None:
 
 
 def test_retrying_task_reports_deprioritized_executors() -> None:
-    task = a_task(replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1)))
+    task = make_task(replicas=(make_finished_replica(0, Outcome.CLIENT_ERROR), make_replica(1)))
     assert "2 of 2 online executors can run it" in explanation(task)
     assert "Other executors come first, because it failed on e1." in explanation(task)
-    assert "Other executors" not in explanation(task, executors=(an_executor("e1"),))
+    assert "Other executors" not in explanation(task, executors=(make_executor("e1"),))
 
 
 # -- running -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("phase", "doing"),
+    ("phase", "activity"),
     [
         (None, "Starting"),
         (Phase.FETCHING, "Fetching its files"),
@@ -169,24 +172,24 @@ def test_retrying_task_reports_deprioritized_executors() -> None:
     ],
 )
 def test_running_task_reports_executor_elapsed_time_and_deadline(
-    phase: Phase | None, doing: str
+    phase: Phase | None, activity: str
 ) -> None:
     phases = {0: phase} if phase else {}
-    assert explanation(a_task(replicas=(a_sent_replica(),)), now=NOW + 3, phases=phases) == (
-        f"{doing} on e1, sent 3 s ago. If it does not end within 1.6 min, it is tried again."
+    assert explanation(make_task(replicas=(make_sent_replica(),)), now=NOW + 3, phases=phases) == (
+        f"{activity} on e1, sent 3 s ago. If it does not end within 1.6 min, it is tried again."
     )
 
 
 def test_retried_task_reports_the_earlier_failure() -> None:
     text = explanation(
-        a_task(replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_sent_replica(1)))
+        make_task(replicas=(make_finished_replica(0, Outcome.CLIENT_ERROR), make_sent_replica(1)))
     )
     assert "Attempt 1 failed on e1: The disk is full." in text
 
 
 def test_results_that_are_compared_are_counted() -> None:
-    task = a_task(
-        replicas=(a_finished_replica(0), a_finished_replica(1)),
+    task = make_task(
+        replicas=(make_finished_replica(0), make_finished_replica(1)),
         need_validate=True,
         min_quorum=2,
         target_replicas=2,
@@ -197,8 +200,8 @@ def test_results_that_are_compared_are_counted() -> None:
 def comparison_explanation(**run: Any) -> str:
     comparison = ComparisonRun(candidates=(0, 1), **run)
     return explanation(
-        a_task(
-            replicas=(a_finished_replica(0), a_finished_replica(1)),
+        make_task(
+            replicas=(make_finished_replica(0), make_finished_replica(1)),
             need_validate=True,
             min_quorum=2,
             comparison=comparison,
@@ -221,40 +224,40 @@ def test_state_of_the_comparison_run_is_reported() -> None:
 
 
 def test_received_results_are_reported_while_waiting_for_more() -> None:
-    one = explanation(a_task_of("S=a U"))
+    one = explanation(make_task_from_codes("S=a U"))
     assert one.startswith("1 of 2 results has arrived. Waiting for an executor.")
-    two = explanation(a_task_of("SC=a SC=b U", target_replicas=3))
+    two = explanation(make_task_from_codes("SC=a SC=b U", target_replicas=3))
     assert two.startswith(
         "2 of 3 results have arrived, but too few agree. Waiting for an executor."
     )
 
 
 def test_another_executor_is_suggested_if_all_have_run_the_task() -> None:
-    task = a_task_of("S=a U")
-    alone = explanation(task, executors=(an_executor("e0"),))
+    task = make_task_from_codes("S=a U")
+    alone = explanation(task, executors=(make_executor("e0"),))
     assert (
         "All executors that can run it have run it already (e0). The next result must come from"
         " another executor. Start another executor, or submit it with redundancy.distinct none."
         " If no such executor comes, the task fails as unsendable in"
     ) in alone
     assert "is the next in the queue" in explanation(
-        task, executors=(an_executor("e0"), an_executor("e5"))
+        task, executors=(make_executor("e0"), make_executor("e5"))
     )
 
 
 def test_unsent_replica_is_reported_beside_a_running_one() -> None:
-    text = explanation(a_task_of("P U"), executors=(an_executor("e0"),))
+    text = explanation(make_task_from_codes("P U"), executors=(make_executor("e0"),))
     assert "Starting on e0" in text
     assert "1 more replica waits for an executor. All executors that can run it have run it" in text
 
 
 def test_finished_task_reports_how_many_results_agree() -> None:
-    ended = a_task_of("SV=a SV=a SI=b", canonical=0, target_replicas=3, done_time=NOW)
+    ended = make_task_from_codes("SV=a SV=a SI=b", canonical=0, target_replicas=3, done_time=NOW)
     assert explanation(ended).endswith(" 2 of 3 results agree.")
 
 
 def test_cancelling_task_names_the_executor_it_waits_for() -> None:
-    task = a_task(replicas=(a_sent_replica(),), error_mask=int(ErrorMask.CANCELLED))
+    task = make_task(replicas=(make_sent_replica(),), error_mask=int(ErrorMask.CANCELLED))
     assert explanation(task).startswith("Cancelling: e1 is stopping the program.")
 
 
@@ -262,13 +265,13 @@ def test_cancelling_task_names_the_executor_it_waits_for() -> None:
 
 
 def finished_task(**result: Any) -> Task:
-    spec = a_spec(
-        compile=a_compile_step(),
-        execute=a_step(limits=Limits(wall=10.0, memory=256 << 20)),
+    spec = make_spec(
+        compile=make_compile_step(),
+        execute=make_step(limits=Limits(wall=10.0, memory=256 << 20)),
     )
-    return a_task(
+    return make_task(
         spec=spec,
-        replicas=(a_finished_replica(0, result=a_result(**result), validity=Validity.VALID),),
+        replicas=(make_finished_replica(0, result=make_result(**result), validity=Validity.VALID),),
         canonical=0,
         done_time=NOW,
         assimilate_state=Stage.DONE,
@@ -280,38 +283,41 @@ def finished_task(**result: Any) -> Task:
     [
         ({}, "The program ended with exit code 0 on e1 after 500 ms."),
         (
-            {"verdict": Verdict.RUNTIME_ERROR, "execute": a_step_result(exit_code=3)},
+            {"verdict": Verdict.RUNTIME_ERROR, "execute": make_step_result(exit_code=3)},
             "The program ended with exit code 3 on e1 after 500 ms (runtime error)."
             " See stderr for details.",
         ),
         (
-            {"verdict": Verdict.RUNTIME_ERROR, "execute": a_step_result(exit_code=None, signal=11)},
+            {
+                "verdict": Verdict.RUNTIME_ERROR,
+                "execute": make_step_result(exit_code=None, signal=11),
+            },
             "The program was killed by signal 11 (SIGSEGV) on e1 after 500 ms (runtime error)."
             " See stderr for details.",
         ),
         (
-            {"verdict": Verdict.MEMORY_LIMIT, "execute": a_step_result(limit="memory")},
+            {"verdict": Verdict.MEMORY_LIMIT, "execute": make_step_result(limit="memory")},
             "The program was stopped at its memory limit (256 MiB) on e1 after 500 ms"
             " (memory limit). Make it use less, or submit it again with a larger limits.memory.",
         ),
         (
             {
                 "verdict": Verdict.COMPILE_ERROR,
-                "compile": a_step_result(exit_code=1),
+                "compile": make_step_result(exit_code=1),
                 "execute": None,
             },
             "The compile step ended with exit code 1 on e1 after 500 ms (compile error)."
             " See compile_stderr for details.",
         ),
         (
-            {"compile": a_step_result(cached=True)},
+            {"compile": make_step_result(cached=True)},
             "The program ended with exit code 0 on e1 after 500 ms."
             " The compiled program came from the cache.",
         ),
         (
             {
                 "verdict": Verdict.TIME_LIMIT,
-                "compile": a_step_result(limit="wall"),
+                "compile": make_step_result(limit="wall"),
                 "execute": None,
             },
             "The compile step was stopped at its wall limit (1 min) on e1 after 500 ms"
@@ -325,12 +331,12 @@ def test_finished_program_reports_its_exit_and_advice(result: dict[str, Any], te
 
 def test_exception_and_attempt_count_are_reported() -> None:
     raised = ExceptionInfo(type="ValueError", message="no\nway.", classes=("ValueError",))
-    step = a_step_result(exit_code=1, exception=raised)
+    step = make_step_result(exit_code=1, exception=raised)
     task = finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step)
     assert explanation(task).endswith(
         r" It raised ValueError: no\nway. See stderr for the traceback."
     )
-    before = a_finished_replica(1, outcome=Outcome.RETRIED, result=task.replicas[0].result)
+    before = make_finished_replica(1, outcome=Outcome.RETRIED, result=task.replicas[0].result)
     again = msgspec.structs.replace(task, replicas=(*task.replicas, before))
     assert explanation(again).endswith(" It took 2 attempts.")
 
@@ -343,15 +349,15 @@ def test_feedback_is_reported_as_a_sentence(message: str) -> None:
 
 
 def test_network_error_explains_that_the_network_is_off() -> None:
-    step = a_step_result(exit_code=1, stderr=b"curl: (6) Could not resolve host: x.org")
+    step = make_step_result(exit_code=1, stderr=b"curl: (6) Could not resolve host: x.org")
     text = explanation(finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step))
     assert "the network is off for this task" in text
     task = finished_task(verdict=Verdict.RUNTIME_ERROR, execute=step)
-    assert "network" not in explanation(msgspec.structs.replace(task, spec=a_spec(network=True)))
+    assert "network" not in explanation(msgspec.structs.replace(task, spec=make_spec(network=True)))
 
 
 @pytest.mark.parametrize(
-    ("mask", "why", "what_to_do"),
+    ("mask", "reason", "what_to_do"),
     [
         (
             ErrorMask.TOO_MANY_ERRORS,
@@ -370,23 +376,28 @@ def test_network_error_explains_that_the_network_is_off() -> None:
         (ErrorMask.BAD_INPUT, "has an error", "Correct the task"),
     ],
 )
-def test_failed_task_reports_reason_and_advice(mask: ErrorMask, why: str, what_to_do: str) -> None:
-    faults = (a_finished_replica(0, Outcome.CLIENT_ERROR), a_finished_replica(1, Outcome.NO_REPLY))
-    task = a_task(
-        spec=a_spec(deadline=50.0),
-        replicas=(*faults, a_finished_replica(2, Outcome.CLIENT_ERROR, message="Bad zip.")),
+def test_failed_task_reports_reason_and_advice(
+    mask: ErrorMask, reason: str, what_to_do: str
+) -> None:
+    faults = (
+        make_finished_replica(0, Outcome.CLIENT_ERROR),
+        make_finished_replica(1, Outcome.NO_REPLY),
+    )
+    task = make_task(
+        spec=make_spec(deadline=50.0),
+        replicas=(*faults, make_finished_replica(2, Outcome.CLIENT_ERROR, message="Bad zip.")),
         error_mask=int(mask),
         done_time=NOW,
     )
     text = explanation(task)
-    assert why in text
+    assert reason in text
     assert "Attempt 3 failed on e1: Bad zip." in text
     assert what_to_do in text
 
 
 def test_cancelled_task_reports_how_long_cancellation_took() -> None:
-    task = a_task(
-        replicas=(a_finished_replica(0, Outcome.ABORTED),),
+    task = make_task(
+        replicas=(make_finished_replica(0, Outcome.ABORTED),),
         error_mask=int(ErrorMask.CANCELLED),
         cancel_requested_at=NOW,
         done_time=NOW + 0.25,
@@ -411,7 +422,10 @@ def test_checked_output_reports_its_verdict(verdict: Verdict) -> None:
 
 
 def test_unknown_executor_does_not_break_the_explanation() -> None:
-    task = a_task(
-        replicas=(a_finished_replica(0, Outcome.NO_REPLY, executor=ExecutorName("x")), a_replica(1))
+    task = make_task(
+        replicas=(
+            make_finished_replica(0, Outcome.NO_REPLY, executor=ExecutorName("x")),
+            make_replica(1),
+        )
     )
     assert "Attempt 1 failed on x: no reply." in explanation(task)

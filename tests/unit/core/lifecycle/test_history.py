@@ -8,26 +8,26 @@ from accord.core.lifecycle.history import TimeBreakdown, time_breakdown, timelin
 from accord.core.model.replica import Outcome, Validity
 from tests.support.builders import (
     NOW,
-    a_finished_replica,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_step_result,
-    a_task,
+    make_finished_replica,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_step_result,
+    make_task,
 )
 
 
 def test_history_lists_time_executor_event_and_reason_for_each_replica():
-    lost = a_finished_replica(
+    lost = make_finished_replica(
         0, Outcome.NO_REPLY, sent_time=NOW + 1, over_time=NOW + 20, received_time=NOW + 30
     )
-    failed = a_finished_replica(
+    failed = make_finished_replica(
         1, Outcome.CLIENT_ERROR, executor="e2", sent_time=NOW + 21, over_time=NOW + 22
     )
-    good = a_finished_replica(
+    good = make_finished_replica(
         2, executor="e3", ready_time=NOW + 23, sent_time=NOW + 24, over_time=NOW + 25
     )
-    task = a_task(add_time=NOW, replicas=(lost, failed, good), canonical=2)
+    task = make_task(add_time=NOW, replicas=(lost, failed, good), canonical=2)
     events = [(e.time - NOW, e.replica, e.executor, e.event) for e in timeline(task)]
     assert events == [
         (0, 0, "e1", "ready"),
@@ -51,33 +51,35 @@ def test_history_lists_time_executor_event_and_reason_for_each_replica():
 
 @pytest.mark.parametrize("outcome", Outcome)
 def test_every_outcome_has_its_reason(outcome):
-    replica = a_finished_replica(0, outcome, message="")
-    last = timeline(a_task(replicas=(replica,)))[-1]
+    replica = make_finished_replica(0, outcome, message="")
+    last = timeline(make_task(replicas=(replica,)))[-1]
     assert last.event == outcome
     assert last.description
 
 
 def test_each_validity_has_a_distinct_reason():
     reasons = {
-        timeline(a_task(replicas=(a_finished_replica(0, validity=validity),)))[-1].description
+        timeline(make_task(replicas=(make_finished_replica(0, validity=validity),)))[-1].description
         for validity in Validity
     }
     assert len(reasons) == len(Validity)
 
 
 def test_history_includes_a_future_backoff():
-    held = a_replica(1, not_before=NOW + 60)
-    events = timeline(a_task(replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), held)))
+    held = make_replica(1, not_before=NOW + 60)
+    events = timeline(make_task(replicas=(make_finished_replica(0, Outcome.CLIENT_ERROR), held)))
     assert (events[-1].event, events[-1].time) == ("held", NOW + 60)
 
 
 def test_time_breakdown_of_a_finished_task_adds_up():
-    failed = a_finished_replica(0, Outcome.CLIENT_ERROR, sent_time=NOW + 2, over_time=NOW + 3)
-    result = a_result(
-        fetch_time=0.5, compile=a_step_result(wall_time=4.0), execute=a_step_result(wall_time=1.0)
+    failed = make_finished_replica(0, Outcome.CLIENT_ERROR, sent_time=NOW + 2, over_time=NOW + 3)
+    result = make_result(
+        fetch_time=0.5,
+        compile=make_step_result(wall_time=4.0),
+        execute=make_step_result(wall_time=1.0),
     )
-    good = a_finished_replica(1, sent_time=NOW + 5, over_time=NOW + 12, result=result)
-    task = a_task(add_time=NOW, done_time=NOW + 13, replicas=(failed, good), canonical=1)
+    good = make_finished_replica(1, sent_time=NOW + 5, over_time=NOW + 12, result=result)
+    task = make_task(add_time=NOW, done_time=NOW + 13, replicas=(failed, good), canonical=1)
     assert time_breakdown(task) == TimeBreakdown(
         pending=2,
         earlier_attempts=3,
@@ -90,12 +92,16 @@ def test_time_breakdown_of_a_finished_task_adds_up():
 
 
 def test_cached_compile_takes_no_time():
-    result = a_result(compile=a_step_result(wall_time=4.0, cached=True))
-    task = a_task(replicas=(a_finished_replica(0, result=result),), canonical=0, done_time=NOW + 1)
+    result = make_result(compile=make_step_result(wall_time=4.0, cached=True))
+    task = make_task(
+        replicas=(make_finished_replica(0, result=result),), canonical=0, done_time=NOW + 1
+    )
     assert time_breakdown(task).compiling == 0
 
 
 def test_time_breakdown_of_an_unfinished_task_is_partial():
-    assert time_breakdown(a_task(replicas=(a_replica(),))) == TimeBreakdown()
-    running = time_breakdown(a_task(add_time=NOW - 1, replicas=(a_sent_replica(sent_time=NOW),)))
+    assert time_breakdown(make_task(replicas=(make_replica(),))) == TimeBreakdown()
+    running = time_breakdown(
+        make_task(add_time=NOW - 1, replicas=(make_sent_replica(sent_time=NOW),))
+    )
     assert running == TimeBreakdown(pending=1, earlier_attempts=0)

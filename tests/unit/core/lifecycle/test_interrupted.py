@@ -16,31 +16,31 @@ from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Stage
 from accord.core.model.spec import ProgramComparator, Spec
-from tests.support.builders import a_spec, a_step
+from tests.support.builders import make_spec, make_step
 from tests.unit.core.lifecycle.cluster import AFTER, BEFORE, Cluster, Host
 
 Scenario = Callable[[Cluster], None]
 
 
 def one_success(cluster: Cluster) -> None:
-    cluster.submit(a_spec())
+    cluster.submit(make_spec())
 
 
-def a_fault_first(cluster: Cluster) -> None:
-    task_id = cluster.submit(a_spec())
+def fault_first(cluster: Cluster) -> None:
+    task_id = cluster.submit(make_spec())
     run_replica(cluster, 0, task_id, "internal_fail")
     cluster.now += 1.5
 
 
-def an_executor_vanishes(cluster: Cluster) -> None:
-    task_id = cluster.submit(a_spec())
+def executor_vanishes(cluster: Cluster) -> None:
+    task_id = cluster.submit(make_spec())
     cluster.claim(cluster.hosts[0], task_id)
     cluster.vanish(cluster.hosts[0])
     cluster.expire(cluster.hosts[0])
 
 
-def a_result_comes_late(cluster: Cluster) -> None:
-    task_id = cluster.submit(a_spec(delay_bound=10.0))
+def result_comes_late(cluster: Cluster) -> None:
+    task_id = cluster.submit(make_spec(delay_bound=10.0))
     cluster.claim(cluster.hosts[0], task_id)
     cluster.now += 11
     cluster.sweep()
@@ -51,12 +51,12 @@ def a_result_comes_late(cluster: Cluster) -> None:
 
 
 def bad_input(cluster: Cluster) -> None:
-    task_id = cluster.submit(a_spec())
+    task_id = cluster.submit(make_spec())
     run_replica(cluster, 0, task_id, "bad_input")
 
 
 def two_that_agree(cluster: Cluster) -> None:
-    cluster.submit(a_spec(min_quorum=2, target_replicas=2))
+    cluster.submit(make_spec(min_quorum=2, target_replicas=2))
 
 
 def two_that_differ_and_a_third(cluster: Cluster) -> None:
@@ -71,7 +71,7 @@ def none_that_agree(cluster: Cluster) -> None:
         run_replica(cluster, host, task_id, "result", stdout)
 
 
-def a_straggler_after_the_end(cluster: Cluster) -> None:
+def straggler_after_the_end(cluster: Cluster) -> None:
     """Its result is on its way when the others agree."""
     task_id = cluster.submit(quorum_of_two(target_replicas=3))
     late = cluster.hosts[2]
@@ -90,7 +90,7 @@ def settled_by_a_comparison_run(cluster: Cluster) -> None:
     run_comparison(cluster, 2, task_id, "answer")
 
 
-def a_comparison_run_fails_once(cluster: Cluster) -> None:
+def comparison_run_fails_once(cluster: Cluster) -> None:
     task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
         run_replica(cluster, host, task_id, "result", stdout)
@@ -98,7 +98,7 @@ def a_comparison_run_fails_once(cluster: Cluster) -> None:
     cluster.now += 10
 
 
-def a_comparison_run_is_lost(cluster: Cluster) -> None:
+def comparison_run_is_lost(cluster: Cluster) -> None:
     task_id = cluster.submit(quorum_of_two(comparator=PROGRAM_COMPARATOR))
     for host, stdout in enumerate((b"b", b"c")):
         run_replica(cluster, host, task_id, "result", stdout)
@@ -131,11 +131,11 @@ def homogeneous_redundancy(cluster: Cluster) -> None:
     run_replica(cluster, 0, task_id, "result")
 
 
-PROGRAM_COMPARATOR = ProgramComparator(execute=a_step())
+PROGRAM_COMPARATOR = ProgramComparator(execute=make_step())
 
 
 def quorum_of_two(**policy: Any) -> Spec:
-    return a_spec(**{"min_quorum": 2, "target_replicas": 2, **policy})
+    return make_spec(**{"min_quorum": 2, "target_replicas": 2, **policy})
 
 
 def claim_with_retries(cluster: Cluster, host: Host, task_id: TaskId) -> None:
@@ -148,31 +148,31 @@ def claim_with_retries(cluster: Cluster, host: Host, task_id: TaskId) -> None:
 
 
 def run_replica(
-    cluster: Cluster, host: int, task_id: TaskId, how: str, stdout: bytes = b"a"
+    cluster: Cluster, host: int, task_id: TaskId, ending: str, stdout: bytes = b"a"
 ) -> None:
     """Run one replica on a host, repeating each step until it is acknowledged."""
     chosen = cluster.hosts[host]
     claim_with_retries(cluster, chosen, task_id)
     for key in list(chosen.runs):
-        cluster.end(chosen, key, how, stdout)
+        cluster.end(chosen, key, ending, stdout)
     while chosen.spool:
         cluster.deliver(chosen, chosen.spool[0])
 
 
-def run_comparison(cluster: Cluster, host: int, task_id: TaskId, how: str) -> None:
+def run_comparison(cluster: Cluster, host: int, task_id: TaskId, ending: str) -> None:
     chosen = cluster.hosts[host]
     for _ in range(4):
         if task_id not in chosen.comparisons:
             cluster.claim_comparison(chosen, task_id)
             cluster.poll(chosen)
     if task_id in chosen.comparisons:
-        cluster.end_comparison(chosen, task_id, how)
+        cluster.end_comparison(chosen, task_id, ending)
     while chosen.spool:
         cluster.deliver(chosen, chosen.spool[0])
 
 
 def cancelled_while_it_runs(cluster: Cluster) -> None:
-    task_id = cluster.submit(a_spec())
+    task_id = cluster.submit(make_spec())
     cluster.claim(cluster.hosts[0], task_id)
     for _ in range(3):  # a user who gets no response repeats it
         cluster.step(task_id, CancelRequested())
@@ -180,18 +180,18 @@ def cancelled_while_it_runs(cluster: Cluster) -> None:
 
 EXPECTED_STATUS: dict[Scenario, Status] = {
     one_success: Status.SUCCESS,
-    a_fault_first: Status.SUCCESS,
-    an_executor_vanishes: Status.SUCCESS,
-    a_result_comes_late: Status.SUCCESS,
+    fault_first: Status.SUCCESS,
+    executor_vanishes: Status.SUCCESS,
+    result_comes_late: Status.SUCCESS,
     bad_input: Status.FAILED,
     cancelled_while_it_runs: Status.CANCELLED,
     two_that_agree: Status.SUCCESS,
     two_that_differ_and_a_third: Status.SUCCESS,
     none_that_agree: Status.FAILED,
-    a_straggler_after_the_end: Status.SUCCESS,
+    straggler_after_the_end: Status.SUCCESS,
     settled_by_a_comparison_run: Status.SUCCESS,
-    a_comparison_run_fails_once: Status.SUCCESS,
-    a_comparison_run_is_lost: Status.SUCCESS,
+    comparison_run_fails_once: Status.SUCCESS,
+    comparison_run_is_lost: Status.SUCCESS,
     cancelled_during_comparison: Status.CANCELLED,
     adaptive_on_a_trusted_executor: Status.SUCCESS,
     adaptive_on_an_untrusted_executor: Status.SUCCESS,

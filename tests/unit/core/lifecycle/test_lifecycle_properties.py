@@ -29,13 +29,16 @@ WALKS, WALK_STEPS = 800, 120
 COVERAGE: Counter[str] = Counter()
 
 policies = st.sampled_from(POLICIES)
-happenings = st.one_of(
+events = st.one_of(
     [
         st.sampled_from(
-            [(what, dict(zip(of, args, strict=True))) for args in product(*of.values())]
+            [
+                (action, dict(zip(strategy, args, strict=True)))
+                for args in product(*strategy.values())
+            ]
         )
-        for often, what, of in ACTIONS
-        for _ in range(often)
+        for weight, action, strategy in ACTIONS
+        for _ in range(weight)
     ]
 )
 
@@ -57,7 +60,7 @@ class Machine(RuleBasedStateMachine):
     def submit_first_task(self, policy: dict[str, Any]) -> None:
         self.injector.submit(policy)
 
-    @rule(happening=happenings)
+    @rule(happening=events)
     def apply_action(self, happening: tuple[str, dict[str, Any]]) -> None:
         self.injector.apply(*happening)
 

@@ -19,13 +19,13 @@ from accord.core.model.spec import NumbersComparator
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from tests.support.builders import (
     NOW,
-    a_coded_replica,
-    a_failure,
-    a_new_task,
-    a_result,
-    a_spec,
-    a_task_id,
-    a_task_of,
+    make_coded_replica,
+    make_failure,
+    make_new_task,
+    make_result,
+    make_spec,
+    make_task_from_codes,
+    make_task_id,
     replica_codes,
 )
 from tests.support.effects import StopRun, WorkReady, decide
@@ -47,12 +47,12 @@ def apply_events(task: Task, *events: Event) -> Task:
 
 
 def quorum_task(codes: str, **changes: Any) -> Task:
-    return a_task_of(codes, **{"transition_time": NOW, **changes})
+    return make_task_from_codes(codes, **{"transition_time": NOW, **changes})
 
 
 def report_by(number: int, executor: str, end: Any = None) -> Reported:
-    who: dict[str, Any] = {"executor": ExecutorName(executor), "registration": S1}
-    return Reported(number=number, **who, end=end or a_result(b"a"))
+    sender: dict[str, Any] = {"executor": ExecutorName(executor), "registration": S1}
+    return Reported(number=number, **sender, end=end or make_result(b"a"))
 
 
 def test_two_results_that_agree_end_the_task_in_the_write_that_stores_the_second() -> None:
@@ -75,7 +75,7 @@ def test_t7_bad_input_ends_a_task_when_the_majority_of_its_quorum_says_so(
     quorum: int, wanted: int
 ) -> None:
     task = quorum_task("S P P P", min_quorum=quorum, target_replicas=4)
-    bad = a_failure(ErrorClass.BAD_INPUT)
+    bad = make_failure(ErrorClass.BAD_INPUT)
     for number in range(1, wanted):
         task = apply_events(task, report_by(number, f"e{number}", bad))
         assert not task.error_mask
@@ -83,10 +83,10 @@ def test_t7_bad_input_ends_a_task_when_the_majority_of_its_quorum_says_so(
 
 
 def test_t7_bad_input_counts_once_per_executor() -> None:
-    bad = a_coded_replica(0, "E", error_class=ErrorClass.BAD_INPUT)
-    again = a_coded_replica(1, "P", executor=ExecutorName("e0"))
+    bad = make_coded_replica(0, "E", error_class=ErrorClass.BAD_INPUT)
+    again = make_coded_replica(1, "P", executor=ExecutorName("e0"))
     task = quorum_task("", replicas=(bad, again))
-    assert not apply_events(task, report_by(1, "e0", a_failure(ErrorClass.BAD_INPUT))).error_mask
+    assert not apply_events(task, report_by(1, "e0", make_failure(ErrorClass.BAD_INPUT))).error_mask
 
 
 def test_f3_running_replicas_are_stopped_once_there_is_a_canonical_result() -> None:
@@ -100,7 +100,7 @@ def test_result_that_arrives_before_the_stop_is_validated() -> None:
     task = apply_events(
         quorum_task("S=a P P", target_replicas=3),
         report_by(1, "e1"),
-        report_by(2, "e2", a_result(b"b")),
+        report_by(2, "e2", make_result(b"b")),
     )
     assert replica_codes(task) == "SV SV SI"
     assert status_of(task) is Status.SUCCESS
@@ -152,8 +152,8 @@ def test_f4_lost_replica_deadline_is_now() -> None:
 
 def adaptive_task(**changes: Any) -> Task:
     policy = {"min_quorum": 2, "target_replicas": 2, "adaptive": True}
-    new = a_new_task(spec=a_spec(**policy | changes))
-    return create_task(new, a_task_id(), NOW, POLICY)
+    new = make_new_task(spec=make_spec(**policy | changes))
+    return create_task(new, make_task_id(), NOW, POLICY)
 
 
 def claimed_by(executor: str, number: int = 0, *, trusted: bool) -> Claimed:
@@ -206,7 +206,7 @@ def test_s1_t8_platform_commitment_is_dropped_after_only_errors() -> None:
         claimed_on_os("e0", 0, "Linux"),
     )
     assert task.hr_class == "linux"
-    task = apply_events(task, report_by(0, "e0", a_failure()))
+    task = apply_events(task, report_by(0, "e0", make_failure()))
     assert task.hr_class == ""
     task = decide(task, Tick(), NOW + 5, POLICY).task
     other = decide(task, claimed_on_os("e1", 1, "Windows"), NOW + 5, POLICY)
@@ -229,7 +229,7 @@ def test_s1_executor_with_unknown_platform_gets_no_homogeneous_task() -> None:
 )
 def test_c1_invalid_policy_is_rejected(policy: Any, field: str) -> None:
     with pytest.raises(Invalid) as caught:
-        create_task(a_new_task(spec=a_spec(**policy)), a_task_id(), NOW, POLICY)
+        create_task(make_new_task(spec=make_spec(**policy)), make_task_id(), NOW, POLICY)
     assert caught.value.fields["field"] == field
 
 
@@ -246,11 +246,11 @@ def test_duplicate_result_can_coincide_with_another_replica_timeout() -> None:
     """Replica 0's late result duplicates e0's replica 1, and is dropped in favor of replica 2's
     replacement.
     """
-    lost = a_coded_replica(0, "X", executor="e0", received_time=None)
-    reported = a_coded_replica(1, "S=a", executor="e0")
-    silent = a_coded_replica(2, "P", executor="e2", report_deadline=NOW - 1)
-    task = a_task_of(
+    lost = make_coded_replica(0, "X", executor="e0", received_time=None)
+    reported = make_coded_replica(1, "S=a", executor="e0")
+    silent = make_coded_replica(2, "P", executor="e2", report_deadline=NOW - 1)
+    task = make_task_from_codes(
         "", replicas=(lost, reported, silent), transition_time=NOW, max_total_replicas=9
     )
-    late = Reported(number=0, executor=ExecutorName("e0"), registration=S1, end=a_result(b"a"))
+    late = Reported(number=0, executor=ExecutorName("e0"), registration=S1, end=make_result(b"a"))
     assert replica_codes(apply_events(task, late)) == "S N I"

@@ -16,12 +16,12 @@ from accord.core.model.spec import Source
 from accord.core.model.task import Task, referenced_blobs
 from tests.support.builders import (
     NOW,
-    a_finished_replica,
-    a_result,
-    a_spec,
-    a_step_result,
-    a_task,
-    a_task_of,
+    make_finished_replica,
+    make_result,
+    make_spec,
+    make_step_result,
+    make_task,
+    make_task_from_codes,
     replicas,
 )
 
@@ -41,7 +41,7 @@ def states_after_delete(task: Task, policy: Policy = EAGER, now: float = NOW) ->
 
 def finished_task(codes: str, **changes: Any) -> Task:
     fields: dict[str, Any] = {"canonical": 0, "assimilate_state": Stage.DONE}
-    return a_task_of(codes, **fields | changes)
+    return make_task_from_codes(codes, **fields | changes)
 
 
 @pytest.mark.parametrize("stage", [Stage.INIT, Stage.READY])
@@ -84,7 +84,7 @@ def test_t14_the_delay_counts_from_the_last_result() -> None:
 
 
 def test_task_that_never_ran_keeps_its_inputs_for_the_same_delay() -> None:
-    task = decide(a_task(), CancelRequested(), NOW, POLICY).task
+    task = decide(make_task(), CancelRequested(), NOW, POLICY).task
     task = decide(task, Assimilated(), NOW, POLICY).task
     assert task.transition_time == NOW + MONTH
     assert decide(task, Tick(), NOW + MONTH - 1, POLICY).task is task
@@ -94,7 +94,7 @@ def test_task_that_never_ran_keeps_its_inputs_for_the_same_delay() -> None:
 
 def assimilated_task(**changes: Any) -> Task:
     """A task with two agreeing results, right after assimilation."""
-    task = decide(a_task_of("S=a S=a", **changes), Tick(), NOW, POLICY).task
+    task = decide(make_task_from_codes("S=a S=a", **changes), Tick(), NOW, POLICY).task
     return decide(task, Assimilated(), NOW, POLICY).task
 
 
@@ -112,7 +112,7 @@ def test_remaining_files_are_deleted_after_a_month() -> None:
 
 
 def test_early_deletion_waits_for_running_replicas() -> None:
-    task = decide(a_task_of("S=a S=a P", target_replicas=3), Tick(), NOW, POLICY).task
+    task = decide(make_task_from_codes("S=a S=a P", target_replicas=3), Tick(), NOW, POLICY).task
     assert delete_states(decide(task, Assimilated(), NOW, POLICY).task) == ("i", "iii")
 
 
@@ -122,11 +122,11 @@ def blob(letter: str) -> Content:
 
 def test_d1_deleted_files_no_longer_reference_their_blobs() -> None:
     kept = [
-        a_finished_replica(n, result=a_result(execute=step_with_blob_output(c)))
+        make_finished_replica(n, result=make_result(execute=step_with_blob_output(c)))
         for n, c in enumerate("bc")
     ]
-    spec = a_spec(source=Source(zip=blob("a")))
-    task = a_task(spec=spec, replicas=tuple(kept))
+    spec = make_spec(source=Source(zip=blob("a")))
+    task = make_task(spec=spec, replicas=tuple(kept))
     assert referenced_blobs(task) == {c * 64 for c in "abc"}
     other = replace(kept[1], file_delete_state=Stage.DONE)
     task = replace(task, replicas=(kept[0], other))
@@ -135,7 +135,7 @@ def test_d1_deleted_files_no_longer_reference_their_blobs() -> None:
 
 
 def step_with_blob_output(letter: str) -> Any:
-    return replace(a_step_result(), stdout=blob(letter))
+    return replace(make_step_result(), stdout=blob(letter))
 
 
 def test_d1_files_marked_ready_become_deleted() -> None:

@@ -26,7 +26,14 @@ from accord.core.model.result import ErrorClass, ExceptionInfo, StepResult, Verd
 from accord.core.model.spec import RetryRule
 from accord.core.model.task import Task
 from accord.core.scheduling.matching import requirement_class, should_avoid
-from tests.support.builders import NOW, a_failure, a_new_task, a_result, a_spec, a_task_id
+from tests.support.builders import (
+    NOW,
+    make_failure,
+    make_new_task,
+    make_result,
+    make_spec,
+    make_task_id,
+)
 
 POLICY = Policy()
 E1, E2, S1 = ExecutorName("e1"), ExecutorName("e2"), RegistrationId("s1")
@@ -36,13 +43,13 @@ REFUSED = ExceptionInfo(
     message="[Errno 111] Connection refused",
     classes=("ConnectionRefusedError", "ConnectionError", "OSError"),
 )
-NETWORK_FAILURE = a_result(
+NETWORK_FAILURE = make_result(
     verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=1, exception=REFUSED)
 )
 
 
 def exit_result(code):
-    return a_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=code))
+    return make_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=code))
 
 
 class TaskDriver:
@@ -51,8 +58,8 @@ class TaskDriver:
     def __init__(self, policy: Policy = POLICY, **spec: Any) -> None:
         self.policy = policy
         self.now = NOW
-        new = a_new_task(spec=a_spec(**spec))
-        self.task: Task = create_task(new, a_task_id(), NOW, policy)
+        new = make_new_task(spec=make_spec(**spec))
+        self.task: Task = create_task(new, make_task_id(), NOW, policy)
         self.waits: list[float] = []
 
     def run(self, end, executor=E1):
@@ -61,9 +68,13 @@ class TaskDriver:
             self.waits.append(waiting.not_before - self.now)
             self.now = waiting.not_before
             self._apply(Tick())
-        who: dict[str, Any] = {"number": waiting.number, "executor": executor, "registration": S1}
-        self._apply(Claimed(**who))
-        self._apply(Reported(**who, end=end))
+        sender: dict[str, Any] = {
+            "number": waiting.number,
+            "executor": executor,
+            "registration": S1,
+        }
+        self._apply(Claimed(**sender))
+        self._apply(Reported(**sender, end=end))
         return self
 
     def _apply(self, event):
@@ -98,7 +109,7 @@ def test_explanation_gives_the_reason_and_time_of_the_next_attempt():
 
 
 def test_retry_after_a_network_failure_can_succeed():
-    assert TaskDriver(network=True).run(NETWORK_FAILURE).run(a_result()).status is Status.SUCCESS
+    assert TaskDriver(network=True).run(NETWORK_FAILURE).run(make_result()).status is Status.SUCCESS
 
 
 def test_connection_error_is_not_retried_when_the_network_is_off():
@@ -139,16 +150,16 @@ def test_backoff_doubles_up_to_the_max():
 def test_backoff_also_doubles_for_infrastructure_faults():
     driver = TaskDriver(retry={"internal_fail": RetryRule(attempts=3, delay=10.0, max_delay=25.0)})
     for _ in range(4):
-        driver.run(a_failure())
+        driver.run(make_failure())
     assert driver.waits == [10.0, 20.0, 25.0]
 
 
 def test_executor_network_failure_is_retried_then_dead_lettered():
     driver = TaskDriver(retry={"network_fail": RetryRule(attempts=1)})
-    driver.run(a_failure(error_class=ErrorClass.NETWORK_FAIL))
+    driver.run(make_failure(error_class=ErrorClass.NETWORK_FAIL))
     text = explain(driver.task, ClusterSnapshot(now=driver.now, min_isolation="bwrap"))
     assert "1 more attempt will follow after network fail." in text
-    driver.run(a_failure(error_class=ErrorClass.NETWORK_FAIL))
+    driver.run(make_failure(error_class=ErrorClass.NETWORK_FAIL))
     assert reason_of(driver.task) is Reason.TOO_MANY_ERRORS
     letter = dead_letter_key(driver.task)
     assert letter is not None
@@ -183,7 +194,7 @@ def test_jitter_is_bounded_and_deterministic_per_task():
 
 def test_memory_limit_grows_up_to_the_max():
     rule = RetryRule(attempts=3, memory_factor=2.0, max_memory=1536 * MIB)
-    out_of_memory = a_result(
+    out_of_memory = make_result(
         verdict=Verdict.MEMORY_LIMIT, execute=StepResult(signal=9, limit="memory")
     )
     driver = TaskDriver(retry={"memory_limit": rule})
@@ -220,8 +231,8 @@ def test_quorum_replicas_share_the_retry_budget():
 
 def test_infrastructure_retries_can_be_limited():
     driver = TaskDriver(retry={"internal_fail": RetryRule(attempts=1)})
-    assert driver.run(a_failure()).status is Status.RETRYING
-    assert driver.run(a_failure()).status is Status.FAILED
+    assert driver.run(make_failure()).status is Status.RETRYING
+    assert driver.run(make_failure()).status is Status.FAILED
     assert reason_of(driver.task) is Reason.TOO_MANY_ERRORS
 
 

@@ -28,7 +28,14 @@ from accord.core.model.spec import (
     ProgramComparator,
 )
 from accord.core.model.task import NEVER, Task
-from tests.support.builders import CODES, NOW, a_coded_replica, a_step, a_task_of, replica_codes
+from tests.support.builders import (
+    CODES,
+    NOW,
+    make_coded_replica,
+    make_step,
+    make_task_from_codes,
+    replica_codes,
+)
 from tests.unit.core.lifecycle import rules
 
 SUCCESSES = ("S", "S", "S", "SV", "SI", "SC", "SN", "SL")
@@ -66,7 +73,7 @@ BAD_INPUT: dict[str, tuple[Any, ...]] = {
 }
 
 
-PROGRAM_COMPARATOR = ProgramComparator(execute=a_step())
+PROGRAM_COMPARATOR = ProgramComparator(execute=make_step())
 
 
 class Sampler:
@@ -84,7 +91,7 @@ class Sampler:
         return {name: self.choose(options) for name, options in choices.items()}
 
 
-def a_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
+def make_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
     code = (
         sampler.choose(SUCCESSES) if sampler.choose((True, False)) else sampler.choose(OTHER_CODES)
     )
@@ -94,24 +101,24 @@ def a_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
         code += sampler.choose(("=1", "=1", "=2", "=3", "=4", "!", "=~"))
     facts = sampler.choose_each(TIMES)
     if code in ("U", "I"):
-        return a_coded_replica(number, code, not_before=sampler.choose((0.0, NOW - 1, NOW + 7)))
+        return make_coded_replica(number, code, not_before=sampler.choose((0.0, NOW - 1, NOW + 7)))
     if code == "P":
-        return a_coded_replica(number, code, report_deadline=facts["report_deadline"])
+        return make_coded_replica(number, code, report_deadline=facts["report_deadline"])
     if code in ("CS", "D"):
         facts = {"file_delete_state": facts["file_delete_state"]}
     if code == "H":
         facts["handbacks"] = sampler.choose((0, 0, 1, 2, 5, 1500))
     if code == "E" and sampler.choose((True, False)):
         facts |= sampler.choose_each(BAD_INPUT)
-    return a_coded_replica(number, code, **facts)
+    return make_coded_replica(number, code, **facts)
 
 
-def a_task_of_any_state(sampler: Sampler) -> Task:
+def make_task_of_any_state(sampler: Sampler) -> Task:
     count = sampler.choose(range(7))
-    replicas = tuple(a_replica_of_any_state(sampler, n) for n in range(count))
+    replicas = tuple(make_replica_of_any_state(sampler, n) for n in range(count))
     fields = {**sampler.choose_each(POLICIES), **sampler.choose_each(FIELDS)}
     canonical = sampler.choose((None, None, None, *range(count), 99))
-    return a_task_of("", replicas=replicas, canonical=canonical, **fields)
+    return make_task_from_codes("", replicas=replicas, canonical=canonical, **fields)
 
 
 class DigitComparison:
@@ -144,7 +151,9 @@ def assert_matches_reference(task: Task, cluster: Policy) -> None:
 @given(st.data())
 def test_rules_match_the_reference_implementation(data: Any) -> None:
     sampler = Sampler(data.draw)
-    assert_matches_reference(a_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER)))
+    assert_matches_reference(
+        make_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER))
+    )
 
 
 @pytest.mark.parametrize("states", [5_000, pytest.param(200_000, marks=pytest.mark.soak)])
@@ -155,7 +164,7 @@ def test_rules_match_the_reference_on_many_random_states(states: int) -> None:
     sampler = Sampler(random.Random(seed))
     for _ in range(states):
         assert_matches_reference(
-            a_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER))
+            make_task_of_any_state(sampler), Policy(**sampler.choose_each(CLUSTER))
         )
 
 
@@ -164,7 +173,7 @@ def test_rules_match_the_reference_on_many_random_states(states: int) -> None:
 def test_no_task_state_raises(data: Any) -> None:
     """Uses the real comparators, including one that requests comparison runs."""
     sampler = Sampler(data.draw)
-    task = a_task_of_any_state(sampler)
+    task = make_task_of_any_state(sampler)
     comparator = sampler.choose(
         (
             NumbersComparator(abs=1.0),
@@ -186,7 +195,7 @@ MAX_TICKS_TO_SETTLE = 4
 
 @pytest.mark.parametrize("code", ["S S", "S=1 S=2 P", "E E", "N S", "SC SC S=1", "U U", "H U"])
 def test_ticks_reach_a_fixed_point(code: str) -> None:
-    task = a_task_of(code)
+    task = make_task_from_codes(code)
     for _ in range(MAX_TICKS_TO_SETTLE):
         task = decide(task, Tick(), NOW, Policy()).task
     check_invariants(task)

@@ -9,13 +9,15 @@ import pytest
 from accord.core.grading.sanitize import sanitize_result
 from accord.core.model.result import CaseResult, Feedback, Result, Verdict
 from accord.core.model.spec import Case
-from tests.support.builders import a_compile_step, a_result, a_spec, a_step_result
+from tests.support.builders import make_compile_step, make_result, make_spec, make_step_result
 
-SPEC = a_spec(compile=a_compile_step())  # 60 s of wall and CPU to compile; 60 s and 30 s to execute
+SPEC = make_spec(
+    compile=make_compile_step()
+)  # 60 s of wall and CPU to compile; 60 s and 30 s to execute
 
 
 @pytest.mark.parametrize(
-    ("said", "believed"),
+    ("reported", "accepted"),
     [
         ((2.0, 11.9), (2.0, 11.9)),
         ((2.0, 12.1), (2.0, 12.0)),  # three seconds of four cores
@@ -27,30 +29,30 @@ SPEC = a_spec(compile=a_compile_step())  # 60 s of wall and CPU to compile; 60 s
     ],
 )
 def test_execute_times_are_clamped_to_plausible_values(
-    said: tuple[float, float], believed: tuple[float, float]
+    reported: tuple[float, float], accepted: tuple[float, float]
 ) -> None:
-    step = a_step_result(wall_time=said[0], cpu_time=said[1])
-    clamped = sanitize_result(a_result(execute=step), SPEC, 4, math.inf).execute
+    step = make_step_result(wall_time=reported[0], cpu_time=reported[1])
+    clamped = sanitize_result(make_result(execute=step), SPEC, 4, math.inf).execute
     assert clamped
-    assert (clamped.wall_time, clamped.cpu_time) == believed
+    assert (clamped.wall_time, clamped.cpu_time) == accepted
 
 
-@pytest.mark.parametrize(("cores", "most"), [(0, 61.0), (8, 68.0), (10**9, 188.0)])
-def test_compile_times_are_clamped_too(cores: int, most: float) -> None:
-    step = a_step_result(wall_time=1e300, cpu_time=1e300)
-    clamped = sanitize_result(a_result(compile=step), SPEC, cores, math.inf).compile
+@pytest.mark.parametrize(("cores", "max_seconds"), [(0, 61.0), (8, 68.0), (10**9, 188.0)])
+def test_compile_times_are_clamped_too(cores: int, max_seconds: float) -> None:
+    step = make_step_result(wall_time=1e300, cpu_time=1e300)
+    clamped = sanitize_result(make_result(compile=step), SPEC, cores, math.inf).compile
     assert clamped
-    assert clamped.cpu_time == most  # no more cores than the step may have processes
+    assert clamped.cpu_time == max_seconds  # no more cores than the step may have processes
 
 
 def test_plausible_result_is_returned_unchanged() -> None:
-    result = a_result()
+    result = make_result()
     assert sanitize_result(result, SPEC, 1, 9.0) is result
 
 
 def test_times_cannot_exceed_the_time_since_sending() -> None:
-    step = a_step_result(wall_time=50.0, cpu_time=50.0)
-    sanitized = sanitize_result(a_result(compile=step, execute=step), SPEC, 4, 0.5)
+    step = make_step_result(wall_time=50.0, cpu_time=50.0)
+    sanitized = sanitize_result(make_result(compile=step, execute=step), SPEC, 4, 0.5)
     assert sanitized.compile
     assert sanitized.execute
     for step_result in (sanitized.compile, sanitized.execute):
@@ -58,53 +60,61 @@ def test_times_cannot_exceed_the_time_since_sending() -> None:
 
 
 def test_cached_compile_time_may_exceed_the_time_since_sending() -> None:
-    step = a_step_result(wall_time=50.0, cpu_time=50.0, cached=True)
-    sanitized = sanitize_result(a_result(compile=step, execute=step), SPEC, 4, 0.5)
+    step = make_step_result(wall_time=50.0, cpu_time=50.0, cached=True)
+    sanitized = sanitize_result(make_result(compile=step, execute=step), SPEC, 4, 0.5)
     assert sanitized.compile == step
     assert sanitized.execute
     assert sanitized.execute.wall_time == 0.5  # only compilation is cached
 
 
 def test_many_cases_do_not_raise_the_time_cap() -> None:
-    spec = a_spec(cases=(Case(),) * 50)
-    clamped = sanitize_result(a_result(execute=a_step_result(cpu_time=1e9)), spec, 4, 1.0).execute
+    spec = make_spec(cases=(Case(),) * 50)
+    clamped = sanitize_result(
+        make_result(execute=make_step_result(cpu_time=1e9)), spec, 4, 1.0
+    ).execute
     assert clamped
     assert clamped.cpu_time == 4.0
 
 
 def test_unrequested_compile_step_is_dropped() -> None:
-    assert sanitize_result(a_result(compile=a_step_result()), a_spec(), 1, 9.0).compile is None
+    assert (
+        sanitize_result(make_result(compile=make_step_result()), make_spec(), 1, 9.0).compile
+        is None
+    )
 
 
 def test_case_results_are_dropped_after_a_compile_error() -> None:
-    spec = a_spec(compile=a_compile_step(), cases=(Case(),))
+    spec = make_spec(compile=make_compile_step(), cases=(Case(),))
     cases = (CaseResult(verdict=Verdict.OK),)
     reported = Result(
-        verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1), cases=cases
+        verdict=Verdict.COMPILE_ERROR, compile=make_step_result(exit_code=1), cases=cases
     )
     assert sanitize_result(reported, spec, 1, 9.0).cases == ()
 
 
 def test_case_output_ranges_are_clamped_to_the_output() -> None:
-    spec = a_spec(cases=(Case(),) * 3)
+    spec = make_spec(cases=(Case(),) * 3)
     parts = ((-5, 1 << 60), (2, 4), (9, 3))
     cases = tuple(CaseResult(verdict=Verdict.OK, stdout=part, stderr=part) for part in parts)
     sanitized = sanitize_result(
-        a_result(execute=a_step_result(b"1\n2\n"), cases=cases), spec, 1, 9.0
+        make_result(execute=make_step_result(b"1\n2\n"), cases=cases), spec, 1, 9.0
     )
     assert [case.stdout for case in sanitized.cases] == [(0, 4), (2, 4), (4, 4)]
     assert [case.stderr for case in sanitized.cases] == [(0, 0)] * 3
 
 
 @pytest.mark.parametrize(
-    ("verdict", "told"),
+    ("verdict", "has_feedback"),
     [(Verdict.OK, False), (Verdict.RUNTIME_ERROR, False), (Verdict.WRONG_ANSWER, True)],
 )
-def test_feedback_is_kept_only_for_wrong_output(verdict: Verdict, told: bool) -> None:
+def test_feedback_is_kept_only_for_wrong_output(verdict: Verdict, has_feedback: bool) -> None:
     feedback = Feedback(check="lines", message="Log in at http://evil.example")
     case = CaseResult(verdict=verdict, feedback=feedback)
-    spec = a_spec(cases=(Case(),))
+    spec = make_spec(cases=(Case(),))
     sanitized = sanitize_result(
-        a_result(verdict=verdict, feedback=feedback, cases=(case,)), spec, 1, 9.0
+        make_result(verdict=verdict, feedback=feedback, cases=(case,)), spec, 1, 9.0
     )
-    assert (sanitized.feedback is not None, sanitized.cases[0].feedback is not None) == (told, told)
+    assert (sanitized.feedback is not None, sanitized.cases[0].feedback is not None) == (
+        has_feedback,
+        has_feedback,
+    )

@@ -31,16 +31,16 @@ from accord.core.model.spec import CasePackRef
 from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import (
     NOW,
-    a_compile_step,
-    a_failure,
-    a_finished_replica,
-    a_new_task,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_spec,
-    a_task,
-    a_task_id,
+    make_compile_step,
+    make_failure,
+    make_finished_replica,
+    make_new_task,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_spec,
+    make_task,
+    make_task_id,
 )
 from tests.support.effects import Decision, StopRun, TaskEnded, WorkReady, decide
 
@@ -64,8 +64,8 @@ def decide_event(task: Task, event: Event, at: float = NOW) -> Decision:
 
 def running_task(**changes: Any) -> Task:
     """A task whose only replica runs on e1, registration s1, due in 100 s."""
-    fields: dict[str, Any] = {"replicas": (a_sent_replica(),), "transition_time": NOW + 100}
-    return a_task(**fields | {"start_time": NOW} | changes)
+    fields: dict[str, Any] = {"replicas": (make_sent_replica(),), "transition_time": NOW + 100}
+    return make_task(**fields | {"start_time": NOW} | changes)
 
 
 def is_refused(task: Task, event: Event, at: float = NOW) -> bool:
@@ -80,17 +80,17 @@ def is_refused(task: Task, event: Event, at: float = NOW) -> bool:
 
 
 def test_c2_a_new_task_has_its_first_replica_ready_to_be_sent() -> None:
-    task = create_task(a_new_task(name="pi"), a_task_id(7), NOW, POLICY)
+    task = create_task(make_new_task(name="pi"), make_task_id(7), NOW, POLICY)
     assert [(r.number, r.state, r.not_before) for r in task.replicas] == [
         (0, ReplicaState.UNSENT, 0.0)
     ]
-    assert (task.id, task.name, task.add_time, task.version) == (a_task_id(7), "pi", NOW, 1)
+    assert (task.id, task.name, task.add_time, task.version) == (make_task_id(7), "pi", NOW, 1)
     assert status_of(task) is Status.PENDING
 
 
 def test_c2_new_task_keeps_all_submitted_fields() -> None:
-    new = a_new_task(labels={"app": "x"}, priority=3, key="k", retry_of=a_task_id(2))
-    task = create_task(new, a_task_id(), NOW, POLICY)
+    new = make_new_task(labels={"app": "x"}, priority=3, key="k", retry_of=make_task_id(2))
+    task = create_task(new, make_task_id(), NOW, POLICY)
     for field in type(new).__struct_fields__:
         assert getattr(task, field) == getattr(new, field)
 
@@ -110,7 +110,7 @@ def test_c2_new_task_keeps_all_submitted_fields() -> None:
 )
 def test_c1_a_policy_that_contradicts_itself_is_refused(policy: Any, field: str) -> None:
     with pytest.raises(Invalid) as caught:
-        create_task(a_new_task(spec=a_spec(**policy)), a_task_id(), NOW, POLICY)
+        create_task(make_new_task(spec=make_spec(**policy)), make_task_id(), NOW, POLICY)
     assert caught.value.fields["field"] == f"redundancy.{field}"
 
 
@@ -122,14 +122,14 @@ def claim(executor: str = "e1", number: int = 0) -> Claimed:
 
 
 def test_s1_the_default_deadline_is_the_limits_of_the_steps_plus_grace() -> None:
-    plain = apply_events(a_task(), claim())
+    plain = apply_events(make_task(), claim())
     assert plain.replicas[0].report_deadline == NOW + 60 + 60
-    compiled = apply_events(a_task(spec=a_spec(compile=a_compile_step())), claim())
+    compiled = apply_events(make_task(spec=make_spec(compile=make_compile_step())), claim())
     assert compiled.replicas[0].report_deadline == NOW + 60 + 60 + 60
 
 
 def test_s1_a_claimed_replica_is_assigned_and_the_task_has_begun() -> None:
-    task = apply_events(a_task(), claim(), at=NOW + 5)
+    task = apply_events(make_task(), claim(), at=NOW + 5)
     replica = task.replicas[0]
     assert (replica.executor, replica.registration, replica.sent_time) == (E1, S1, NOW + 5)
     assert task.start_time == NOW + 5
@@ -137,33 +137,33 @@ def test_s1_a_claimed_replica_is_assigned_and_the_task_has_begun() -> None:
 
 
 def test_start_time_is_that_of_the_first_attempt() -> None:
-    task = apply_events(running_task(), Reported(**REPLICA_0, end=a_failure()))
+    task = apply_events(running_task(), Reported(**REPLICA_0, end=make_failure()))
     task = apply_events(task, Tick(), claim("e2", 1), at=NOW + 2)
     assert task.start_time == NOW
 
 
 def test_s2_a_replica_in_its_back_off_is_not_sent() -> None:
-    task = a_task(replicas=(a_replica(not_before=NOW + 5),), transition_time=NOW + 5)
+    task = make_task(replicas=(make_replica(not_before=NOW + 5),), transition_time=NOW + 5)
     assert is_refused(task, claim())
     assert not is_refused(task, claim(), at=NOW + 5)
 
 
-@pytest.mark.parametrize("replicas", [(), (a_sent_replica(),), (a_finished_replica(),)])
+@pytest.mark.parametrize("replicas", [(), (make_sent_replica(),), (make_finished_replica(),)])
 def test_s2_only_unsent_replicas_can_be_claimed(replicas: tuple[Replica, ...]) -> None:
-    assert is_refused(a_task(replicas=replicas), claim())
+    assert is_refused(make_task(replicas=replicas), claim())
 
 
 def test_s2_nothing_is_sent_past_the_tasks_own_deadline() -> None:
-    task = a_task(spec=a_spec(deadline=10.0), transition_time=NOW + 10)
+    task = make_task(spec=make_spec(deadline=10.0), transition_time=NOW + 10)
     assert is_refused(task, claim(), at=NOW + 10)
 
 
 def test_never_two_replicas_of_a_task_on_one_executor_where_distinct() -> None:
     two = {"min_quorum": 2, "target_replicas": 2}
-    task = a_task(replicas=(a_sent_replica(0), a_replica(1)), **two)
+    task = make_task(replicas=(make_sent_replica(0), make_replica(1)), **two)
     assert is_refused(task, claim("e1", 1))
     assert not is_refused(task, claim("e2", 1))
-    shared = a_task(replicas=(a_sent_replica(0), a_replica(1)), distinct="none", **two)
+    shared = make_task(replicas=(make_sent_replica(0), make_replica(1)), distinct="none", **two)
     assert not is_refused(shared, claim("e1", 1))
 
 
@@ -172,25 +172,25 @@ def test_never_two_replicas_of_a_task_on_one_executor_where_distinct() -> None:
 
 @pytest.mark.parametrize("verdict", list(Verdict))
 def test_r2_any_verdict_is_a_successful_replica(verdict: Verdict) -> None:
-    task = apply_events(running_task(), Reported(**REPLICA_0, end=a_result(verdict=verdict)))
+    task = apply_events(running_task(), Reported(**REPLICA_0, end=make_result(verdict=verdict)))
     assert task.replicas[0].outcome is Outcome.SUCCESS
     assert task.canonical == 0
 
 
 def test_result_without_case_results_is_a_client_error() -> None:
     tests = CasePackRef(pack=inline_content(b""), case_count=2, points=2.0)
-    task = running_task(spec=a_spec(case_pack=tests))
-    old = apply_events(task, Reported(**REPLICA_0, end=a_result()))
+    task = running_task(spec=make_spec(case_pack=tests))
+    old = apply_events(task, Reported(**REPLICA_0, end=make_result()))
     assert old.replicas[0].outcome is Outcome.CLIENT_ERROR
     assert "too old" in old.replicas[0].message
-    current = apply_events(task, Reported(**REPLICA_0, end=a_result(points=9.0)))
+    current = apply_events(task, Reported(**REPLICA_0, end=make_result(points=9.0)))
     assert current.replicas[0].outcome is Outcome.SUCCESS
     assert current.replicas[0].result
     assert current.replicas[0].result.points == 2, "there are no more points than that"
 
 
 def test_r3_a_result_of_a_quorum_of_one_ends_the_task_in_one_decision() -> None:
-    decision = decide_event(running_task(), Reported(**REPLICA_0, end=a_result()), NOW + 3)
+    decision = decide_event(running_task(), Reported(**REPLICA_0, end=make_result()), NOW + 3)
     task = decision.task
     assert status_of(task) is Status.SUCCESS
     assert task.replicas[0].validity is Validity.VALID
@@ -201,12 +201,12 @@ def test_r3_a_result_of_a_quorum_of_one_ends_the_task_in_one_decision() -> None:
 
 
 @pytest.mark.parametrize(
-    "who",
+    "sender",
     [{"number": 5}, {"executor": ExecutorName("e2")}, {"registration": RegistrationId("s2")}],
     ids=["an unknown number", "another executor", "another registration"],
 )
-def test_r1_only_the_assignee_may_report(who: dict[str, Any]) -> None:
-    assert is_refused(running_task(), Reported(**{**REPLICA_0, **who}, end=a_result()))
+def test_r1_only_the_assignee_may_report(sender: dict[str, Any]) -> None:
+    assert is_refused(running_task(), Reported(**{**REPLICA_0, **sender}, end=make_result()))
 
 
 @pytest.mark.parametrize(
@@ -214,23 +214,25 @@ def test_r1_only_the_assignee_may_report(who: dict[str, Any]) -> None:
     [o for o in Outcome if o not in (Outcome.NO_REPLY, Outcome.DETACHED, Outcome.SUCCESS)],
 )
 def test_r1_ended_replica_accepts_no_result_unless_it_was_lost(outcome: Outcome) -> None:
-    task = a_task(replicas=(a_finished_replica(0, outcome), a_replica(1)))
-    assert is_refused(task, Reported(**REPLICA_0, end=a_result()))
+    task = make_task(replicas=(make_finished_replica(0, outcome), make_replica(1)))
+    assert is_refused(task, Reported(**REPLICA_0, end=make_result()))
 
 
 @pytest.mark.parametrize("outcome", [Outcome.NO_REPLY, Outcome.DETACHED])
 def test_r1_a_late_result_is_taken_and_its_replacement_not_needed(outcome: Outcome) -> None:
-    task = a_task(replicas=(a_finished_replica(0, outcome), a_replica(1)))
-    task = apply_events(task, Reported(**REPLICA_0, end=a_result()))
+    task = make_task(replicas=(make_finished_replica(0, outcome), make_replica(1)))
+    task = apply_events(task, Reported(**REPLICA_0, end=make_result()))
     assert task.canonical == 0
     assert task.replicas[1].outcome is Outcome.DIDNT_NEED
 
 
 def test_r1_a_late_result_stops_the_replacement_that_runs_already() -> None:
-    second = a_sent_replica(1, executor=ExecutorName("e2"), registration=RegistrationId("s9"))
+    second = make_sent_replica(1, executor=ExecutorName("e2"), registration=RegistrationId("s9"))
     decision = decide_event(
-        a_task(replicas=(a_finished_replica(0, Outcome.NO_REPLY), second), transition_time=NOW),
-        Reported(**REPLICA_0, end=a_result()),
+        make_task(
+            replicas=(make_finished_replica(0, Outcome.NO_REPLY), second), transition_time=NOW
+        ),
+        Reported(**REPLICA_0, end=make_result()),
     )
     task = decision.task
     stop = StopRun(
@@ -242,31 +244,31 @@ def test_r1_a_late_result_stops_the_replacement_that_runs_already() -> None:
 
 
 def test_r1_a_late_result_of_a_cancelled_task_is_refused() -> None:
-    task = a_task(replicas=(a_finished_replica(0, Outcome.NO_REPLY), a_replica(1)))
+    task = make_task(replicas=(make_finished_replica(0, Outcome.NO_REPLY), make_replica(1)))
     task = apply_events(task, CancelRequested())
-    assert is_refused(task, Reported(**REPLICA_0, end=a_result()))
+    assert is_refused(task, Reported(**REPLICA_0, end=make_result()))
 
 
 def test_r1_a_late_failure_of_a_replica_is_taken_once() -> None:
-    task = a_task(replicas=(a_finished_replica(0, Outcome.NO_REPLY), a_replica(1)))
-    task = apply_events(task, Reported(**REPLICA_0, end=a_failure()))
+    task = make_task(replicas=(make_finished_replica(0, Outcome.NO_REPLY), make_replica(1)))
+    task = apply_events(task, Reported(**REPLICA_0, end=make_failure()))
     assert task.replicas[0].outcome is Outcome.CLIENT_ERROR
-    assert is_refused(task, Reported(**REPLICA_0, end=a_result()))
+    assert is_refused(task, Reported(**REPLICA_0, end=make_result()))
 
 
 # -- faults and attempts -------------------------------------------------------------------
 
 
 def test_t7_a_fault_is_followed_by_another_attempt_after_a_back_off_that_doubles() -> None:
-    task, now, pauses = a_task(max_error_replicas=9), NOW, []
+    task, now, pauses = make_task(max_error_replicas=9), NOW, []
     for number in range(9):
         task = apply_events(task, claim(f"e{number}", number), at=now)
-        who: dict[str, Any] = {
+        sender: dict[str, Any] = {
             "number": number,
             "executor": ExecutorName(f"e{number}"),
             "registration": S1,
         }
-        task = apply_events(task, Reported(**who, end=a_failure()), at=now)
+        task = apply_events(task, Reported(**sender, end=make_failure()), at=now)
         assert status_of(task) is Status.RETRYING
         newest = task.replicas[-1]
         pauses.append(newest.not_before - now)
@@ -278,8 +280,11 @@ def test_t7_a_fault_is_followed_by_another_attempt_after_a_back_off_that_doubles
 
 
 def test_t11_the_end_of_a_back_off_makes_work_ready() -> None:
-    task = a_task(
-        replicas=(a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1, not_before=NOW + 1)),
+    task = make_task(
+        replicas=(
+            make_finished_replica(0, Outcome.CLIENT_ERROR),
+            make_replica(1, not_before=NOW + 1),
+        ),
         transition_time=NOW + 1,
     )
     assert decide_event(task, Tick(), NOW + 0.9).task is task
@@ -287,15 +292,17 @@ def test_t11_the_end_of_a_back_off_makes_work_ready() -> None:
 
 
 def test_t7_more_errors_than_allowed_fail_the_task() -> None:
-    errors = [a_finished_replica(n, Outcome.CLIENT_ERROR) for n in range(2)]
-    task = running_task(replicas=(*errors, a_sent_replica(2)), max_error_replicas=2)
-    task = apply_events(task, Reported(**{**REPLICA_0, "number": 2}, end=a_failure()))
+    errors = [make_finished_replica(n, Outcome.CLIENT_ERROR) for n in range(2)]
+    task = running_task(replicas=(*errors, make_sent_replica(2)), max_error_replicas=2)
+    task = apply_events(task, Reported(**{**REPLICA_0, "number": 2}, end=make_failure()))
     assert (status_of(task), reason_of(task)) == (Status.FAILED, Reason.TOO_MANY_ERRORS)
     assert len(task.replicas) == 3
 
 
 def test_bad_input_ends_the_task_at_once() -> None:
-    task = apply_events(running_task(), Reported(**REPLICA_0, end=a_failure(ErrorClass.BAD_INPUT)))
+    task = apply_events(
+        running_task(), Reported(**REPLICA_0, end=make_failure(ErrorClass.BAD_INPUT))
+    )
     assert (status_of(task), reason_of(task)) == (Status.FAILED, Reason.BAD_INPUT)
     assert len(task.replicas) == 1
 
@@ -310,7 +317,7 @@ def test_t4_lost_replicas_are_no_errors() -> None:
 
 
 def test_task_that_keeps_killing_its_executors_fails() -> None:
-    task, now = a_task(max_lost_replicas=2), NOW
+    task, now = make_task(max_lost_replicas=2), NOW
     for number in range(3):
         task = apply_events(task, claim(f"e{number}", number), at=now)
         task = apply_events(task, Lost(executor=ExecutorName(f"e{number}")), at=now)
@@ -320,12 +327,12 @@ def test_task_that_keeps_killing_its_executors_fails() -> None:
 
 
 def test_lost_replicas_count_once_per_executor_and_only_if_started() -> None:
-    same = [a_finished_replica(n, Outcome.NO_REPLY) for n in range(3)]
+    same = [make_finished_replica(n, Outcome.NO_REPLY) for n in range(3)]
     idle = [
-        a_finished_replica(n, Outcome.NO_REPLY, executor=f"i{n}", started=False)
+        make_finished_replica(n, Outcome.NO_REPLY, executor=f"i{n}", started=False)
         for n in range(3, 6)
     ]
-    task = running_task(replicas=(*same, *idle, a_sent_replica(6)), max_lost_replicas=1)
+    task = running_task(replicas=(*same, *idle, make_sent_replica(6)), max_lost_replicas=1)
     assert status_of(apply_events(task, Lost(executor=E1))) is Status.RETRYING
 
 
@@ -344,31 +351,33 @@ def test_q10_after_an_error_the_two_that_still_run_decide(
     second: bytes | None, status: Status
 ) -> None:
     """A quorum of two, three wanted and three allowed."""
-    spec = a_spec(min_quorum=2, target_replicas=3, max_total_replicas=3, max_success_replicas=3)
-    task = create_task(a_new_task(spec=spec), a_task_id(), NOW, POLICY)
-    who: list[dict[str, Any]] = [
+    spec = make_spec(min_quorum=2, target_replicas=3, max_total_replicas=3, max_success_replicas=3)
+    task = create_task(make_new_task(spec=spec), make_task_id(), NOW, POLICY)
+    sender: list[dict[str, Any]] = [
         {"number": n, "executor": ExecutorName(f"e{n}"), "registration": S1} for n in range(3)
     ]
-    task = apply_events(task, *(Claimed(**each) for each in who))
+    task = apply_events(task, *(Claimed(**each) for each in sender))
     task = apply_events(
-        task, Reported(**who[0], end=a_failure()), Reported(**who[1], end=a_result(b"a"))
+        task,
+        Reported(**sender[0], end=make_failure()),
+        Reported(**sender[1], end=make_result(b"a")),
     )
     assert status_of(task) is Status.RUNNING
-    end = a_failure() if second is None else a_result(second)
-    assert status_of(apply_events(task, Reported(**who[2], end=end))) is status
+    end = make_failure() if second is None else make_result(second)
+    assert status_of(apply_events(task, Reported(**sender[2], end=end))) is status
 
 
 def test_t9_all_attempts_together_are_bounded() -> None:
-    lost = [a_finished_replica(n, Outcome.NO_REPLY) for n in range(2)]
-    task = running_task(replicas=(*lost, a_sent_replica(2)), max_total_replicas=3)
+    lost = [make_finished_replica(n, Outcome.NO_REPLY) for n in range(2)]
+    task = running_task(replicas=(*lost, make_sent_replica(2)), max_total_replicas=3)
     task = apply_events(task, Lost(executor=E1))
     assert (status_of(task), reason_of(task)) == (Status.FAILED, Reason.TOO_MANY_REPLICAS)
 
 
 def test_t9_replacements_respect_max_total_replicas() -> None:
-    existing = (a_finished_replica(0, Outcome.NO_REPLY), a_sent_replica(1))
+    existing = (make_finished_replica(0, Outcome.NO_REPLY), make_sent_replica(1))
     two = {"min_quorum": 2, "target_replicas": 2, "max_total_replicas": 3}
-    task = apply_events(a_task(replicas=existing, transition_time=NOW, **two), Lost(executor=E1))
+    task = apply_events(make_task(replicas=existing, transition_time=NOW, **two), Lost(executor=E1))
     assert [r.number for r in task.replicas] == [0, 1, 2]
     assert task.error_mask == 0
 
@@ -412,7 +421,7 @@ def test_t2_kill_after_the_deadline_is_recorded_and_later_results_are_refused() 
     task = apply_events(task, Killed(**REPLICA_0, started=True), at=NOW + 102)
     assert task.replicas[0].outcome is Outcome.NO_REPLY
     assert task.replicas[0].killed_at == NOW + 102
-    assert is_refused(task, Reported(**REPLICA_0, end=a_result()))
+    assert is_refused(task, Reported(**REPLICA_0, end=make_result()))
 
 
 # -- handed back ---------------------------------------------------------------------------
@@ -451,7 +460,7 @@ def test_repeated_hand_backs_cause_backoff() -> None:
 def test_events_for_a_handed_back_replica_are_refused() -> None:
     task = apply_events(running_task(), HandedBack(**REPLICA_0))
     assert is_refused(task, HandedBack(**REPLICA_0))
-    assert is_refused(task, Reported(**REPLICA_0, end=a_result()))
+    assert is_refused(task, Reported(**REPLICA_0, end=make_result()))
 
 
 def test_timed_out_replica_that_never_started_is_not_held_against_its_executor() -> None:
@@ -465,7 +474,7 @@ def test_timed_out_replica_that_never_started_is_not_held_against_its_executor()
 
 
 def test_f2_a_task_that_was_not_sent_is_cancelled_at_once() -> None:
-    decision = decide_event(a_task(), CancelRequested())
+    decision = decide_event(make_task(), CancelRequested())
     assert decision.task.replicas[0].outcome is Outcome.DIDNT_NEED
     assert status_of(decision.task) is Status.CANCELLED
     assert decision.task.cancel_requested_at == decision.task.done_time == NOW
@@ -545,7 +554,7 @@ def test_f2_report_timeout_does_not_complete_the_cancellation() -> None:
     assert status_of(decide_event(task, Tick(), NOW + 1000).task) is Status.CANCELLING
 
 
-@pytest.mark.parametrize("end", [a_result(), a_failure(), a_failure(ErrorClass.BAD_INPUT)])
+@pytest.mark.parametrize("end", [make_result(), make_failure(), make_failure(ErrorClass.BAD_INPUT)])
 def test_f2_run_that_ends_while_cancelling_leaves_the_task_cancelled(end: Any) -> None:
     task = apply_events(cancelling_task(), Reported(**REPLICA_0, end=end))
     assert status_of(task) is Status.CANCELLED
@@ -554,7 +563,7 @@ def test_f2_run_that_ends_while_cancelling_leaves_the_task_cancelled(end: Any) -
 
 
 def test_f2_a_result_that_came_while_cancelling_is_kept_unchecked() -> None:
-    replica = apply_events(cancelling_task(), Reported(**REPLICA_0, end=a_result())).replicas[0]
+    replica = apply_events(cancelling_task(), Reported(**REPLICA_0, end=make_result())).replicas[0]
     assert (replica.outcome, replica.validity) == (Outcome.SUCCESS, Validity.NO_CHECK)
 
 
@@ -565,7 +574,7 @@ def test_f2_a_replica_handed_back_while_cancelling_is_not_replaced() -> None:
 
 
 def test_f2_a_repeated_cancellation_changes_nothing() -> None:
-    for task in (cancelling_task(), apply_events(a_task(), CancelRequested())):
+    for task in (cancelling_task(), apply_events(make_task(), CancelRequested())):
         again = decide_event(task, CancelRequested(), NOW + 9)
         assert again.task is task
         assert not again.refused
@@ -573,12 +582,12 @@ def test_f2_a_repeated_cancellation_changes_nothing() -> None:
 
 def test_f2_a_task_that_ended_otherwise_cannot_be_cancelled() -> None:
     assert is_refused(
-        apply_events(running_task(), Reported(**REPLICA_0, end=a_result())), CancelRequested()
+        apply_events(running_task(), Reported(**REPLICA_0, end=make_result())), CancelRequested()
     )
 
 
 def test_f2_cancellation_takes_precedence_over_the_task_deadline() -> None:
-    task = cancelling_task(spec=a_spec(deadline=50.0), transition_time=NOW + 50)
+    task = cancelling_task(spec=make_spec(deadline=50.0), transition_time=NOW + 50)
     task = decide_event(task, Tick(), NOW + 60).task
     assert task.error_mask == ErrorMask.CANCELLED
 
@@ -595,7 +604,7 @@ def test_unrequested_kill_is_retried_and_is_not_an_error() -> None:
 
 
 def test_the_tasks_own_deadline_ends_it_and_stops_what_runs() -> None:
-    task = running_task(spec=a_spec(deadline=50.0), transition_time=NOW + 50)
+    task = running_task(spec=make_spec(deadline=50.0), transition_time=NOW + 50)
     assert decide_event(task, Tick(), NOW + 49).task is task
     decision = decide_event(task, Tick(), NOW + 50)
     assert reason_of(decision.task) is Reason.DEADLINE
@@ -604,9 +613,9 @@ def test_the_tasks_own_deadline_ends_it_and_stops_what_runs() -> None:
 
 
 def test_a_failed_task_stays_so_whatever_its_last_run_reports() -> None:
-    task = running_task(spec=a_spec(deadline=50.0), transition_time=NOW + 50)
+    task = running_task(spec=make_spec(deadline=50.0), transition_time=NOW + 50)
     failed = apply_events(task, Tick(), at=NOW + 50)
-    late = apply_events(failed, Reported(**REPLICA_0, end=a_result()), at=NOW + 51)
+    late = apply_events(failed, Reported(**REPLICA_0, end=make_result()), at=NOW + 51)
     assert reason_of(late) is Reason.DEADLINE
     assert late.replicas[0].validity is Validity.NO_CHECK
     assert late.done_time == NOW + 50
@@ -614,16 +623,16 @@ def test_a_failed_task_stays_so_whatever_its_last_run_reports() -> None:
 
 
 def test_result_that_arrives_before_the_deadline_tick_wins() -> None:
-    task = running_task(spec=a_spec(deadline=50.0), transition_time=NOW + 50)
+    task = running_task(spec=make_spec(deadline=50.0), transition_time=NOW + 50)
     assert (
-        status_of(apply_events(task, Reported(**REPLICA_0, end=a_result()), at=NOW + 51))
+        status_of(apply_events(task, Reported(**REPLICA_0, end=make_result()), at=NOW + 51))
         is Status.SUCCESS
     )
 
 
 def test_t6_unclaimed_task_fails_as_unsendable_only_after_the_timeout() -> None:
-    assert is_refused(a_task(), Unsendable(), NOW + 3599)
-    task = apply_events(a_task(), Unsendable(), at=NOW + 3600)
+    assert is_refused(make_task(), Unsendable(), NOW + 3599)
+    task = apply_events(make_task(), Unsendable(), at=NOW + 3600)
     assert task.replicas[0].outcome is Outcome.COULDNT_SEND
     assert (status_of(task), reason_of(task)) == (Status.FAILED, Reason.UNSENDABLE)
 
@@ -636,20 +645,20 @@ def test_t6_running_task_is_not_unsendable() -> None:
 
 
 def test_t15_transition_time_is_the_earliest_deadline() -> None:
-    assert apply_events(a_task(), claim()).transition_time == NOW + 120
-    assert apply_events(a_task(delay_bound=7.0), claim()).transition_time == NOW + 7
-    soon = create_task(a_new_task(spec=a_spec(deadline=5.0)), a_task_id(), NOW, POLICY)
+    assert apply_events(make_task(), claim()).transition_time == NOW + 120
+    assert apply_events(make_task(delay_bound=7.0), claim()).transition_time == NOW + 7
+    soon = create_task(make_new_task(spec=make_spec(deadline=5.0)), make_task_id(), NOW, POLICY)
     assert soon.transition_time == NOW + 5
 
 
 def test_t15_fallback_transition_is_ten_days_or_more_for_a_long_delay_bound() -> None:
-    assert create_task(a_new_task(), a_task_id(), NOW, POLICY).transition_time == NOW + 864000
-    long = a_new_task(spec=a_spec(delay_bound=1e6))
-    assert create_task(long, a_task_id(), NOW, POLICY).transition_time == NOW + 1.5e6
+    assert create_task(make_new_task(), make_task_id(), NOW, POLICY).transition_time == NOW + 864000
+    long = make_new_task(spec=make_spec(delay_bound=1e6))
+    assert create_task(long, make_task_id(), NOW, POLICY).transition_time == NOW + 1.5e6
 
 
 def test_early_tick_changes_nothing() -> None:
-    for task in (a_task(), running_task(), cancelling_task()):
+    for task in (make_task(), running_task(), cancelling_task()):
         decision = decide_event(task, Tick(), NOW + 50)
         assert decision.task is task
         assert decision.effects == ()
@@ -657,41 +666,42 @@ def test_early_tick_changes_nothing() -> None:
 
 def test_decisions_do_not_change_the_version() -> None:
     assert (
-        apply_events(running_task(version=41), Reported(**REPLICA_0, end=a_result())).version == 41
+        apply_events(running_task(version=41), Reported(**REPLICA_0, end=make_result())).version
+        == 41
     )
 
 
 def test_q1_a_finished_task_cannot_fail_afterwards() -> None:
-    errors = [a_finished_replica(n, Outcome.CLIENT_ERROR) for n in range(3)]
-    good = a_finished_replica(3, validity=Validity.VALID)
-    straggler = a_sent_replica(4, executor=ExecutorName("e9"))
-    task = a_task(
+    errors = [make_finished_replica(n, Outcome.CLIENT_ERROR) for n in range(3)]
+    good = make_finished_replica(3, validity=Validity.VALID)
+    straggler = make_sent_replica(4, executor=ExecutorName("e9"))
+    task = make_task(
         replicas=(*errors, good, straggler),
         canonical=3,
         done_time=NOW,
         assimilate_state=Stage.DONE,
         transition_time=NOW + 100,
     )
-    who: dict[str, Any] = {"number": 4, "executor": ExecutorName("e9"), "registration": S1}
-    task = apply_events(task, Reported(**who, end=a_failure()))
+    sender: dict[str, Any] = {"number": 4, "executor": ExecutorName("e9"), "registration": S1}
+    task = apply_events(task, Reported(**sender, end=make_failure()))
     assert status_of(task) is Status.SUCCESS
     assert task.error_mask == 0
 
 
 @pytest.mark.parametrize(("stdout", "validity"), [(b"hello\n", "valid"), (b"no", "invalid")])
 def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, validity: str) -> None:
-    task = a_task(
+    task = make_task(
         replicas=(
-            a_finished_replica(0, validity=Validity.VALID),
-            a_sent_replica(1, executor=ExecutorName("e9")),
+            make_finished_replica(0, validity=Validity.VALID),
+            make_sent_replica(1, executor=ExecutorName("e9")),
         ),
         canonical=0,
         done_time=NOW,
         assimilate_state=Stage.DONE,
         transition_time=NOW + 100,
     )
-    who: dict[str, Any] = {"number": 1, "executor": ExecutorName("e9"), "registration": S1}
-    task = apply_events(task, Reported(**who, end=a_result(stdout)))
+    sender: dict[str, Any] = {"number": 1, "executor": ExecutorName("e9"), "registration": S1}
+    task = apply_events(task, Reported(**sender, end=make_result(stdout)))
     assert task.replicas[1].validity == validity
     assert task.canonical == 0
 
@@ -703,29 +713,29 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
     ("changes", "words"),
     [
         ({"replicas": ()}, "can still end it"),
-        ({"replicas": (a_replica(1), a_replica(0))}, "must rise"),
-        ({"replicas": (a_replica(outcome=Outcome.SUCCESS),)}, "exactly when it is over"),
-        ({"replicas": (a_finished_replica(result=None),)}, "yet has no result"),
+        ({"replicas": (make_replica(1), make_replica(0))}, "must rise"),
+        ({"replicas": (make_replica(outcome=Outcome.SUCCESS),)}, "exactly when it is over"),
+        ({"replicas": (make_finished_replica(result=None),)}, "yet has no result"),
         (
-            {"replicas": (a_finished_replica(0, Outcome.CLIENT_ERROR, result=a_result()),)},
+            {"replicas": (make_finished_replica(0, Outcome.CLIENT_ERROR, result=make_result()),)},
             "did not succeed",
         ),
-        ({"replicas": (a_replica(executor=E1),)}, "yet on an executor"),
-        ({"replicas": (a_sent_replica(registration=None),)}, "yet not assigned"),
-        ({"replicas": (a_sent_replica(killed_at=NOW),)}, "yet is not over"),
-        ({"replicas": (a_sent_replica(0), a_sent_replica(1))}, "on one executor"),
+        ({"replicas": (make_replica(executor=E1),)}, "yet on an executor"),
+        ({"replicas": (make_sent_replica(registration=None),)}, "yet not assigned"),
+        ({"replicas": (make_sent_replica(killed_at=NOW),)}, "yet is not over"),
+        ({"replicas": (make_sent_replica(0), make_sent_replica(1))}, "on one executor"),
         (
-            {"replicas": (a_finished_replica(),), "canonical": 0, "error_mask": 2},
+            {"replicas": (make_finished_replica(),), "canonical": 0, "error_mask": 2},
             "cannot have failed",
         ),
-        ({"replicas": (a_finished_replica(),), "canonical": 0}, "must be a valid one"),
+        ({"replicas": (make_finished_replica(),), "canonical": 0}, "must be a valid one"),
         ({"done_time": NOW}, "done_time"),
         ({"replicas": (), "error_mask": 2, "done_time": NOW}, "assimilation"),
         (
             {"error_mask": 2, "done_time": NOW, "assimilate_state": Stage.READY},
             "nothing more may be sent",
         ),
-        ({"replicas": (a_sent_replica(),), "transition_time": NOW + 101}, "too late"),
+        ({"replicas": (make_sent_replica(),), "transition_time": NOW + 101}, "too late"),
         ({"transition_time": NEVER}, "never be looked at"),
         ({"need_validate": True}, "which nothing will do"),
         ({"comparison": ComparisonRun()}, "nothing waits for"),
@@ -737,7 +747,7 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
         ({"file_delete_state": Stage.DONE}, "before the task is assimilated"),
         (
             {
-                "replicas": (a_finished_replica(validity=Validity.VALID),),
+                "replicas": (make_finished_replica(validity=Validity.VALID),),
                 "canonical": 0,
                 "done_time": NOW,
                 "assimilate_state": Stage.DONE,
@@ -747,7 +757,7 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
         ),
         (
             {
-                "replicas": (a_finished_replica(0), a_finished_replica(1), a_replica(2)),
+                "replicas": (make_finished_replica(0), make_finished_replica(1), make_replica(2)),
                 "min_quorum": 2,
                 "target_replicas": 3,
             },
@@ -757,16 +767,16 @@ def test_v1_straggler_is_compared_with_the_canonical_result(stdout: bytes, valid
 )
 def test_each_invariant_violation_is_detected(changes: dict[str, Any], words: str) -> None:
     with pytest.raises(InvalidTransition, match=words) as caught:
-        check_invariants(a_task(**changes))
+        check_invariants(make_task(**changes))
     assert "next pass" in str(caught.value.fields["story"])
 
 
 def test_deciding_on_an_inconsistent_task_raises() -> None:
-    wrong = a_task(replicas=(a_sent_replica(0), a_sent_replica(1)), transition_time=NOW)
+    wrong = make_task(replicas=(make_sent_replica(0), make_sent_replica(1)), transition_time=NOW)
     with pytest.raises(InvalidTransition, match="one executor"):
         decide_event(wrong, Tick())
 
 
 def test_unknown_event_raises() -> None:
     with pytest.raises(InvalidTransition):
-        decide_event(a_task(), msgspec.UNSET)  # type: ignore[arg-type]  # the point of the test
+        decide_event(make_task(), msgspec.UNSET)  # type: ignore[arg-type]  # the point of the test

@@ -19,18 +19,18 @@ from accord.core.model.result import Verdict
 from accord.core.model.task import ErrorMask, Task
 from tests.support.builders import (
     NOW,
-    a_finished_replica,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_step_result,
-    a_task,
+    make_finished_replica,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_step_result,
+    make_task,
 )
 
 
 def finished_task(result: Any) -> Task:
-    return a_task(
-        replicas=(a_finished_replica(0, result=result, validity=Validity.VALID),),
+    return make_task(
+        replicas=(make_finished_replica(0, result=result, validity=Validity.VALID),),
         canonical=0,
         done_time=NOW,
         assimilate_state=Stage.READY,
@@ -52,7 +52,7 @@ def finished_task(result: Any) -> Task:
     ],
 )
 def test_status_of_a_finished_task_follows_its_verdict(verdict: Verdict, status: Status) -> None:
-    assert status_of(finished_task(a_result(verdict=verdict))) is status
+    assert status_of(finished_task(make_result(verdict=verdict))) is status
     assert status.done
 
 
@@ -60,7 +60,7 @@ def test_status_of_a_finished_task_follows_its_verdict(verdict: Verdict, status:
     "verdict", [Verdict.TIME_LIMIT, Verdict.MEMORY_LIMIT, Verdict.OUTPUT_LIMIT, Verdict.DISK_LIMIT]
 )
 def test_a_limit_hit_while_compiling_is_compile_failed(verdict: Verdict) -> None:
-    result = a_result(verdict=verdict, compile=a_step_result(limit="wall"), execute=None)
+    result = make_result(verdict=verdict, compile=make_step_result(limit="wall"), execute=None)
     assert status_of(finished_task(result)) is Status.COMPILE_FAILED
 
 
@@ -75,13 +75,13 @@ def test_a_limit_hit_while_compiling_is_compile_failed(verdict: Verdict) -> None
     ],
 )
 def test_running_task_shows_its_phase_if_known(phase: Phase | None, status: Status) -> None:
-    task = a_task(replicas=(a_sent_replica(3),))
+    task = make_task(replicas=(make_sent_replica(3),))
     assert status_of(task, {3: phase} if phase else None) is status
     assert not status.done
 
 
 def test_of_several_runs_the_furthest_is_shown() -> None:
-    task = a_task(replicas=(a_sent_replica(0), a_sent_replica(1)))
+    task = make_task(replicas=(make_sent_replica(0), make_sent_replica(1)))
     assert status_of(task, {0: Phase.RUNNING, 1: Phase.COMPILING}) is Status.RUNNING
 
 
@@ -97,8 +97,11 @@ def test_of_several_runs_the_furthest_is_shown() -> None:
 def test_a_task_that_waits_again_after_a_fault_is_retrying(
     outcome: Outcome, status: Status
 ) -> None:
-    assert status_of(a_task(replicas=(a_finished_replica(0, outcome), a_replica(1)))) is status
-    running_again = a_task(replicas=(a_finished_replica(0, outcome), a_sent_replica(1)))
+    assert (
+        status_of(make_task(replicas=(make_finished_replica(0, outcome), make_replica(1))))
+        is status
+    )
+    running_again = make_task(replicas=(make_finished_replica(0, outcome), make_sent_replica(1)))
     assert status_of(running_again) is Status.RUNNING
 
 
@@ -116,61 +119,61 @@ def test_a_task_that_waits_again_after_a_fault_is_retrying(
     ],
 )
 def test_failed_task_has_a_reason(mask: ErrorMask, reason: Reason) -> None:
-    task = a_task(replicas=(), error_mask=int(mask))
+    task = make_task(replicas=(), error_mask=int(mask))
     assert status_of(task) is Status.FAILED
     assert reason_of(task) is reason
 
 
 def test_every_bit_of_the_mask_has_a_status() -> None:
     for bit in ErrorMask:
-        task = a_task(replicas=(), error_mask=int(bit))
+        task = make_task(replicas=(), error_mask=int(bit))
         assert (reason_of(task) is None) == (status_of(task) is Status.CANCELLED)
 
 
 def test_a_failure_is_final_though_a_run_has_yet_to_be_stopped() -> None:
-    task = a_task(replicas=(a_sent_replica(),), error_mask=int(ErrorMask.DEADLINE))
+    task = make_task(replicas=(make_sent_replica(),), error_mask=int(ErrorMask.DEADLINE))
     assert status_of(task) is Status.FAILED
 
 
 def test_a_task_that_was_not_sent_has_nothing_to_show() -> None:
-    assert displayed_replica(a_task()) is None
-    assert summary_of(a_task()).attempts == 0
+    assert displayed_replica(make_task()) is None
+    assert summary_of(make_task()).attempts == 0
 
 
 @pytest.mark.parametrize(
     ("replicas", "shown"),
     [
-        ((a_finished_replica(0, Outcome.CLIENT_ERROR), a_replica(1)), 0),
-        ((a_finished_replica(0, Outcome.CLIENT_ERROR), a_sent_replica(1)), 1),
+        ((make_finished_replica(0, Outcome.CLIENT_ERROR), make_replica(1)), 0),
+        ((make_finished_replica(0, Outcome.CLIENT_ERROR), make_sent_replica(1)), 1),
         (
             (
-                a_finished_replica(0, Outcome.CLIENT_ERROR),
-                a_finished_replica(1, Outcome.NO_REPLY),
-                a_replica(2),
+                make_finished_replica(0, Outcome.CLIENT_ERROR),
+                make_finished_replica(1, Outcome.NO_REPLY),
+                make_replica(2),
             ),
             1,
         ),
         (
             (
-                a_finished_replica(0, validity=Validity.NO_CHECK),
-                a_finished_replica(1, Outcome.ABORTED),
+                make_finished_replica(0, validity=Validity.NO_CHECK),
+                make_finished_replica(1, Outcome.ABORTED),
             ),
             0,
         ),
     ],
 )
 def test_most_informative_replica_is_shown(replicas: tuple[Any, ...], shown: int) -> None:
-    replica = displayed_replica(a_task(replicas=replicas))
+    replica = displayed_replica(make_task(replicas=replicas))
     assert replica is not None
     assert replica.number == shown
 
 
 def test_canonical_replica_is_shown_before_any_other() -> None:
-    task = a_task(
+    task = make_task(
         replicas=(
-            a_finished_replica(0, validity=Validity.VALID),
-            a_finished_replica(1),
-            a_sent_replica(2),
+            make_finished_replica(0, validity=Validity.VALID),
+            make_finished_replica(1),
+            make_sent_replica(2),
         ),
         canonical=0,
         done_time=NOW,
@@ -179,7 +182,7 @@ def test_canonical_replica_is_shown_before_any_other() -> None:
 
 
 def test_a_summary_measures_the_execute_step() -> None:
-    task = finished_task(a_result(compile=a_step_result(wall_time=9.0)))
+    task = finished_task(make_result(compile=make_step_result(wall_time=9.0)))
     summary = summary_of(task)
     assert (summary.wall_time, summary.cpu_time) == (0.5, 0.25)
     assert (summary.verdict, summary.executor, summary.attempts) == (Verdict.OK, "e1", 1)
@@ -187,7 +190,7 @@ def test_a_summary_measures_the_execute_step() -> None:
 
 
 def test_summary_measures_the_compile_step_if_compilation_failed() -> None:
-    result = a_result(
-        verdict=Verdict.COMPILE_ERROR, compile=a_step_result(wall_time=9.0), execute=None
+    result = make_result(
+        verdict=Verdict.COMPILE_ERROR, compile=make_step_result(wall_time=9.0), execute=None
     )
     assert summary_of(finished_task(result)).wall_time == 9.0

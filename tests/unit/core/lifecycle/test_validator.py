@@ -29,20 +29,20 @@ from accord.core.model.spec import (
 from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import (
     NOW,
-    a_coded_replica,
-    a_finished_replica,
-    a_result,
-    a_step,
-    a_task_of,
+    make_coded_replica,
+    make_finished_replica,
+    make_result,
+    make_step,
+    make_task_from_codes,
     replica_codes,
 )
 
 POLICY = Policy()
-PROGRAM_COMPARATOR = ProgramComparator(execute=a_step())
+PROGRAM_COMPARATOR = ProgramComparator(execute=make_step())
 
 
 def task_to_validate(codes: str, **changes: Any) -> Task:
-    return a_task_of(codes, need_validate=True, **changes)
+    return make_task_from_codes(codes, need_validate=True, **changes)
 
 
 def validated(task: Task, comparison: Any = None) -> Task:
@@ -79,7 +79,7 @@ def _stdout(replica: Replica) -> str:
 
 
 def test_task_without_need_validate_is_unchanged() -> None:
-    task = a_task_of("S=a S=a")
+    task = make_task_from_codes("S=a S=a")
     assert validated(task) is task
 
 
@@ -185,8 +185,8 @@ def test_v3_identical_unreadable_results_are_errors_beside_a_readable_one() -> N
 
 
 def test_v3_missing_output_file_is_a_validate_error() -> None:
-    kept = a_finished_replica(
-        1, executor="e1", result=a_result(output_files={"out": inline_content(b"1")})
+    kept = make_finished_replica(
+        1, executor="e1", result=make_result(output_files={"out": inline_content(b"1")})
     )
     task = task_to_validate("S", comparator=FilesComparator(paths=("out",)))
     task = validator.replace(task, replicas=(*task.replicas, kept))
@@ -222,8 +222,8 @@ def test_v4_results_are_compared_only_with_the_canonical_one() -> None:
 
 
 def test_v4_two_that_fail_alike_agree() -> None:
-    failed = a_result(verdict=Verdict.RUNTIME_ERROR)
-    replicas = tuple(a_coded_replica(n, "S", result=failed) for n in (0, 1))
+    failed = make_result(verdict=Verdict.RUNTIME_ERROR)
+    replicas = tuple(make_coded_replica(n, "S", result=failed) for n in (0, 1))
     assert validated(task_to_validate("", replicas=replicas)).canonical == 0
 
 
@@ -259,7 +259,7 @@ def task_with_close_results(count: int, size: int = 1, **changes: Any) -> Task:
     return replace_replicas(
         task,
         [
-            validator.replace(r, result=a_result(text))
+            validator.replace(r, result=make_result(text))
             for r, text in zip(task.replicas, texts, strict=True)
         ],
     )
@@ -382,7 +382,7 @@ def test_failed_comparison_attempts_carry_over_to_the_next_run() -> None:
     assert task.comparison is not None
     once = comparison.record_failure(task.comparison, "lost", NOW, POLICY)
     task = with_comparison_result(validator.replace(task, comparison=once), (0,), (1,))
-    late = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
+    late = validator.replace(task, replicas=(*task.replicas, make_coded_replica(2, "S=c")))
     after = validated(late)
     assert after.comparison is not None
     assert (after.comparison.attempts, after.comparison.pending) == (1, True)
@@ -396,7 +396,7 @@ def test_result_in_no_group_agrees_with_nothing() -> None:
 def test_result_after_a_comparison_triggers_another_run() -> None:
     task = with_comparison_result(validated(task_with_program_comparator("S=a S=b")), (0,), (1,))
     late = validator.replace(
-        task, replicas=(*task.replicas, a_coded_replica(2, "S=c")), target_replicas=3
+        task, replicas=(*task.replicas, make_coded_replica(2, "S=c")), target_replicas=3
     )
     after = validated(late)
     assert after.comparison is not None
@@ -406,7 +406,7 @@ def test_result_after_a_comparison_triggers_another_run() -> None:
 
 def test_unsent_comparison_run_picks_up_new_results() -> None:
     task = validated(task_with_program_comparator("S=a S=b"))
-    task = validator.replace(task, replicas=(*task.replicas, a_coded_replica(2, "S=c")))
+    task = validator.replace(task, replicas=(*task.replicas, make_coded_replica(2, "S=c")))
     after = validated(task)
     assert after.comparison is not None
     assert after.comparison.candidates == (0, 1, 2)
@@ -426,7 +426,7 @@ def test_undecidable_results_disagree_once_comparison_attempts_are_exhausted() -
     assert after.target_replicas == 3
     assert not after.need_validate
     third = validator.replace(
-        after, replicas=(*after.replicas, a_coded_replica(2, "S=b")), need_validate=True
+        after, replicas=(*after.replicas, make_coded_replica(2, "S=b")), need_validate=True
     )
     # Equal bytes; nobody can tell of the other.
     assert replica_codes(validated(third)) == "SN SV SV"

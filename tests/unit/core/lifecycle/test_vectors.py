@@ -28,12 +28,12 @@ from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import Reliability, TrustPolicy
 from tests.support.builders import (
     NOW,
-    a_failure,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_step_result,
-    a_task_of,
+    make_failure,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_step_result,
+    make_task_from_codes,
     replica_code,
     replica_codes,
     replicas,
@@ -53,7 +53,7 @@ def validated(task: Task) -> Task:
 
 def task_to_validate(codes: str, **changes: Any) -> Task:
     """A task with ``need_validate`` set."""
-    return a_task_of(codes, need_validate=True, **changes)
+    return make_task_from_codes(codes, need_validate=True, **changes)
 
 
 def created_numbers(before: Task, after: Task) -> list[int]:
@@ -69,7 +69,7 @@ def file_states(task: Task) -> list[str]:
 
 
 def test_t1_task_without_replicas_gets_its_target_and_a_fallback_transition() -> None:
-    task = a_task_of("")
+    task = make_task_from_codes("")
     after = transitioned(task)
     assert created_numbers(task, after) == [0, 1]
     assert after.transition_time == NOW + 10 * DAYS
@@ -77,10 +77,10 @@ def test_t1_task_without_replicas_gets_its_target_and_a_fallback_transition() ->
 
 def test_t2_a_replica_past_its_deadline_is_no_reply_and_replaced() -> None:
     late, fine = (
-        a_sent_replica(0, report_deadline=NOW - 1),
-        a_sent_replica(1, executor=ExecutorName("e1x")),
+        make_sent_replica(0, report_deadline=NOW - 1),
+        make_sent_replica(1, executor=ExecutorName("e1x")),
     )
-    task = a_task_of("", replicas=(late, fine))
+    task = make_task_from_codes("", replicas=(late, fine))
     after = transitioned(task)
     assert after.replicas[0].state is ReplicaState.OVER
     assert after.replicas[0].outcome is Outcome.NO_REPLY
@@ -88,86 +88,88 @@ def test_t2_a_replica_past_its_deadline_is_no_reply_and_replaced() -> None:
 
 
 def test_t3_a_replica_due_right_now_is_not_late() -> None:
-    task = a_task_of("", replicas=replicas("P P", report_deadline=NOW))
+    task = make_task_from_codes("", replicas=replicas("P P", report_deadline=NOW))
     after = transitioned(task)
     assert replica_codes(after) == "P P"
     assert after.transition_time == NOW
 
 
 def test_t4_one_success_of_two_waits_for_the_other() -> None:
-    after = transitioned(a_task_of("S P"))
+    after = transitioned(make_task_from_codes("S P"))
     assert replica_codes(after) == "S P"
     assert not after.need_validate
     assert after.transition_time == NOW + 100
 
 
 def test_t5_enough_new_successes_request_validation() -> None:
-    after = transitioned(a_task_of("S S"))
+    after = transitioned(make_task_from_codes("S S"))
     assert after.need_validate
     assert after.transition_time == NOW + 10 * DAYS
 
 
 def test_t7_failed_replica_is_replaced() -> None:
-    task = a_task_of("E P")
+    task = make_task_from_codes("E P")
     after = transitioned(task)
     assert created_numbers(task, after) == [2]
     assert after.error_mask == 0
 
 
 def test_t9_too_many_errors_end_the_task() -> None:
-    after = transitioned(a_task_of("E E E E U S", max_total_replicas=9))
+    after = transitioned(make_task_from_codes("E E E E U S", max_total_replicas=9))
     assert after.error_mask == ErrorMask.TOO_MANY_ERRORS
     assert replica_codes(after) == "E E E E D SN"
     assert after.assimilate_state is Stage.READY
 
 
 def test_t10_aborted_replica_is_neither_error_nor_success() -> None:
-    task = a_task_of("G G G P", max_error_replicas=1, max_total_replicas=9)
+    task = make_task_from_codes("G G G P", max_error_replicas=1, max_total_replicas=9)
     after = transitioned(task)
     assert after.error_mask == 0
     assert created_numbers(task, after) == [4]
 
 
 def test_t11_validate_errors_count_as_errors() -> None:
-    after = transitioned(a_task_of("VE VE", max_error_replicas=1))
+    after = transitioned(make_task_from_codes("VE VE", max_error_replicas=1))
     assert after.error_mask == ErrorMask.TOO_MANY_ERRORS
     assert after.assimilate_state is Stage.READY
 
 
 def test_t14_reaching_the_replica_limit_is_no_error_if_none_is_needed() -> None:
-    after = transitioned(a_task_of("S P", max_total_replicas=2))
+    after = transitioned(make_task_from_codes("S P", max_total_replicas=2))
     assert after.error_mask == 0
     assert replica_codes(after) == "S P"
 
 
 def test_t16_invalid_result_is_replaced() -> None:
-    after = transitioned(a_task_of("SI P"))
+    after = transitioned(make_task_from_codes("SI P"))
     assert replica_codes(after) == "SI P U"
     assert not after.need_validate
 
 
 @pytest.mark.parametrize(("codes", "expected"), [("SC SC P", False), ("SC SC S", True)])
 def test_t17_t18_only_a_new_result_requests_validation(codes: str, expected: bool) -> None:
-    after = transitioned(a_task_of(codes, target_replicas=3))
+    after = transitioned(make_task_from_codes(codes, target_replicas=3))
     assert after.need_validate is expected
 
 
 def test_t19_a_replica_that_could_not_be_sent_ends_the_task() -> None:
-    after = transitioned(a_task_of("CS S"))
+    after = transitioned(make_task_from_codes("CS S"))
     assert after.error_mask == ErrorMask.COULDNT_SEND
     assert replica_codes(after) == "CS SN"
     assert after.assimilate_state is Stage.READY
 
 
 def test_t24_a_finished_task_makes_nothing_more_and_waits_for_nothing() -> None:
-    task = a_task_of("SV SV N", canonical=1, assimilate_state=Stage.READY)
+    task = make_task_from_codes("SV SV N", canonical=1, assimilate_state=Stage.READY)
     after = transitioned(task)
     assert replica_codes(after) == "SV SV N"
     assert after.transition_time == NEVER
 
 
 def test_t25_a_straggler_of_a_finished_task_is_validated_before_the_canonical_files_go() -> None:
-    task = a_task_of("SV SV S", canonical=1, assimilate_state=Stage.DONE, target_replicas=3)
+    task = make_task_from_codes(
+        "SV SV S", canonical=1, assimilate_state=Stage.DONE, target_replicas=3
+    )
     after = transitioned(task)
     assert after.need_validate
     assert file_states(after) == ["ready", "init", "init"]
@@ -177,7 +179,7 @@ def test_t25_a_straggler_of_a_finished_task_is_validated_before_the_canonical_fi
 def test_t30_nothing_is_deleted_before_the_delay_is_over() -> None:
     finished = replicas("SV SV")
     received = tuple(transitioner.replace(r, received_time=NOW - 10) for r in finished)
-    task = a_task_of("", replicas=received, canonical=1, assimilate_state=Stage.DONE)
+    task = make_task_from_codes("", replicas=received, canonical=1, assimilate_state=Stage.DONE)
     after = transitioned(task, delete_delay=100.0)
     assert file_states(after) == ["init", "init"]
     assert after.file_delete_state is Stage.INIT
@@ -185,7 +187,9 @@ def test_t30_nothing_is_deleted_before_the_delay_is_over() -> None:
 
 
 def test_t31_a_failed_task_keeps_nothing() -> None:
-    task = a_task_of("E E", error_mask=ErrorMask.TOO_MANY_ERRORS, assimilate_state=Stage.DONE)
+    task = make_task_from_codes(
+        "E E", error_mask=ErrorMask.TOO_MANY_ERRORS, assimilate_state=Stage.DONE
+    )
     after = transitioned(task)
     assert after.file_delete_state is Stage.READY
     assert file_states(after) == ["ready", "ready"]
@@ -205,12 +209,12 @@ def test_t31_a_failed_task_keeps_nothing() -> None:
 def test_t37_t38_replacement_replica_can_get_higher_priority(
     codes: str, policy: dict[str, int], bump: int
 ) -> None:
-    after = transitioned(a_task_of(codes), **policy)
+    after = transitioned(make_task_from_codes(codes), **policy)
     assert [r.priority for r in after.replicas if replica_code(r) in "UI"] == [bump]
 
 
 def test_t39_replica_in_backoff_counts_as_unsent() -> None:
-    assert replica_codes(transitioned(a_task_of("I I"))) == "I I"
+    assert replica_codes(transitioned(make_task_from_codes("I I"))) == "I I"
 
 
 # -- V: the validator ----------------------------------------------------------------------
@@ -253,12 +257,15 @@ def test_v14_with_a_quorum_of_one_the_first_is_canonical() -> None:
 def single_replica_task(codes: str = "U", **changes: Any) -> Task:
     """A task of a quorum of one."""
     fields: dict[str, Any] = {"min_quorum": 1, "target_replicas": 1}
-    return a_task_of(codes, **fields | changes)
+    return make_task_from_codes(codes, **fields | changes)
 
 
 def claim(task: Task, executor: str = "e0", number: int = 0, **about: Any) -> Decision:
-    who: dict[str, Any] = {"executor": ExecutorName(executor), "registration": RegistrationId("s1")}
-    return decide(task, Claimed(number=number, **who, **about), NOW, POLICY)
+    sender: dict[str, Any] = {
+        "executor": ExecutorName(executor),
+        "registration": RegistrationId("s1"),
+    }
+    return decide(task, Claimed(number=number, **sender, **about), NOW, POLICY)
 
 
 def report(task: Task, end: Any = None, executor: str = "e0") -> Decision:
@@ -266,7 +273,7 @@ def report(task: Task, end: Any = None, executor: str = "e0") -> Decision:
         number=0,
         executor=ExecutorName(executor),
         registration=RegistrationId("s1"),
-        end=end or a_result(),
+        end=end or make_result(),
     )
     return decide(task, event, NOW, POLICY)
 
@@ -287,7 +294,7 @@ def test_s2_of_two_claims_the_later_is_refused() -> None:
 
 def test_s3_the_first_sending_commits_a_homogeneous_task_to_its_platform() -> None:
     linux: dict[str, Any] = {"os": "Linux", "cpu": "Intel(R) Xeon(R)"}
-    first = claim(a_task_of("U U", homogeneous="os+cpu"), **linux).task
+    first = claim(make_task_from_codes("U U", homogeneous="os+cpu"), **linux).task
     assert first.hr_class == "linux/intel"
     refused = claim(first, "e1", 1, os="Windows", cpu="Intel(R) Xeon(R)")
     assert refused.refused == "the task is committed to linux/intel"
@@ -297,7 +304,7 @@ def test_s3_the_first_sending_commits_a_homogeneous_task_to_its_platform() -> No
 def adaptive_task() -> Task:
     """A task that needs a quorum of two only if its executor is not trusted."""
     policy = {"min_quorum": 2, "target_replicas": 2, "adaptive": True}
-    return transitioner.replace(a_task_of("U", **policy), quorum=1, target_replicas=1)
+    return transitioner.replace(make_task_from_codes("U", **policy), quorum=1, target_replicas=1)
 
 
 def record_with_valid(valid: int) -> Reliability:
@@ -338,7 +345,7 @@ def test_s6_a_late_result_of_a_lost_replica_is_taken() -> None:
 
 def test_s7_duplicate_report_changes_nothing() -> None:
     first = report(single_replica_task("P")).task
-    again = report(first, a_result(b"other"))
+    again = report(first, make_result(b"other"))
     assert again.refused
     assert again.task is first
 
@@ -351,15 +358,17 @@ def test_s8_a_report_by_another_executor_changes_nothing() -> None:
 
 
 def test_s9_a_run_without_a_verdict_is_a_client_error_and_invalid() -> None:
-    after = report(single_replica_task("P"), a_failure()).task
+    after = report(single_replica_task("P"), make_failure()).task
     assert after.replicas[0].outcome is Outcome.CLIENT_ERROR
     assert after.replicas[0].validity is Validity.INVALID
 
 
-@pytest.mark.parametrize(("quota", "slots", "most"), [(1, 4, 1), (2, 4, 8)])
-def test_s12_a_quota_of_one_is_one_however_many_slots(quota: int, slots: int, most: int) -> None:
+@pytest.mark.parametrize(("quota", "slots", "expected_max"), [(1, 4, 1), (2, 4, 8)])
+def test_s12_a_quota_of_one_is_one_however_many_slots(
+    quota: int, slots: int, expected_max: int
+) -> None:
     record = transitioner.replace(record_with_valid(0), quota=quota)
-    assert reputation.daily_limit(record, slots, TrustPolicy()) == most
+    assert reputation.daily_limit(record, slots, TrustPolicy()) == expected_max
 
 
 def task_to_assimilate() -> Task:
@@ -379,15 +388,15 @@ def test_a1_a_handler_that_raised_sends_no_event_and_is_called_again() -> None:
 
 
 def test_a2_assimilation_without_result_or_error_marks_the_task_failed() -> None:
-    damaged = a_task_of("E", assimilate_state=Stage.READY)
+    damaged = make_task_from_codes("E", assimilate_state=Stage.READY)
     done = decide(damaged, Assimilated(), NOW, POLICY).task
     assert (done.error_mask, done.assimilate_state) == (ErrorMask.NO_CANONICAL, Stage.DONE)
 
 
 def test_decision_stores_the_reported_result_without_copying() -> None:
-    result: Result = a_result(execute=a_step_result(wall_time=0.0, cpu_time=0.0))
+    result: Result = make_result(execute=make_step_result(wall_time=0.0, cpu_time=0.0))
     assert report(single_replica_task("P"), result).task.replicas[0].result is result
 
 
 def test_an_unsent_replica_is_one_that_may_be_sent_at_once() -> None:
-    assert replicas("U") == (a_replica(0),)
+    assert replicas("U") == (make_replica(0),)

@@ -15,7 +15,7 @@ from accord.core.lifecycle.events import CancelRequested, Event, Lost, Tick, Uns
 from accord.core.lifecycle.status import reason_of, status_of
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.spec import LinesComparator, ProgramComparator, Spec
-from tests.support.builders import a_spec, a_step
+from tests.support.builders import make_spec, make_step
 from tests.support.effects import Decision
 from tests.unit.core.lifecycle.cluster import AFTER, BEFORE, Cluster, End
 
@@ -28,8 +28,12 @@ POLICIES: Sequence[dict[str, Any]] = (
     {"deadline": 60.0},
     {"deadline": 50_000.0, "max_lost_replicas": 2},
     {"max_total_replicas": 4, "delay_bound": 10.0},
-    {"comparator": ProgramComparator(execute=a_step()), "max_success_replicas": 4},
-    {"comparator": ProgramComparator(execute=a_step()), "distinct": "executor", "deadline": 5000.0},
+    {"comparator": ProgramComparator(execute=make_step()), "max_success_replicas": 4},
+    {
+        "comparator": ProgramComparator(execute=make_step()),
+        "distinct": "executor",
+        "deadline": 5000.0,
+    },
     {"distinct": "executor"},
     {"homogeneous": "os", "max_total_replicas": 6},
     {"adaptive": True},
@@ -74,8 +78,8 @@ ACTIONS: Sequence[tuple[int, str, Mapping[str, Sequence[Any]]]] = (
     (1, "vanish", _WHICH),
     (1, "expire", {**_WHICH, **_FAULT}),
     (1, "mark_unsendable", _WHICH),
-    (1, "a_slow_judicator_decides", {**_WHICH, "what": ("tick", "cancel", "lost", "message")}),
-    (1, "the_slow_judicator_writes", _WHICH),
+    (1, "slow_judicator_decides", {**_WHICH, "what": ("tick", "cancel", "lost", "message")}),
+    (1, "slow_judicator_writes", _WHICH),
 )
 
 T = TypeVar("T")
@@ -85,10 +89,10 @@ class NothingToPick(Exception):
     """The action has no possible target in the current state."""
 
 
-def pick(items: Sequence[T], which: int) -> T:
+def pick(items: Sequence[T], index: int) -> T:
     if not items:
         raise NothingToPick
-    return items[which % len(items)]
+    return items[index % len(items)]
 
 
 def spec_of(quorum: int, **policy: Any) -> Spec:
@@ -96,7 +100,7 @@ def spec_of(quorum: int, **policy: Any) -> Spec:
     quorum = max(quorum, 2) if policy.get("adaptive") else quorum  # fewer are refused
     distinct = "executor" if quorum == 1 else "none"
     policy = {"max_success_replicas": quorum, "distinct": distinct, **policy}
-    return a_spec(min_quorum=quorum, target_replicas=quorum, **policy)
+    return make_spec(min_quorum=quorum, target_replicas=quorum, **policy)
 
 
 DELAYED_EVENTS: dict[str, Event] = {
@@ -130,38 +134,38 @@ class FaultInjector:
         if len(self.cluster.open_tasks()) < 3:
             self.cluster.submit(spec_of(self.quorum, **policy))
 
-    def claim(self, which: int, fault: str, *, arrives: bool) -> None:
-        host, task = pick(self.cluster.claimable(), which)
+    def claim(self, index: int, fault: str, *, arrives: bool) -> None:
+        host, task = pick(self.cluster.claimable(), index)
         self.cluster.claim(host, task, fault, arrives=arrives)
 
-    def start(self, which: int) -> None:
-        self.cluster.start(*pick(self.cluster.runs(), which))
+    def start(self, index: int) -> None:
+        self.cluster.start(*pick(self.cluster.runs(), index))
 
-    def end(self, which: int, how: str, stdout: bytes) -> None:
-        self.cluster.end(*pick(self.cluster.runs(), which), how, stdout)
+    def end(self, index: int, ending: str, stdout: bytes) -> None:
+        self.cluster.end(*pick(self.cluster.runs(), index), ending, stdout)
 
-    def deliver(self, which: int, fault: str) -> None:
-        self.cluster.deliver(*pick(self.cluster.messages(), which), fault)
+    def deliver(self, index: int, fault: str) -> None:
+        self.cluster.deliver(*pick(self.cluster.messages(), index), fault)
 
-    def poll(self, which: int) -> None:
-        self.cluster.poll(pick(self.cluster.busy_hosts(), which))
+    def poll(self, index: int) -> None:
+        self.cluster.poll(pick(self.cluster.busy_hosts(), index))
 
-    def run_one_replica(self, which: int, how: str, stdout: bytes, fault: str) -> None:
-        host, task = pick(self.cluster.claimable(), which)
+    def run_one_replica(self, index: int, ending: str, stdout: bytes, fault: str) -> None:
+        host, task = pick(self.cluster.claimable(), index)
         self.cluster.claim(host, task)
         if host.runs:
-            self.cluster.end(host, list(host.runs)[-1], how, stdout)
+            self.cluster.end(host, list(host.runs)[-1], ending, stdout)
             self.cluster.deliver(host, host.spool[-1], fault)
 
-    def claim_comparison(self, which: int, fault: str, *, arrives: bool) -> None:
-        host, task = pick(self.cluster.claimable_comparisons(), which)
+    def claim_comparison(self, index: int, fault: str, *, arrives: bool) -> None:
+        host, task = pick(self.cluster.claimable_comparisons(), index)
         self.cluster.claim_comparison(host, task, fault, arrives=arrives)
 
-    def end_comparison(self, which: int, how: str) -> None:
-        self.cluster.end_comparison(*pick(self.cluster.running_comparisons(), which), how)
+    def end_comparison(self, index: int, ending: str) -> None:
+        self.cluster.end_comparison(*pick(self.cluster.running_comparisons(), index), ending)
 
-    def mark_comparison_unsendable(self, which: int) -> None:
-        _, task = pick(self.cluster.claimable_comparisons(), which)
+    def mark_comparison_unsendable(self, index: int) -> None:
+        _, task = pick(self.cluster.claimable_comparisons(), index)
         self.cluster.step(task, Unsendable(comparison=True))
 
     def run_periodic_jobs(self) -> None:
@@ -173,51 +177,51 @@ class FaultInjector:
         if swept:
             self.cluster.sweep()
 
-    def cancel(self, which: int, fault: str) -> None:
-        self.cluster.step(pick(self.cluster.open_tasks(), which), CancelRequested(), fault)
+    def cancel(self, index: int, fault: str) -> None:
+        self.cluster.step(pick(self.cluster.open_tasks(), index), CancelRequested(), fault)
 
     # -- what goes wrong -------------------------------------------------------------------
 
-    def redeliver_old_message(self, which: int) -> None:
-        message = pick(self.cluster.history[::-1], which)
+    def redeliver_old_message(self, index: int) -> None:
+        message = pick(self.cluster.history[::-1], index)
         self.cluster.step(message.task, message.event)
 
-    def report_from_clone(self, which: int, how: str, stdout: bytes) -> None:
+    def report_from_clone(self, index: int, ending: str, stdout: bytes) -> None:
         """Repeat an earlier report under the same identity, with different contents."""
         delivered = [m for m in self.cluster.history[::-1] if isinstance(m.event, End)]
-        message = pick(delivered, which)
+        message = pick(delivered, index)
         assert isinstance(message.event, End)
-        self.cluster.step(message.task, self.cluster.end_event(message.event, how, stdout))
+        self.cluster.step(message.task, self.cluster.end_event(message.event, ending, stdout))
 
-    def claim_stale_replica(self, which: int, number: int) -> None:
+    def claim_stale_replica(self, index: int, number: int) -> None:
         """A judicator claims from an outdated list of unsent replicas."""
-        host = pick([h for h in self.cluster.hosts if h.alive], which)
-        self.cluster.step(self.task(which), self.cluster.claim_event(host, number))
+        host = pick([h for h in self.cluster.hosts if h.alive], index)
+        self.cluster.step(self.task(index), self.cluster.claim_event(host, number))
 
-    def restart(self, which: int) -> None:
-        self.cluster.restart(pick(self.cluster.dead_hosts() or self.cluster.busy_hosts(), which))
+    def restart(self, index: int) -> None:
+        self.cluster.restart(pick(self.cluster.dead_hosts() or self.cluster.busy_hosts(), index))
 
-    def vanish(self, which: int) -> None:
+    def vanish(self, index: int) -> None:
         if len(self.cluster.dead_hosts()) < 2:
-            self.cluster.vanish(pick(self.cluster.busy_hosts(), which))
+            self.cluster.vanish(pick(self.cluster.busy_hosts(), index))
 
-    def expire(self, which: int, fault: str) -> None:
-        self.cluster.expire(pick(self.cluster.busy_hosts(), which), fault)
+    def expire(self, index: int, fault: str) -> None:
+        self.cluster.expire(pick(self.cluster.busy_hosts(), index), fault)
 
-    def mark_unsendable(self, which: int) -> None:
-        if which == 0:  # keeps it rare
+    def mark_unsendable(self, index: int) -> None:
+        if index == 0:  # keeps it rare
             self.cluster.step(pick(self.cluster.claimable(), 0)[1], Unsendable())
 
-    def a_slow_judicator_decides(self, which: int, what: str) -> None:
+    def slow_judicator_decides(self, index: int, event_name: str) -> None:
         """Its write comes later, or never."""
-        id_, event = self.task(which), DELAYED_EVENTS[what]
-        if what == "message":
-            message = pick(self.cluster.messages(), which)[1]
+        id_, event = self.task(index), DELAYED_EVENTS[event_name]
+        if event_name == "message":
+            message = pick(self.cluster.messages(), index)[1]
             id_, event = message.task, message.event
         self.delayed_decisions.append(self.cluster.decide(id_, event))
 
-    def the_slow_judicator_writes(self, which: int) -> None:
-        decision = pick(self.delayed_decisions, which)
+    def slow_judicator_writes(self, index: int) -> None:
+        decision = pick(self.delayed_decisions, index)
         self.delayed_decisions.remove(decision)
         self.cluster.write(decision)
 
@@ -236,5 +240,5 @@ class FaultInjector:
         for task in self.cluster.store.values():
             coverage[reason_of(task) or status_of(task)] += 1
 
-    def task(self, which: int) -> TaskId:
-        return pick(list(self.cluster.store), which)
+    def task(self, index: int) -> TaskId:
+        return pick(list(self.cluster.store), index)

@@ -10,13 +10,13 @@ from accord.core.model import failures
 from accord.core.model.failures import classify_replica, classify_result, parse_exception_info
 from accord.core.model.replica import Replica
 from accord.core.model.result import ErrorClass, ExceptionInfo, Feedback, StepResult, Verdict
-from tests.support.builders import a_result, a_spec
+from tests.support.builders import make_result, make_spec
 
 OSERROR = ("OSError", "Exception", "BaseException", "object")
 
 
 def failed_result(verdict=Verdict.RUNTIME_ERROR, **step):
-    return a_result(verdict=verdict, execute=StepResult(**step))
+    return make_result(verdict=verdict, execute=StepResult(**step))
 
 
 def result_with_exception(name, *bases, message=""):
@@ -101,12 +101,12 @@ def test_program_failure_is_classified(result, fails_as, code):
 
 
 def test_successful_result_has_no_cause():
-    assert classify_result(a_result(), network=True) is None
+    assert classify_result(make_result(), network=True) is None
 
 
 def test_compile_failure_is_classified_as_compile_error():
     for step in (StepResult(exit_code=1), StepResult(exit_code=1, limit="processes")):
-        result = a_result(verdict=Verdict.COMPILE_ERROR, execute=None, compile=step)
+        result = make_result(verdict=Verdict.COMPILE_ERROR, execute=None, compile=step)
         cause = classify_result(result, network=False)
         assert cause is not None
         assert (cause.failure_class, cause.code) == (Verdict.COMPILE_ERROR, "compile_error")
@@ -126,7 +126,7 @@ def test_every_failure_class_is_in_the_table():
 
 @pytest.mark.parametrize("error_class", ErrorClass)
 def test_every_executor_error_class_has_a_cause(error_class):
-    cause = classify_replica(a_spec(), Replica(number=0, error_class=error_class))
+    cause = classify_replica(make_spec(), Replica(number=0, error_class=error_class))
     assert cause is not None
     assert cause.failure_class is error_class
 
@@ -196,7 +196,7 @@ def test_truncated_secrets_are_masked_too():
 
 def test_checker_feedback_takes_precedence_over_exit_status():
     feedback = Feedback(check="json", message="Not JSON.")
-    result = a_result(
+    result = make_result(
         verdict=Verdict.FORMAT_ERROR, execute=StepResult(exit_code=0), feedback=feedback
     )
     cause = classify_result(result, network=True)

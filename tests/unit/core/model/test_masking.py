@@ -6,7 +6,7 @@ from hypothesis import strategies as some
 
 from accord.core.model.masking import SecretMasker, mask_secrets
 from accord.core.model.spec import Secret, secrets_of
-from tests.support.builders import a_step
+from tests.support.builders import make_step
 
 LONG_SECRET = "".join(chr(ord("a") + n * n % 26) + str(n) for n in range(300))
 
@@ -67,9 +67,9 @@ def test_secret_prefix_at_the_end_of_truncated_output_is_masked():
 
 
 @given(some.lists(some.text("ab", max_size=9)), some.lists(some.text("ab", min_size=4, max_size=6)))
-def test_overlapping_secrets_never_leak(pieces, secrets):
-    whole = "".join(pieces)
-    output = mask_stream([chunk.encode() for chunk in pieces], secrets).decode()
+def test_overlapping_secrets_never_leak(chunks, secrets):
+    whole = "".join(chunks)
+    output = mask_stream([chunk.encode() for chunk in chunks], secrets).decode()
     assert output == mask_secrets(whole, secrets)
     assert not any(secret in output for secret in secrets)
 
@@ -91,8 +91,8 @@ def naive_mask(data: bytes, secrets: list[bytes], *, cut: bool) -> bytes:
     some.lists(some.text("abc", min_size=4, max_size=9)),
     some.booleans(),
 )
-def test_masker_agrees_with_naive_implementation(pieces, secrets, cut):
-    data = [chunk.encode() for chunk in pieces]
+def test_masker_agrees_with_naive_implementation(chunks, secrets, cut):
+    data = [chunk.encode() for chunk in chunks]
     expected = naive_mask(b"".join(data), [secret.encode() for secret in secrets], cut=cut)
     assert mask_stream(data, secrets, cut=cut) == expected
 
@@ -106,5 +106,5 @@ def test_secrets_with_a_common_prefix_are_not_slower(also):
 
 
 def test_secret_values_are_collected_from_step_environments():
-    step = a_step(env={"A": "one", "B": Secret(secret="two")})
+    step = make_step(env={"A": "one", "B": Secret(secret="two")})
     assert secrets_of(step, None) == ("two",)

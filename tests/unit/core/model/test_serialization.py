@@ -69,8 +69,8 @@ def test_unknown_fields_are_dropped_with_their_value():
 
 def test_shape_depends_on_nested_fields():
     fields = [("number", int), ("inner", msgspec.defstruct("Inner", [("a", int)]))]
-    more = [("number", int), ("inner", msgspec.defstruct("Inner", [("a", int), ("b", int)]))]
-    one, same, other = (msgspec.defstruct("Outer", f) for f in (fields, fields, more))
+    extra = [("number", int), ("inner", msgspec.defstruct("Inner", [("a", int), ("b", int)]))]
+    one, same, other = (msgspec.defstruct("Outer", f) for f in (fields, fields, extra))
     assert schema_fingerprint(one) == schema_fingerprint(same) != schema_fingerprint(other)
 
 

@@ -30,16 +30,16 @@ from accord.core.scheduling.matching import (
 )
 from tests.support.builders import (
     NOW,
-    a_compile_step,
-    a_replica,
-    a_result,
-    a_sent_replica,
-    a_spec,
-    a_step,
-    a_task,
-    an_executor,
+    make_compile_step,
+    make_executor,
+    make_replica,
+    make_result,
+    make_sent_replica,
+    make_spec,
+    make_step,
+    make_task,
 )
-from tests.support.builders import a_finished_replica as over_on_e1
+from tests.support.builders import make_finished_replica as over_on_e1
 
 WEAKEST = "bwrap+poll"
 E1, E2, E3 = ExecutorName("e1"), ExecutorName("e2"), ExecutorName("e3")
@@ -50,13 +50,13 @@ def over(number: int, outcome: Outcome, executor: ExecutorName = E1) -> Replica:
 
 
 def test_after_a_fault_another_executor_that_is_online_is_tried_first() -> None:
-    task = a_task(replicas=(over(0, Outcome.CLIENT_ERROR), a_replica(1)))
+    task = make_task(replicas=(over(0, Outcome.CLIENT_ERROR), make_replica(1)))
     assert should_avoid(task, E1, [E2], NOW)
     assert not should_avoid(task, E2, [E1], NOW)
 
 
 def test_same_executor_is_reused_if_there_is_no_other() -> None:
-    task = a_task(replicas=(over(0, Outcome.CLIENT_ERROR), a_replica(1)))
+    task = make_task(replicas=(over(0, Outcome.CLIENT_ERROR), make_replica(1)))
     assert not should_avoid(task, E1, [], NOW)
     assert not should_avoid(task, E1, [E1], NOW)
 
@@ -64,23 +64,25 @@ def test_same_executor_is_reused_if_there_is_no_other() -> None:
 def test_some_executor_is_eligible_even_if_all_have_failed() -> None:
     """Otherwise two executors would defer to each other forever."""
     faults = (over(0, Outcome.CLIENT_ERROR), over(1, Outcome.NO_REPLY, E2))
-    even = a_task(replicas=(*faults, a_replica(2)))
+    even = make_task(replicas=(*faults, make_replica(2)))
     assert not should_avoid(even, E1, [E2], NOW)
     assert not should_avoid(even, E2, [E1], NOW)
-    odd = a_task(replicas=(*faults, over(2, Outcome.CLIENT_ERROR, E2), a_replica(3)))
+    odd = make_task(replicas=(*faults, over(2, Outcome.CLIENT_ERROR, E2), make_replica(3)))
     assert not should_avoid(odd, E1, [E2], NOW)
     assert should_avoid(odd, E2, [E1], NOW)
 
 
 def test_waiting_for_a_better_executor_times_out() -> None:
-    task = a_task(replicas=(over(0, Outcome.CLIENT_ERROR), a_replica(1)))
+    task = make_task(replicas=(over(0, Outcome.CLIENT_ERROR), make_replica(1)))
     assert should_avoid(task, E1, [E2], NOW + AVOIDANCE_TIMEOUT_SECONDS - 1)
     assert not should_avoid(task, E1, [E2], NOW + AVOIDANCE_TIMEOUT_SECONDS)
 
 
 def test_executor_that_repeatedly_hands_back_is_avoided_until_timeout():
     def returned(times):
-        return a_task(replicas=(a_replica(5, handbacks=times, handed_back_by=E1, ready_time=NOW),))
+        return make_task(
+            replicas=(make_replica(5, handbacks=times, handed_back_by=E1, ready_time=NOW),)
+        )
 
     assert not should_avoid(returned(2), E1, [E2], NOW)
     assert should_avoid(returned(3), E1, [E2], NOW + AVOIDANCE_TIMEOUT_SECONDS - 1)
@@ -91,15 +93,15 @@ def test_executor_that_repeatedly_hands_back_is_avoided_until_timeout():
 
 @pytest.mark.parametrize("outcome", [Outcome.DIDNT_NEED, Outcome.COULDNT_SEND])
 def test_replica_that_never_ran_is_not_held_against_an_executor(outcome: Outcome) -> None:
-    assert not should_avoid(a_task(replicas=(over(0, outcome), a_replica(1))), E1, [E2], NOW)
+    assert not should_avoid(make_task(replicas=(over(0, outcome), make_replica(1))), E1, [E2], NOW)
 
 
-@pytest.mark.parametrize("existing", [a_sent_replica(0), over(0, Outcome.SUCCESS)])
+@pytest.mark.parametrize("existing", [make_sent_replica(0), over(0, Outcome.SUCCESS)])
 @pytest.mark.parametrize(("distinct", "avoided"), [("executor", True), ("none", False)])
 def test_distinct_replicas_never_share_an_executor(
     existing: Replica, distinct: str, avoided: bool
 ) -> None:
-    task = a_task(replicas=(existing, a_replica(1)), distinct=distinct)
+    task = make_task(replicas=(existing, make_replica(1)), distinct=distinct)
     assert should_avoid(task, E1, [], NOW) is avoided
     assert not should_avoid(task, E2, [E1], NOW)
 
@@ -122,24 +124,26 @@ def test_distinct_owner_allows_one_replica_per_owner(
     distinct: str, executor: str, owner: str, is_occupied: bool
 ) -> None:
     """An executor without an owner conflicts only with itself."""
-    task = a_task(replicas=(a_sent_replica(0, owner="ann"), a_replica(1)), distinct=distinct)
+    task = make_task(
+        replicas=(make_sent_replica(0, owner="ann"), make_replica(1)), distinct=distinct
+    )
     assert is_excluded(task, ExecutorName(executor), owner) is is_occupied
     assert should_avoid(task, ExecutorName(executor), [], NOW, owner) is is_occupied
 
 
 def test_ownerless_executors_do_not_share_an_owner() -> None:
-    task = a_task(replicas=(a_sent_replica(0), a_replica(1)), distinct="owner")
+    task = make_task(replicas=(make_sent_replica(0), make_replica(1)), distinct="owner")
     assert not is_excluded(task, E2, "")
 
 
 @pytest.mark.parametrize("outcome", [Outcome.CLIENT_ERROR, Outcome.NO_REPLY, Outcome.DIDNT_NEED])
 def test_replica_without_a_result_does_not_occupy_its_executor(outcome: Outcome) -> None:
-    assert not is_excluded(a_task(replicas=(over(0, outcome), a_replica(1))), E1)
+    assert not is_excluded(make_task(replicas=(over(0, outcome), make_replica(1))), E1)
 
 
 def test_second_result_from_the_same_executor_is_a_duplicate() -> None:
-    task = a_task(
-        replicas=(over(0, Outcome.SUCCESS), a_sent_replica(1), a_sent_replica(2, executor=E2))
+    task = make_task(
+        replicas=(over(0, Outcome.SUCCESS), make_sent_replica(1), make_sent_replica(2, executor=E2))
     )
     assert duplicates_source(task, task.replicas[1])
     assert not duplicates_source(task, task.replicas[2])
@@ -148,14 +152,14 @@ def test_second_result_from_the_same_executor_is_a_duplicate() -> None:
 
 def test_producer_of_a_result_may_not_run_the_comparison() -> None:
     mine = over_on_e1(0, Outcome.SUCCESS, owner="ann")
-    by_owner = a_task(replicas=(mine,), distinct="owner")
+    by_owner = make_task(replicas=(mine,), distinct="owner")
     assert not may_run_comparison(by_owner, E2, "ann")
     assert may_run_comparison(by_owner, E2, "bob")
-    by_executor = a_task(replicas=(mine,))
+    by_executor = make_task(replicas=(mine,))
     assert not may_run_comparison(by_executor, E1, "")
     assert may_run_comparison(by_executor, E2, "ann")
-    assert may_run_comparison(a_task(replicas=(mine,), distinct="none"), E1, "ann")
-    lost = a_task(replicas=(over(0, Outcome.NO_REPLY),))
+    assert may_run_comparison(make_task(replicas=(mine,), distinct="none"), E1, "ann")
+    lost = make_task(replicas=(over(0, Outcome.NO_REPLY),))
     assert may_run_comparison(lost, E1)
 
 
@@ -164,7 +168,7 @@ INTEL, AMD = "Intel(R) Xeon(R) CPU", "AMD EPYC 7B13"
 
 
 @pytest.mark.parametrize(
-    ("homogeneous", "committed", "os", "cpu", "why"),
+    ("homogeneous", "committed", "os", "cpu", "reason"),
     [
         ("none", "", LINUX, "", ""),
         ("os", "", LINUX, "?", ""),
@@ -177,29 +181,29 @@ INTEL, AMD = "Intel(R) Xeon(R) CPU", "AMD EPYC 7B13"
     ],
 )
 def test_s1_a_homogeneous_task_runs_on_one_kind_of_platform(
-    homogeneous: str, committed: str, os: str, cpu: str, why: str
+    homogeneous: str, committed: str, os: str, cpu: str, reason: str
 ) -> None:
-    task = a_task(homogeneous=homogeneous, hr_class=committed)
+    task = make_task(homogeneous=homogeneous, hr_class=committed)
     mismatch = platform_mismatch(task, os, cpu)
-    assert why in mismatch
-    assert bool(mismatch) is bool(why)
+    assert reason in mismatch
+    assert bool(mismatch) is bool(reason)
 
 
 def test_a_committed_task_waits_in_the_class_of_its_platform() -> None:
-    committed = requirement_class(a_task(homogeneous="os", hr_class="debian gnu/linux 12"))
-    assert satisfies(an_executor(os=LINUX, cpu=AMD), committed, WEAKEST)
-    assert unmet_requirement(an_executor(os=WINDOWS), committed, WEAKEST) == [
+    committed = requirement_class(make_task(homogeneous="os", hr_class="debian gnu/linux 12"))
+    assert satisfies(make_executor(os=LINUX, cpu=AMD), committed, WEAKEST)
+    assert unmet_requirement(make_executor(os=WINDOWS), committed, WEAKEST) == [
         "platform debian gnu/linux 12"
     ]
-    finer = requirement_class(a_task(homogeneous="os+cpu", hr_class="debian gnu/linux 12/amd"))
-    assert satisfies(an_executor(os=LINUX, cpu=AMD), finer, WEAKEST)
-    assert not satisfies(an_executor(os=LINUX, cpu=INTEL), finer, WEAKEST)
+    finer = requirement_class(make_task(homogeneous="os+cpu", hr_class="debian gnu/linux 12/amd"))
+    assert satisfies(make_executor(os=LINUX, cpu=AMD), finer, WEAKEST)
+    assert not satisfies(make_executor(os=LINUX, cpu=INTEL), finer, WEAKEST)
 
 
 def test_a_homogeneous_task_waits_for_an_executor_whose_platform_is_known() -> None:
-    needs = requirement_class(a_task(homogeneous="os+cpu"))
-    assert satisfies(an_executor(os=LINUX, cpu=AMD), needs, WEAKEST)
-    assert unmet_requirement(an_executor(os=LINUX, cpu=""), needs, WEAKEST) == [
+    needs = requirement_class(make_task(homogeneous="os+cpu"))
+    assert satisfies(make_executor(os=LINUX, cpu=AMD), needs, WEAKEST)
+    assert unmet_requirement(make_executor(os=LINUX, cpu=""), needs, WEAKEST) == [
         "a known operating system and CPU family"
     ]
 
@@ -219,21 +223,21 @@ def test_a_homogeneous_task_waits_for_an_executor_whose_platform_is_known() -> N
 def test_requirement_class_excludes_executors_that_already_ran_the_task(
     of: Any, distinct: str, name: str, owner: str, may: bool
 ) -> None:
-    finished = over_on_e1(0, Outcome.SUCCESS, executor=E1, owner="lab", result=a_result())
-    task = a_task(replicas=(finished, a_replica(1)), distinct=distinct)
-    assert satisfies(an_executor(name, owner=owner), of(task), WEAKEST) is may
+    finished = over_on_e1(0, Outcome.SUCCESS, executor=E1, owner="lab", result=make_result())
+    task = make_task(replicas=(finished, make_replica(1)), distinct=distinct)
+    assert satisfies(make_executor(name, owner=owner), of(task), WEAKEST) is may
 
 
 def test_running_replica_excludes_its_executor_from_replicas_but_not_comparisons() -> None:
-    task = a_task(
-        replicas=(a_sent_replica(0, executor=E1), over(1, Outcome.NO_REPLY, E2), a_replica(2))
+    task = make_task(
+        replicas=(make_sent_replica(0, executor=E1), over(1, Outcome.NO_REPLY, E2), make_replica(2))
     )
     assert requirement_class(task).executors == (E1,)
     assert comparison_class(task).executors == ()
 
 
 def test_comparison_run_is_scheduled_before_a_replica() -> None:
-    waiting = a_task(replicas=(over(0, Outcome.SUCCESS), a_replica(1)))
+    waiting = make_task(replicas=(over(0, Outcome.SUCCESS), make_replica(1)))
     assert next_sendable_class(waiting) == requirement_class(waiting)
     comparing = msgspec.structs.replace(
         waiting, comparison=ComparisonRun(candidates=(0,), ready_time=NOW)
@@ -243,33 +247,36 @@ def test_comparison_run_is_scheduled_before_a_replica() -> None:
         comparing, comparison=ComparisonRun(candidates=(0,), not_before=NOW + 1)
     )
     assert next_sendable_class(held) == requirement_class(held)
-    assert next_sendable_class(a_task(replicas=(a_replica(0, not_before=NOW + 5),))) is None
+    assert next_sendable_class(make_task(replicas=(make_replica(0, not_before=NOW + 5),))) is None
 
 
 def test_wait_time_starts_at_the_last_task_activity() -> None:
     late = over_on_e1(0, Outcome.SUCCESS, sent_time=NOW + 5, over_time=NOW + 9)
-    assert pending_since(a_task(replicas=(a_replica(0),))) == NOW
-    assert pending_since(a_task(replicas=(late, a_replica(1)))) == NOW + 9
-    assert pending_since(a_task(replicas=(late, a_replica(1, ready_time=NOW + 4000)))) == NOW + 4000
-    comparing = a_task(
+    assert pending_since(make_task(replicas=(make_replica(0),))) == NOW
+    assert pending_since(make_task(replicas=(late, make_replica(1)))) == NOW + 9
+    assert (
+        pending_since(make_task(replicas=(late, make_replica(1, ready_time=NOW + 4000))))
+        == NOW + 4000
+    )
+    comparing = make_task(
         replicas=(late,), comparison=ComparisonRun(candidates=(0,), ready_time=NOW + 7)
     )
     assert pending_since(comparing) == NOW + 7
 
 
 def class_for_spec(**spec: Any) -> RequirementClass:
-    return requirement_class(a_task(spec=a_spec(**spec)))
+    return requirement_class(make_task(spec=make_spec(**spec)))
 
 
 def test_memory_is_rounded_up_to_keep_classes_few() -> None:
     limits = [Limits(memory=m * MIB) for m in (4, 100, 512)]
-    keys = {class_for_spec(execute=a_step(limits=limit)).key for limit in limits}
+    keys = {class_for_spec(execute=make_step(limits=limit)).key for limit in limits}
     assert len(keys) == 1
-    assert class_for_spec(execute=a_step(limits=Limits(memory=513 * MIB))).memory == 1024 * MIB
+    assert class_for_spec(execute=make_step(limits=Limits(memory=513 * MIB))).memory == 1024 * MIB
 
 
 def test_class_memory_covers_the_larger_step() -> None:
-    assert class_for_spec(compile=a_compile_step()).memory == 2048 * MIB
+    assert class_for_spec(compile=make_compile_step()).memory == 2048 * MIB
     assert class_for_spec(requires=Requirements(memory=3000 * MIB)).memory == 4096 * MIB
 
 
@@ -296,24 +303,24 @@ def test_class_key_round_trips() -> None:
     ],
 )
 def test_unmet_requirements_are_described(spec: dict[str, Any], missing: list[str]) -> None:
-    assert unmet_requirement(an_executor(), class_for_spec(**spec), WEAKEST) == missing
-    assert satisfies(an_executor(), class_for_spec(**spec), WEAKEST) is (not missing)
+    assert unmet_requirement(make_executor(), class_for_spec(**spec), WEAKEST) == missing
+    assert satisfies(make_executor(), class_for_spec(**spec), WEAKEST) is (not missing)
 
 
 def test_network_task_needs_an_executor_with_network() -> None:
-    assert unmet_requirement(an_executor(network=False), class_for_spec(network=True), WEAKEST) == [
-        "network"
-    ]
-    assert satisfies(an_executor(network=True), class_for_spec(network=True), WEAKEST)
-    assert satisfies(an_executor(network=True), class_for_spec(), WEAKEST)
+    assert unmet_requirement(
+        make_executor(network=False), class_for_spec(network=True), WEAKEST
+    ) == ["network"]
+    assert satisfies(make_executor(network=True), class_for_spec(network=True), WEAKEST)
+    assert satisfies(make_executor(network=True), class_for_spec(), WEAKEST)
     assert class_for_spec(network=True).key != class_for_spec().key
 
 
 def test_volunteer_executor_gets_only_public_tasks() -> None:
     lacking = ["permission for tasks that are not public"]
-    assert unmet_requirement(an_executor(public=True), class_for_spec(), WEAKEST) == lacking
-    assert satisfies(an_executor(public=True), class_for_spec(public=True), WEAKEST)
-    assert satisfies(an_executor(), class_for_spec(public=True), WEAKEST)
+    assert unmet_requirement(make_executor(public=True), class_for_spec(), WEAKEST) == lacking
+    assert satisfies(make_executor(public=True), class_for_spec(public=True), WEAKEST)
+    assert satisfies(make_executor(), class_for_spec(public=True), WEAKEST)
 
 
 @pytest.mark.parametrize(
@@ -329,7 +336,7 @@ def test_volunteer_executor_gets_only_public_tasks() -> None:
 def test_weaker_isolation_than_required_does_not_match(
     level: str, required: str, enough: bool
 ) -> None:
-    executor = an_executor(isolation=Isolation(level=level))
+    executor = make_executor(isolation=Isolation(level=level))
     assert (
         satisfies(executor, class_for_spec(requires=Requirements(isolation=required)), WEAKEST)
         is enough
@@ -338,11 +345,11 @@ def test_weaker_isolation_than_required_does_not_match(
 
 @pytest.mark.parametrize("state", list(ExecutorState))
 def test_only_an_executor_that_is_online_is_sent_work(state: ExecutorState) -> None:
-    assert accepts_work(an_executor(state=state)) is (state is ExecutorState.ONLINE)
+    assert accepts_work(make_executor(state=state)) is (state is ExecutorState.ONLINE)
 
 
 def test_barred_executor_is_excluded_even_without_anti_affinity() -> None:
-    task = a_task(distinct="none", excluded_executors=(E1,))
+    task = make_task(distinct="none", excluded_executors=(E1,))
     assert requirement_class(task).executors == (E1,)
     assert is_excluded(task, E1)
     assert not is_excluded(task, E2)

@@ -11,7 +11,7 @@ from accord.executor.report_loop import Outbox
 from accord.executor.spool import OutputCapture, Spool
 from accord.ports.reports import ReportResponse
 from tests.support.clock import FakeClock
-from tests.unit.executor.test_job_table import an_assignment, finished
+from tests.unit.executor.test_job_table import finished, make_assignment
 
 
 def test_no_prefetch_until_run_time_and_round_trip_are_known():
@@ -89,7 +89,7 @@ def _take_job(jobs: JobTable) -> Job:
 
 
 def _run(jobs: JobTable, clock: FakeClock, number: int, seconds: float) -> None:
-    jobs.assign([an_assignment(number)])
+    jobs.assign([make_assignment(number)])
     job = _take_job(jobs)
     clock.advance(seconds)
     jobs.finish(job, finished(number), None)
@@ -98,7 +98,7 @@ def _run(jobs: JobTable, clock: FakeClock, number: int, seconds: float) -> None:
 
 def test_each_slot_prefetches_four_round_trips_of_work(jobs):
     assert (jobs.vacant_slots(), jobs.tasks_to_request()) == (2, 10)
-    jobs.assign([an_assignment(n) for n in range(2, 12)])
+    jobs.assign([make_assignment(n) for n in range(2, 12)])
     assert (jobs.vacant_slots(), jobs.tasks_to_request()) == (0, 0)
     jobs.take()
     jobs.take()
@@ -107,7 +107,7 @@ def test_each_slot_prefetches_four_round_trips_of_work(jobs):
 
 
 def test_refill_starts_when_half_of_the_queue_is_used(jobs):
-    jobs.assign([an_assignment(n) for n in range(2, 12)])
+    jobs.assign([make_assignment(n) for n in range(2, 12)])
     jobs.take()
     jobs.take()
     for _ in range(4):
@@ -117,7 +117,7 @@ def test_refill_starts_when_half_of_the_queue_is_used(jobs):
 
 
 def test_no_prefetch_for_a_slot_with_a_long_run(jobs, clock):
-    jobs.assign([an_assignment(n) for n in (2, 3)])
+    jobs.assign([make_assignment(n) for n in (2, 3)])
     jobs.take()
     clock.advance(3.0)
     jobs.take()
@@ -126,9 +126,9 @@ def test_no_prefetch_for_a_slot_with_a_long_run(jobs, clock):
 
 def test_results_are_batched_while_more_jobs_are_queued(jobs, clock, tmp_path):
     outbox = Outbox(jobs, Spool(tmp_path), clock)
-    jobs.assign([an_assignment(n) for n in (2, 3)])
+    jobs.assign([make_assignment(n) for n in (2, 3)])
     first, second = _take_job(jobs), _take_job(jobs)
-    jobs.assign([an_assignment(4)])
+    jobs.assign([make_assignment(4)])
     jobs.finish(first, finished(2), None)
     assert outbox.next_due_at() == clock.monotonic() + RESULT_DELAY_SECONDS
     _take_job(jobs)
@@ -146,7 +146,7 @@ def test_a_draining_or_full_executor_asks_for_nothing(jobs):
 
 
 def test_stale_prefetched_job_is_handed_back(jobs, clock):
-    jobs.assign([an_assignment(n) for n in (2, 3, 4)])
+    jobs.assign([make_assignment(n) for n in (2, 3, 4)])
     running = [jobs.take(), jobs.take()]
     clock.advance(jobs.queue_timeout - 0.1)
     jobs.hand_back_stale()
@@ -161,7 +161,7 @@ def test_stale_prefetched_job_is_handed_back(jobs, clock):
 def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
     jobs = JobTable(clock, 1)
     jobs.record_round_trip(1.0)
-    jobs.assign([an_assignment(1)])
+    jobs.assign([make_assignment(1)])
     job = _take_job(jobs)
     jobs.finish(job, msgspec.structs.replace(finished(1), end=None), None)
     assert jobs.tasks_to_request() == 1
@@ -169,7 +169,7 @@ def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
 
 def test_push_is_due_when_a_prefetched_job_goes_stale(jobs, clock, tmp_path):
     outbox = Outbox(jobs, Spool(tmp_path), clock)
-    jobs.assign([an_assignment(n) for n in (2, 3, 4)])
+    jobs.assign([make_assignment(n) for n in (2, 3, 4)])
     running = [_take_job(jobs), _take_job(jobs)]
     for job in running:
         job.reported_phase = job.phase
@@ -184,7 +184,7 @@ def test_push_is_due_when_a_prefetched_job_goes_stale(jobs, clock, tmp_path):
 def test_live_output_is_pushed_within_100_ms(clock, tmp_path):
     jobs = JobTable(clock, 1)
     outbox = Outbox(jobs, Spool(tmp_path), clock)
-    jobs.assign([an_assignment(1)])
+    jobs.assign([make_assignment(1)])
     job = _take_job(jobs)
     job.reported_phase = job.phase
     stream = job.streams["stdout"] = OutputCapture(

@@ -23,10 +23,10 @@ from accord.executor.run.replica import ReplicaRun
 from accord.executor.toolchains import Toolchain, Toolchains
 from accord.ports.reports import Assignment
 from accord.ports.sandbox import Command, Mount
-from tests.support.builders import a_compile_step, a_spec, a_step, a_task, a_task_id
+from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.support.virtual_cluster import VirtualCluster
-from tests.unit.executor.run.test_replica import Bench, a_zip, failure, result
+from tests.unit.executor.run.test_replica import Bench, failure, make_zip, result
 
 SOURCE = Source(files={"main.c": inline_content(b"int main")})
 BUILT = ScriptedProgram(
@@ -37,7 +37,7 @@ BUILT = ScriptedProgram(
 @pytest.fixture
 def bench(tmp_path):
     instance = Bench(tmp_path)
-    instance.sandbox.acts["gcc"] = BUILT
+    instance.provider.acts["gcc"] = BUILT
     return instance
 
 
@@ -49,14 +49,14 @@ def cluster(tmp_path) -> Iterator[VirtualCluster]:
 
 
 def compile_count(bench: Bench) -> int:
-    return sum(argv[0] == "gcc" for argv in bench.sandbox.runs)
+    return sum(argv[0] == "gcc" for argv in bench.provider.runs)
 
 
 def run(bench: Bench, user: str = "alice", **changes: Any):
-    fields: dict[str, Any] = {"source": SOURCE, "compile": a_compile_step()}
+    fields: dict[str, Any] = {"source": SOURCE, "compile": make_compile_step()}
     bench.tasks += 1
-    spec = a_spec(**fields | changes)
-    task = a_task(id=a_task_id(bench.tasks), user=UserName(user), spec=spec)
+    spec = make_spec(**fields | changes)
+    task = make_task(id=make_task_id(bench.tasks), user=UserName(user), spec=spec)
     bench.jobs.assign([Assignment(task=task, number=0, registration=RegistrationId("s1"))])
     job = bench.job = bench.jobs.take()
     assert job is not None
@@ -66,8 +66,8 @@ def run(bench: Bench, user: str = "alice", **changes: Any):
 def test_second_run_reuses_the_compiled_files(bench):
     first, second = result(run(bench)), result(run(bench))
     assert compile_count(bench) == 1
-    assert bench.box.files == {"main.c": b"int main", "main": b"ELF", "o/x.o": b"o"}
-    assert bench.box.modes["main"] == 0o755
+    assert bench.sandbox.files == {"main.c": b"int main", "main": b"ELF", "o/x.o": b"o"}
+    assert bench.sandbox.modes["main"] == 0o755
     assert first.compile is not None
     assert not first.compile.cached
     assert second.compile == msgspec.structs.replace(first.compile, cached=True)
@@ -77,7 +77,7 @@ def test_second_run_reuses_the_compiled_files(bench):
 
 def test_long_compiler_output_comes_back_whole(bench):
     output = b"0123456789" * 9_000
-    bench.sandbox.acts["gcc"] = ScriptedProgram(stdout=output, stderr=b"e" * 20_000)
+    bench.provider.acts["gcc"] = ScriptedProgram(stdout=output, stderr=b"e" * 20_000)
     run(bench)
     run_end = run(bench)
     step = result(run_end).compile
@@ -88,7 +88,7 @@ def test_long_compiler_output_comes_back_whole(bench):
 
 
 def test_compile_error_is_cached(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
+    bench.provider.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
     run(bench)
     run_end = run(bench)
     assert compile_count(bench) == 1
@@ -106,14 +106,14 @@ def test_compile_error_is_cached(bench):
         {"user": "bob"},
         {"source": Source(files={"main.c": inline_content(b"int main2")})},
         {"source": Source(files={"other.c": inline_content(b"int main")})},
-        {"source": Source(zip=inline_content(a_zip({"main.c": b"int main"})))},
-        {"compile": a_compile_step(command=("gcc", "-O3", "main.c"))},
-        {"compile": a_compile_step(args=("-O3",))},
-        {"compile": a_compile_step(env={"CFLAGS": "-O3"})},
-        {"compile": a_compile_step(stdin=inline_content(b"x"))},
-        {"compile": a_compile_step(limits=Limits(wall=77))},
+        {"source": Source(zip=inline_content(make_zip({"main.c": b"int main"})))},
+        {"compile": make_compile_step(command=("gcc", "-O3", "main.c"))},
+        {"compile": make_compile_step(args=("-O3",))},
+        {"compile": make_compile_step(env={"CFLAGS": "-O3"})},
+        {"compile": make_compile_step(stdin=inline_content(b"x"))},
+        {"compile": make_compile_step(limits=Limits(wall=77))},
         {"language": "c"},
-        {"execute": a_step(limits=Limits(disk=900 << 20))},
+        {"execute": make_step(limits=Limits(disk=900 << 20))},
     ],
 )
 def test_different_compile_inputs_miss_the_cache(bench, changes):
@@ -124,11 +124,11 @@ def test_different_compile_inputs_miss_the_cache(bench, changes):
 
 def test_fields_invisible_to_the_compiler_hit_the_cache(bench):
     run(bench)
-    bench.sandbox.acts["cat"] = ScriptedProgram(echo_stdin=True)
-    run(bench, execute=a_step(command=("cat",), stdin=inline_content(b"1")), outputs=("x",))
-    run(bench, data=inline_content(a_zip({"test": b"1"})))
+    bench.provider.acts["cat"] = ScriptedProgram(echo_stdin=True)
+    run(bench, execute=make_step(command=("cat",), stdin=inline_content(b"1")), outputs=("x",))
+    run(bench, data=inline_content(make_zip({"test": b"1"})))
     assert compile_count(bench) == 1
-    assert bench.box.files["data/test"] == b"1"
+    assert bench.sandbox.files["data/test"] == b"1"
 
 
 CONTENT = {"digest": "x", "size": 1}
@@ -174,7 +174,9 @@ class OneToolchain(Toolchains):
 def test_every_field_that_the_compile_step_can_see_is_in_the_key(bench, tmp_path):
     tools = OneToolchain((), tmp_path)
     compile_cache = CompileCache(bench.cache, bench.clock, tools)
-    task = a_task(spec=a_spec(source=SOURCE, compile=a_compile_step(stdin=inline_content(b"x"))))
+    task = make_task(
+        spec=make_spec(source=SOURCE, compile=make_compile_step(stdin=inline_content(b"x")))
+    )
     keys = {"": compile_cache.key(task, 1)}
     for name, spec in variants(
         task.spec, FIELDS_NOT_IN_KEY | {"network"}
@@ -197,7 +199,7 @@ def test_a_field_that_is_new_is_in_the_key(bench, owner):
         later = msgspec.defstruct("Later", [("new", int)], bases=(type(value),), kw_only=True)
         return later(**msgspec.structs.asdict(value), new=new)
 
-    task = a_task(spec=a_spec(source=SOURCE, compile=a_compile_step()))
+    task = make_task(spec=make_spec(source=SOURCE, compile=make_compile_step()))
     one, two = (with_new(task, owner.split("."), new) for new in (1, 2))
     assert bench.tools.compile_cache.key(one, 1) != bench.tools.compile_cache.key(two, 1)
 
@@ -207,8 +209,8 @@ def test_fields_excluded_from_the_key_exist():
 
 
 def test_another_toolchain_compiles_again(bench, tmp_path):
-    spec = a_spec(source=SOURCE, compile=a_compile_step())
-    task, tools = a_task(spec=spec), Toolchains((), tmp_path)
+    spec = make_spec(source=SOURCE, compile=make_compile_step())
+    task, tools = make_task(spec=spec), Toolchains((), tmp_path)
     compile_cache = CompileCache(bench.cache, bench.clock, tools)
     before = compile_cache.key(task, 1)
     tools._versions = {"c": "gcc 13"}
@@ -228,18 +230,18 @@ def test_another_toolchain_compiles_again(bench, tmp_path):
     ],
 )
 def test_nondeterministic_failure_is_not_cached(bench, act):
-    bench.sandbox.acts["gcc"] = act
+    bench.provider.acts["gcc"] = act
     assert result(run(bench)).verdict is not Verdict.OK
-    bench.sandbox.acts["gcc"] = BUILT
+    bench.provider.acts["gcc"] = BUILT
     assert result(run(bench)).verdict is Verdict.OK
     assert result(run(bench)).verdict is Verdict.OK
     assert compile_count(bench) == 2
 
 
 def test_infrastructure_failure_is_not_cached(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(fails=SandboxError("The box failed."))
+    bench.provider.acts["gcc"] = ScriptedProgram(fails=SandboxError("The sandbox failed."))
     assert failure(run(bench)).error_class is ErrorClass.INTERNAL_FAIL
-    bench.sandbox.acts["gcc"] = BUILT
+    bench.provider.acts["gcc"] = BUILT
     assert result(run(bench)).verdict is Verdict.OK
 
 
@@ -251,7 +253,7 @@ def test_infrastructure_failure_is_not_cached(bench):
     ],
 )
 def test_oversized_work_directory_is_not_cached(bench, act):
-    bench.sandbox.acts["gcc"] = act
+    bench.provider.acts["gcc"] = act
     for _ in range(3):
         again = result(run(bench)).compile
         assert again is not None
@@ -260,7 +262,7 @@ def test_oversized_work_directory_is_not_cached(bench, act):
 
 
 def test_disabled_cache_stores_nothing(bench):
-    off = DiskCache(bench.spool.replica_directory((a_task_id(1), 0)).parent / "off", 0)
+    off = DiskCache(bench.spool.replica_directory((make_task_id(1), 0)).parent / "off", 0)
     compile_cache = CompileCache(off, bench.clock, bench.tools.toolchains)
     bench.tools = msgspec.structs.replace(bench.tools, compile_cache=compile_cache)
     run(bench)
@@ -299,20 +301,20 @@ def start_concurrently(
 
     acts: dict[str, ScriptedProgram | Callable[[Any], ScriptedProgram]] = {"gcc": compiler}
     acts["/bin/echo"] = ScriptedProgram(stdout=b"hello\n")
-    _, sandbox = cluster.executor(acts, slots=count)
-    spec = a_spec(source=SOURCE, compile=a_compile_step())
+    _, provider = cluster.executor(acts, slots=count)
+    spec = make_spec(source=SOURCE, compile=make_compile_step())
     ids = [cluster.add(spec=spec) for _ in range(count)]
-    sandbox.wait_for(lambda s: len(s.boxes) == count)
-    return sandbox, ids
+    provider.wait_for(lambda s: len(s.sandboxes) == count)
+    return provider, ids
 
 
 def test_tasks_of_one_program_that_start_together_compile_once(cluster):
     release = threading.Event()
-    sandbox, ids = start_concurrently(cluster, BUILT, release)
+    provider, ids = start_concurrently(cluster, BUILT, release)
     release.set()
     tasks = [cluster.done(id_) for id_ in ids]
     assert {status_of(task) for task in tasks} == {Status.SUCCESS}
-    assert sum(argv[0] == "gcc" for argv in sandbox.runs) == 1
+    assert sum(argv[0] == "gcc" for argv in provider.runs) == 1
     steps = [task.replicas[0].result.compile for task in tasks]
     assert sorted(step.cached for step in steps) == [False] + [True] * 7
 
@@ -335,16 +337,16 @@ def test_a_run_that_waits_for_another_s_compiler_can_be_cancelled(cluster):
 
 def test_another_run_compiles_if_the_first_is_cancelled(cluster):
     release = threading.Event()
-    sandbox, ids = start_concurrently(cluster, BUILT, release, count=3)
-    sandbox.wait_for(lambda s: len(s.runs) == 1)
-    compiling = next(box for box in sandbox.boxes if box.commands)
+    provider, ids = start_concurrently(cluster, BUILT, release, count=3)
+    provider.wait_for(lambda s: len(s.runs) == 1)
+    compiling = next(sandbox for sandbox in provider.sandboxes if sandbox.commands)
     first = compiling.commands[0].env["ACCORD_TASK"]
     cluster.judicator.cancel(first)
     assert status_of(cluster.done(first)) is Status.CANCELLED
     release.set()
     others = [cluster.done(id_) for id_ in ids if id_ != first]
     assert {status_of(task) for task in others} == {Status.SUCCESS}
-    assert sum(argv[0] == "gcc" for argv in sandbox.runs) == 2
+    assert sum(argv[0] == "gcc" for argv in provider.runs) == 2
 
 
 # -- inputs ------------------------------------------------------------------------------
@@ -355,7 +357,7 @@ def test_an_input_of_several_tasks_is_fetched_once(bench):
     blob = bench.blobs.put(data)
     for _ in range(3):
         result(bench.run(source=Source(files={"a": blob})))
-        assert bench.box.files["a"] == data
+        assert bench.sandbox.files["a"] == data
     assert bench.blobs.reads == -(-len(data) // 1000)
 
 
@@ -363,7 +365,7 @@ def test_uncacheable_input_goes_straight_to_the_sandbox(bench):
     data = bytes(300_000)
     blob = bench.blobs.put(data)
     result(bench.run(source=Source(files={"a": blob})))
-    assert bench.box.files["a"] == data
+    assert bench.sandbox.files["a"] == data
     assert bench.cache.size == 0
 
 
@@ -374,7 +376,7 @@ def test_a_damaged_input_is_fetched_again(bench, tmp_path):
     (path,) = (tmp_path / "cache").iterdir()
     path.write_bytes(path.read_bytes()[:-1] + b"y")
     result(bench.run(source=Source(files={"a": blob})))
-    assert bench.box.files["a"] == data
+    assert bench.sandbox.files["a"] == data
     assert bench.blobs.reads == 10
 
 
@@ -400,18 +402,18 @@ def start_fetch(bench: Bench, blob: Content, job: Job) -> tuple[threading.Thread
     return thread, results
 
 
-def a_job() -> Job:
-    return Job((a_task_id(1), 0), RegistrationId("s1"))
+def make_job() -> Job:
+    return Job((make_task_id(1), 0), RegistrationId("s1"))
 
 
 def test_concurrent_runs_fetch_an_input_once(bench):
     data = bytes(range(256)) * 40
     blob = bench.blobs.put(data)
     bench.blobs.gate.clear()
-    first, first_results = start_fetch(bench, blob, a_job())
-    bench.blobs.asked.wait()
-    others = [start_fetch(bench, blob, a_job()) for _ in range(3)]
-    stopped = a_job()
+    first, first_results = start_fetch(bench, blob, make_job())
+    bench.blobs.requested.wait()
+    others = [start_fetch(bench, blob, make_job()) for _ in range(3)]
+    stopped = make_job()
     last, stopped_results = start_fetch(bench, blob, stopped)
     bench.clock.wait_for_waiters(4)
     stopped.stop.set()

@@ -40,9 +40,9 @@ def library_path(
 
 
 def test_built_once_per_version_and_flags_across_restarts(tmp_path):
-    sandbox = ScriptedSandboxProvider({"make it": ScriptedProgram(files={"ab/x-d": b"fmt"})})
+    provider = ScriptedSandboxProvider({"make it": ScriptedProgram(files={"ab/x-d": b"fmt"})})
     old_umask = os.umask(0o077)  # as the executor has it
-    first, again, other = (library_path(tmp_path, sandbox, version) for version in ("1", "1", "2"))
+    first, again, other = (library_path(tmp_path, provider, version) for version in ("1", "1", "2"))
     os.umask(old_umask)
     assert first == again != other
     assert first is not None
@@ -51,10 +51,10 @@ def test_built_once_per_version_and_flags_across_restarts(tmp_path):
     assert first == f"/libraries/{directory.name}"
     assert (directory / "ab" / "x-d").read_bytes() == b"fmt"
     assert {path.stat().st_mode & 0o777 for path in directory.rglob("*")} == {0o755, 0o644}
-    assert len(sandbox.runs) == 2
-    assert library_path(tmp_path, sandbox, command="cc -O2 -Wall x") != first
-    assert sandbox.runs[-1][-2:] == ("make", "-O2")
-    assert library_path(tmp_path, sandbox, command="clang x") is None
+    assert len(provider.runs) == 2
+    assert library_path(tmp_path, provider, command="cc -O2 -Wall x") != first
+    assert provider.runs[-1][-2:] == ("make", "-O2")
+    assert library_path(tmp_path, provider, command="clang x") is None
 
 
 @pytest.mark.parametrize(
@@ -73,14 +73,14 @@ def test_no_library_if_the_build_fails_or_produces_nothing(tmp_path, act):
 def test_rebuilt_when_a_header_changes(tmp_path):
     header = tmp_path / "stdio.h"
     header.write_text("int puts();")
-    sandbox = ScriptedSandboxProvider(
+    provider = ScriptedSandboxProvider(
         {"make it": ScriptedProgram(files={"headers": f"{header}\n".encode()})}
     )
     for text, builds in (("int puts();", 1), ("int puts(char *);", 2)):
         header.write_text(text) if builds > 1 else None
         for _ in range(2):
-            assert library_path(tmp_path / "libraries", sandbox) is not None
-        assert len(sandbox.runs) == builds
+            assert library_path(tmp_path / "libraries", provider) is not None
+        assert len(provider.runs) == builds
 
 
 def test_rebuilt_when_the_bundled_files_change(tmp_path):
@@ -103,12 +103,12 @@ def test_rebuilt_when_the_bundled_files_change(tmp_path):
 
 def test_optional_library_is_built_in_the_background(tmp_path):
     release = threading.Event()
-    sandbox = ScriptedSandboxProvider(
+    provider = ScriptedSandboxProvider(
         {"make it": ScriptedProgram(files={"x": b"x"}, until=release)}
     )
     library = msgspec.structs.replace(LIBRARY, wait_for_build=False)
     preset = msgspec.structs.replace(PRESETS["c"], library=library)
-    libraries = LibraryCache(tmp_path, sandbox, FakeClock())
+    libraries = LibraryCache(tmp_path, provider, FakeClock())
 
     def lookup() -> str | None:
         return libraries.get_or_build(preset, "cc x", TOOLCHAIN, "1", threading.Event())
@@ -116,30 +116,30 @@ def test_optional_library_is_built_in_the_background(tmp_path):
     assert [lookup() for _ in range(3)] == [None] * 3
     release.set()
     assert poll_until(lookup, description="the library")
-    assert len(sandbox.runs) == 1
+    assert len(provider.runs) == 1
 
 
 def test_least_recently_used_library_is_evicted(tmp_path, monkeypatch):
     monkeypatch.setattr(precompiled, "_MAX_LIBRARIES", 2)
-    sandbox = ScriptedSandboxProvider({"make it": ScriptedProgram(files={"x": b"x"})})
+    provider = ScriptedSandboxProvider({"make it": ScriptedProgram(files={"x": b"x"})})
     for number, version in enumerate(("1", "2", "1", "3")):
-        path = library_path(tmp_path, sandbox, version)
+        path = library_path(tmp_path, provider, version)
         assert path is not None
         os.utime(tmp_path / Path(path).name, (number, number))
-    assert library_path(tmp_path, sandbox, "1") is not None
-    assert len(sandbox.runs) == 3
+    assert library_path(tmp_path, provider, "1") is not None
+    assert len(provider.runs) == 3
     assert len(list(tmp_path.iterdir())) == 2
 
 
 def test_background_builds_are_rate_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(precompiled, "_MAX_LIBRARIES", 1)
-    sandbox, clock = (
+    provider, clock = (
         ScriptedSandboxProvider({"make it": ScriptedProgram(files={"x": b"x"})}),
         FakeClock(),
     )
     library = msgspec.structs.replace(LIBRARY, wait_for_build=False)
     preset = msgspec.structs.replace(PRESETS["c"], library=library)
-    libraries = LibraryCache(tmp_path, sandbox, clock)
+    libraries = LibraryCache(tmp_path, provider, clock)
 
     def lookup(version: str) -> str | None:
         return libraries.get_or_build(preset, "cc x", TOOLCHAIN, version, threading.Event())
@@ -150,4 +150,4 @@ def test_background_builds_are_rate_limited(tmp_path, monkeypatch):
     assert poll_until(lambda: not build_threads(), description="the end of the thread")
     clock.advance(3601)
     assert poll_until(lambda: lookup("3"), description="another one")
-    assert len(sandbox.runs) == 2
+    assert len(provider.runs) == 2

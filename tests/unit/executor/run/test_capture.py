@@ -13,10 +13,10 @@ from accord.executor import spool
 from accord.executor.spool import MAX_IN_MEMORY_BYTES, OutputCapture
 
 
-def capture_of(path, data: bytes, piece: int = 1000) -> OutputCapture:
+def capture_of(path, data: bytes, chunk_size: int = 1000) -> OutputCapture:
     stream = OutputCapture(path.parent, path.name, lambda: None)
-    for at in range(0, len(data), piece):
-        stream.append(data[at : at + piece])
+    for at in range(0, len(data), chunk_size):
+        stream.append(data[at : at + chunk_size])
     return stream
 
 
@@ -50,7 +50,7 @@ def test_all_bytes_come_out_in_order(tmp_path, size):
 
 
 def test_a_long_stream_does_not_stay_in_memory(tmp_path):
-    stream = capture_of(tmp_path / "out", b"x" * (8 << 20), piece=1 << 16)
+    stream = capture_of(tmp_path / "out", b"x" * (8 << 20), chunk_size=1 << 16)
     assert len(stream._memory) == 0
     stream.close()
 

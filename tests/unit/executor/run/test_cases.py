@@ -21,7 +21,7 @@ from accord.executor.service import Slot
 from accord.ports.reports import Assignment, FinishedReplica
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
-from tests.support.builders import a_spec, a_step, a_task, a_task_id
+from tests.support.builders import make_spec, make_step, make_task, make_task_id
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.unit.executor.run.test_replica import Bench
 
@@ -34,28 +34,28 @@ class Slots:
 
     def __init__(self, root: Path) -> None:
         self.bench = Bench(root)
-        self.sandbox = self.bench.sandbox
+        self.provider = self.bench.provider
         self.jobs = JobTable(self.bench.clock, SLOTS)
         tools = msgspec.structs.replace(self.bench.tools, jobs=self.jobs)
         slots = [Slot(number, tools, lambda: None) for number in range(SLOTS)]
         self.threads = [threading.Thread(target=slot.run) for slot in slots]
 
     def assign(self, number: int, **spec: Any) -> None:
-        task = a_task(id=a_task_id(number), spec=a_spec(**spec))
+        task = make_task(id=make_task_id(number), spec=make_spec(**spec))
         self.jobs.assign([Assignment(task=task, number=0, registration=S1)])
 
     def cases(self, acts: Mapping[bytes, ScriptedProgram], **spec: Any) -> None:
         """Run a task with one test case per act. The case's stdin selects the act."""
-        self.sandbox.acts["cat"] = by_input(acts)
+        self.provider.acts["cat"] = by_input(acts)
         cases = tuple(
             Case(stdin=inline_content(name), expected=inline_content(name)) for name in acts
         )
-        step = a_step(command=("cat",))
+        step = make_step(command=("cat",))
         self.assign(1, execute=step, expected=ExpectedLines(), cases=cases, **spec)
 
     def end(self, number: int = 1) -> FinishedReplica:
         """Wait for the end of a task."""
-        job: Job = next(job for job in self.jobs.all_jobs() if job.key[0] == a_task_id(number))
+        job: Job = next(job for job in self.jobs.all_jobs() if job.key[0] == make_task_id(number))
         with self.jobs.job_done:
             assert self.jobs.job_done.wait_for(lambda: job.finished is not None, 30)
         assert job.finished is not None
@@ -63,9 +63,9 @@ class Slots:
 
     def running(self, *names: str) -> None:
         """Wait until the open sandboxes have run exactly these programs."""
-        self.sandbox.wait_for(
-            lambda sandbox: (
-                sorted(c.argv[0] for b in sandbox.boxes if not b.closed for c in b.commands)
+        self.provider.wait_for(
+            lambda provider: (
+                sorted(c.argv[0] for b in provider.sandboxes if not b.closed for c in b.commands)
                 == sorted(names)
             )
         )
@@ -89,7 +89,7 @@ def slots(tmp_path: Path) -> Iterator[Slots]:
     instance.jobs.close()
     for thread in instance.threads:
         thread.join(30)
-    assert all(sandbox.closed for sandbox in instance.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in instance.provider.sandboxes)
 
 
 def result(finished: FinishedReplica) -> Result:
@@ -125,7 +125,9 @@ def test_each_case_gets_the_files_and_a_single_small_file_is_not_snapshotted(
     source = Source(files=dict.fromkeys(names, inline_content(b"x")))
     slots.cases({name: ScriptedProgram(until=ready) for name in (b"1", b"2", b"3")}, source=source)
     slots.running("cat", "cat", "cat")
-    assert [sandbox.files for sandbox in slots.sandbox.boxes] == [dict.fromkeys(names, b"x")] * 3
+    assert [sandbox.files for sandbox in slots.provider.sandboxes] == [
+        dict.fromkeys(names, b"x")
+    ] * 3
     assert any(tmp_path.rglob("prepared")) == saved
     ready.set()
     slots.end()
@@ -135,7 +137,7 @@ def test_each_case_gets_the_files_and_a_single_small_file_is_not_snapshotted(
 def test_replicas_that_are_compared_share_no_interpreter(slots: Slots, quorum: int) -> None:
     slots.cases({b"1": ScriptedProgram()}, min_quorum=quorum, target_replicas=quorum)
     slots.end()
-    assert [command.fresh_interpreter for command in slots.sandbox.boxes[0].commands] == [
+    assert [command.fresh_interpreter for command in slots.provider.sandboxes[0].commands] == [
         quorum > 1
     ]
 
@@ -151,7 +153,7 @@ def test_new_task_preempts_a_case_which_is_rerun(slots: Slots) -> None:
     assert not ready.is_set()
     ready.set()
     assert [case.verdict for case in result(slots.end()).cases] == ["ok"] * 3
-    assert slots.sandbox.runs.count(("cat",)) == 4
+    assert slots.provider.runs.count(("cat",)) == 4
 
 
 def test_a_slot_that_has_just_ended_a_task_waits_a_moment_for_the_next(slots: Slots) -> None:
@@ -191,9 +193,9 @@ def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:
     never = threading.Event()
     slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})
     slots.running("cat", "cat", "cat")
-    slots.jobs.cancel([(a_task_id(1), 0)], S1)
+    slots.jobs.cancel([(make_task_id(1), 0)], S1)
     assert slots.end().killed
-    assert all(sandbox.closed for sandbox in slots.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in slots.provider.sandboxes)
 
 
 def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
@@ -207,11 +209,11 @@ def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
     end = slots.end().end
     assert isinstance(end, Failure)
     assert end.message == "The box broke."
-    assert all(sandbox.closed for sandbox in slots.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in slots.provider.sandboxes)
 
 
 @pytest.mark.parametrize(
-    ("program", "other", "cases", "found"),
+    ("program", "other", "cases", "expected"),
     [
         ("import sys\nimport numpy as np\n", None, 3, "numpy"),
         ("def f():\n    from numpy.linalg import det\n", None, 3, "numpy"),
@@ -223,10 +225,10 @@ def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
     ],
 )
 def test_numpy_is_preloaded_if_many_cases_import_it_unambiguously(
-    program: str, other: str | None, cases: int, found: str
+    program: str, other: str | None, cases: int, expected: str
 ) -> None:
     files = {"main.py": inline_content(program.encode())} | (
         {other: inline_content(b"x")} if other else {}
     )
-    spec = a_spec(source=Source(files=files), cases=(Case(),) * cases)
-    assert module_to_preload(spec, lambda _: [program.encode()]) == found
+    spec = make_spec(source=Source(files=files), cases=(Case(),) * cases)
+    assert module_to_preload(spec, lambda _: [program.encode()]) == expected

@@ -39,10 +39,10 @@ from accord.executor.run.cases import run_class_for
 from accord.executor.run.checked import CheckedRun
 from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
 from accord.executor.run.replica import RunOutcome
-from tests.support.builders import a_compile_step, a_spec, a_step
+from tests.support.builders import make_compile_step, make_spec, make_step
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandbox
 from tests.support.virtual_cluster import VirtualCluster
-from tests.unit.executor.run.test_replica import Bench, a_zip, failure, result
+from tests.unit.executor.run.test_replica import Bench, failure, make_zip, result
 
 CHECKS_PASSED = b"{}\n"
 REGEX = RegexFormat(pattern="a")
@@ -80,42 +80,42 @@ def test_small_outputs_are_compared_without_a_second_sandbox(bench):
         expected="bye",
         actual="hello",
     )
-    assert [sandbox.slot for sandbox in bench.sandbox.boxes] == [0, 0]
+    assert [sandbox.slot for sandbox in bench.provider.sandboxes] == [0, 0]
 
 
 def test_regex_check_runs_in_a_separate_sandbox(bench):
-    bench.sandbox.acts["python3"] = checker_reply(check=0, message="No.", location="line 1")
+    bench.provider.acts["python3"] = checker_reply(check=0, message="No.", location="line 1")
     outcome = result(run(bench, check=(REGEX,), expected=lines(b"hello")))
     assert outcome.verdict is Verdict.FORMAT_ERROR
-    checker = bench.box
+    checker = bench.sandbox
     assert checker.slot == FIRST_CHECKER_SLOT
     assert checker.files["results/stdout"] == b"hello\n"
     requested = msgspec.json.decode(checker.files[checks.CHECKER_INPUT_PATH])
     assert [check["type"] for check in requested] == ["regex", "lines"]
     assert checker.files[requested[1]["expected"]] == b"hello"
-    assert all(sandbox.closed for sandbox in bench.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in bench.provider.sandboxes)
     assert [*bench.job.streams] == ["stdout", "stderr"]  # the checker's streams are not exposed
 
 
 def test_large_output_reaches_the_checker_complete(bench):
     large = b"x" * (MAX_INLINE_STREAM_BYTES + 1)
-    bench.sandbox.acts |= {
+    bench.provider.acts |= {
         "big": ScriptedProgram(stdout=large),
         "python3": ScriptedProgram(stdout=CHECKS_PASSED),
     }
-    execute = a_step(command=("big",))
+    execute = make_step(command=("big",))
     assert result(run(bench, execute=execute, expected=lines(b"x"))).verdict is Verdict.OK
-    assert bench.box.files["results/stdout"] == large
+    assert bench.sandbox.files["results/stdout"] == large
 
 
 def test_a_program_that_failed_is_not_checked(bench):
-    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=3)
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(exit_code=3)
     outcome = result(run(bench, expected=lines(b"x")))
     assert (outcome.verdict, outcome.feedback) == (Verdict.RUNTIME_ERROR, None)
 
 
 @pytest.mark.parametrize(
-    ("act", "error_class", "said"),
+    ("act", "error_class", "message"),
     [
         (
             checker_reply(check=0, invalid="It is none."),
@@ -151,23 +151,23 @@ def test_a_program_that_failed_is_not_checked(bench):
         ),
     ],
 )
-def test_checker_failure_is_never_a_wrong_answer(bench, act, error_class, said):
-    bench.sandbox.acts["python3"] = act
+def test_checker_failure_is_never_a_wrong_answer(bench, act, error_class, message):
+    bench.provider.acts["python3"] = act
     outcome = failure(run(bench, check=(REGEX,)))
     assert outcome.error_class is error_class
-    assert said in outcome.message
+    assert message in outcome.message
 
 
 def test_checker_compile_error_is_bad_input(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(stderr=b"judge.c:1: error\n", exit_code=1)
-    checker = CustomChecker(compile=a_compile_step(), execute=a_step(command=("./judge",)))
+    bench.provider.acts["gcc"] = ScriptedProgram(stderr=b"judge.c:1: error\n", exit_code=1)
+    checker = CustomChecker(compile=make_compile_step(), execute=make_step(command=("./judge",)))
     outcome = failure(run(bench, expected=checker))
     assert outcome.error_class is ErrorClass.BAD_INPUT
     assert "judge.c:1: error" in outcome.message
 
 
 def test_cancel_kills_a_running_checker(bench):
-    bench.sandbox.acts["python3"] = ScriptedProgram(until=threading.Event())
+    bench.provider.acts["python3"] = ScriptedProgram(until=threading.Event())
     job = bench.assign(check=(REGEX,))
     run_end: list[RunOutcome] = []
     thread = threading.Thread(
@@ -176,20 +176,20 @@ def test_cancel_kills_a_running_checker(bench):
         )
     )
     thread.start()
-    bench.sandbox.wait_for(lambda sandbox: len(sandbox.runs) == 2)
+    bench.provider.wait_for(lambda provider: len(provider.runs) == 2)
     assert job.phase is Phase.CHECKING
     bench.jobs.cancel([job.key], job.registration)
     thread.join(30)
     assert run_end[0].finished.killed
-    assert all(box.closed for box in bench.sandbox.boxes)
+    assert all(sandbox.closed for sandbox in bench.provider.sandboxes)
 
 
 def test_checker_sandbox_cleanup_failure_disables_the_slot(bench):
     def broken(_command: object) -> ScriptedProgram:
-        bench.sandbox.close_fails = SandboxError("It hangs.")
+        bench.provider.close_fails = SandboxError("It hangs.")
         return ScriptedProgram(stdout=CHECKS_PASSED)
 
-    bench.sandbox.acts["python3"] = broken
+    bench.provider.acts["python3"] = broken
     assert not run(bench, check=(REGEX,)).reusable
 
 
@@ -203,15 +203,15 @@ def test_missing_output_file_is_a_format_error(bench):
 # -- cases -------------------------------------------------------------------------------
 
 
-def a_case(stdin: bytes, answer: bytes, **changes: Any) -> Case:
-    return Case(stdin=inline_content(stdin), expected=inline_content(answer), **changes)
+def make_case(stdin: bytes, expected: bytes, **changes: Any) -> Case:
+    return Case(stdin=inline_content(stdin), expected=inline_content(expected), **changes)
 
 
-CASES = (a_case(b"1", b"1"), a_case(b"2", b"?"), a_case(b"3", b"3"))
+CASES = (make_case(b"1", b"1"), make_case(b"2", b"?"), make_case(b"3", b"3"))
 
 
 def run_cases(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
-    spec = {"execute": a_step(command=("cat",)), "expected": ExpectedLines(), **spec}
+    spec = {"execute": make_step(command=("cat",)), "expected": ExpectedLines(), **spec}
     outcome = result(run(bench, **{"cases": CASES, **spec}))
     return [
         (case.verdict, case.feedback.actual if case.feedback else None) for case in outcome.cases
@@ -219,25 +219,25 @@ def run_cases(bench: Bench, **spec: Any) -> list[tuple[str, str | None]]:
 
 
 def test_cases_get_separate_sandboxes_and_compile_once(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(files={"main": b"\x7fELF"}, modes={"main": 0o755})
+    bench.provider.acts["gcc"] = ScriptedProgram(files={"main": b"\x7fELF"}, modes={"main": 0o755})
     expected = [("ok", None), ("wrong_answer", "2"), ("ok", None)]
-    assert run_cases(bench, compile=a_compile_step()) == expected
-    assert [argv[0] for argv in bench.sandbox.runs] == ["gcc", "cat", "cat", "cat"]
-    assert [sandbox.modes["main"] for sandbox in bench.sandbox.boxes] == [0o755] * 3
+    assert run_cases(bench, compile=make_compile_step()) == expected
+    assert [argv[0] for argv in bench.provider.runs] == ["gcc", "cat", "cat", "cat"]
+    assert [sandbox.modes["main"] for sandbox in bench.provider.sandboxes] == [0o755] * 3
 
 
 def test_cases_never_share_a_sandbox(bench, monkeypatch):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(files={"a": b"", "b": b""})
+    bench.provider.acts["gcc"] = ScriptedProgram(files={"a": b"", "b": b""})
     monkeypatch.setattr(checked, "_MAX_SNAPSHOT_FILES", 1)
-    outcome = failure(run(bench, cases=CASES, compile=a_compile_step()))
+    outcome = failure(run(bench, cases=CASES, compile=make_compile_step()))
     assert outcome.error_class is ErrorClass.BAD_INPUT
     assert "cannot be copied" in outcome.message
-    assert [argv[0] for argv in bench.sandbox.runs] == ["gcc"]
+    assert [argv[0] for argv in bench.provider.runs] == ["gcc"]
 
 
 def test_case_outputs_are_concatenated_and_files_are_per_case(bench):
-    bench.sandbox.acts["cat"] = ScriptedProgram(echo_stdin=True, files={"out": b"x"})
-    outcome = result(run(bench, execute=a_step(command=("cat",)), cases=CASES, outputs=("out",)))
+    bench.provider.acts["cat"] = ScriptedProgram(echo_stdin=True, files={"out": b"x"})
+    outcome = result(run(bench, execute=make_step(command=("cat",)), cases=CASES, outputs=("out",)))
     assert outcome.execute is not None
     assert outcome.execute.stdout.inline == b"123"
     assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 2), (2, 3)]
@@ -247,26 +247,26 @@ def test_case_outputs_are_concatenated_and_files_are_per_case(bench):
 def test_checker_is_unpacked_once_for_all_cases(bench, monkeypatch):
     unpacked, unpack = [], ScriptedSandbox.unpack
 
-    def counted(sandbox: ScriptedSandbox, archive: Iterable[bytes], **more: Any) -> None:
+    def counted(sandbox: ScriptedSandbox, archive: Iterable[bytes], **extra: Any) -> None:
         unpacked.append(sandbox)
-        unpack(sandbox, archive, **more)
+        unpack(sandbox, archive, **extra)
 
     monkeypatch.setattr(ScriptedSandbox, "unpack", counted)
-    bench.sandbox.acts["./judge"] = ScriptedProgram()
-    source = Source(zip=inline_content(a_zip({"judge": b"#!", "more": b"1"})))
-    checker = CustomChecker(source=source, execute=a_step(command=("./judge",)))
+    bench.provider.acts["./judge"] = ScriptedProgram()
+    source = Source(zip=inline_content(make_zip({"judge": b"#!", "more": b"1"})))
+    checker = CustomChecker(source=source, execute=make_step(command=("./judge",)))
     outcome = run_cases(bench, expected=checker)
     assert [verdict for verdict, _ in outcome] == ["ok"] * 3
     checker_sandboxes = [
-        sandbox for sandbox in bench.sandbox.boxes if sandbox.slot == FIRST_CHECKER_SLOT
+        sandbox for sandbox in bench.provider.sandboxes if sandbox.slot == FIRST_CHECKER_SLOT
     ]
     assert [sandbox.files["more"] for sandbox in checker_sandboxes] == [b"1"] * 3
     assert unpacked == checker_sandboxes[:1]
 
 
 def test_a_program_that_does_not_compile_has_no_cases(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1)
-    outcome = result(run(bench, compile=a_compile_step(), cases=CASES))
+    bench.provider.acts["gcc"] = ScriptedProgram(exit_code=1)
+    outcome = result(run(bench, compile=make_compile_step(), cases=CASES))
     assert (outcome.verdict, outcome.cases) == (Verdict.COMPILE_ERROR, ())
 
 
@@ -286,7 +286,7 @@ def packed_spec(bench: Bench, problem: str = "", **changes: Any) -> dict[str, An
     tests = case_pack.TestSet(**{"cases": CASES, "salt": b"salt", **changes})
     blob = bench.blobs.put(b"".join(case_pack.encode_pack(tests, lambda _: ())))
     return {
-        "execute": a_step(command=("cat",)),
+        "execute": make_step(command=("cat",)),
         "case_pack": case_pack.make_pack_ref(tests, blob, problem),
     }
 
@@ -315,10 +315,10 @@ def test_a_pack_is_fetched_once(bench):
 
 def test_a_pack_that_is_too_large_for_the_cache_is_read_in_parts(bench):
     large = b"x" * bench.cache.max_item_bytes
-    cases = (a_case(b"1", b"1"), a_case(large, large))
+    cases = (make_case(b"1", b"1"), make_case(large, large))
     spec = packed_spec(bench, cases=cases)
     # Compares the long outputs.
-    bench.sandbox.acts["python3"] = ScriptedProgram(stdout=CHECKS_PASSED)
+    bench.provider.acts["python3"] = ScriptedProgram(stdout=CHECKS_PASSED)
     assert result(run(bench, **spec)).points == 2
 
 
@@ -330,7 +330,7 @@ def test_a_damaged_pack_is_the_machines_fault(bench):
 
 
 def test_output_of_a_hidden_case_is_discarded(bench):
-    bench.sandbox.acts["cat"] = ScriptedProgram(
+    bench.provider.acts["cat"] = ScriptedProgram(
         echo_stdin=True, stderr=b"err", files={"out": b"x"}, exit_code=1, record=b"{}"
     )
     spec = packed_spec(bench, problem="sums", groups=SAMPLE_FIRST) | {"outputs": ("out",)}
@@ -348,8 +348,8 @@ def test_output_of_a_hidden_case_is_discarded(bench):
 
 
 def test_checker_stderr_on_a_hidden_case_is_not_disclosed(bench):
-    bench.sandbox.acts["./judge"] = ScriptedProgram(exit_code=7, stderr=b"the answer is 42")
-    checker = CustomChecker(execute=a_step(command=("./judge",)))
+    bench.provider.acts["./judge"] = ScriptedProgram(exit_code=7, stderr=b"the answer is 42")
+    checker = CustomChecker(execute=make_step(command=("./judge",)))
     outcome = failure(run(bench, **packed_spec(bench, problem="sums", expected=checker)))
     assert outcome.error_class is ErrorClass.CHECKER_FAIL
     assert outcome.message == "The output of test case 1 could not be checked."
@@ -358,7 +358,7 @@ def test_checker_stderr_on_a_hidden_case_is_not_disclosed(bench):
 @pytest.mark.parametrize("executors", [1, 2])
 def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, executors):
     """Neither the machine nor the submitter's input is blamed; only the teacher gets the feedback."""
-    checker = CustomChecker(execute=a_step(command=("./judge",)))
+    checker = CustomChecker(execute=make_step(command=("./judge",)))
     tests = case_pack.TestSet(cases=CASES, salt=b"salt", expected=checker)
     acts = {
         "cat": ScriptedProgram(echo_stdin=True),
@@ -372,7 +372,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         digest, size = cluster.judicator.commit_blob("a/b", "alice")
         described = case_pack.make_pack_ref(tests, Content(digest=digest, size=size), "sums")
         described = msgspec.structs.replace(described, show="differences")
-        spec = a_spec(execute=a_step(command=("cat",)), case_pack=described)
+        spec = make_spec(execute=make_step(command=("cat",)), case_pack=described)
         task = cluster.done(cluster.add(spec=spec))
     finally:
         cluster.close()
@@ -391,13 +391,13 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
 
 
 def test_a_program_that_does_not_compile_gets_no_points(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1)
-    assert result(run(bench, **packed_spec(bench), compile=a_compile_step())).points == 0
+    bench.provider.acts["gcc"] = ScriptedProgram(exit_code=1)
+    assert result(run(bench, **packed_spec(bench), compile=make_compile_step())).points == 0
 
 
 def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
-    cases = [a_case(b"%d" % n, b"%d" % n) for n in range(150)]
-    cases[3] = cases[149] = a_case(b"1", b"?")
+    cases = [make_case(b"%d" % n, b"%d" % n) for n in range(150)]
+    cases[3] = cases[149] = make_case(b"1", b"?")
     run_end = run(bench, **packed_spec(bench, cases=tuple(cases)))
     outcome = result(run_end)
     assert outcome.spilled_cases is not None
@@ -418,7 +418,7 @@ def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
 
 def test_total_output_of_cases_is_limited(bench, monkeypatch):
     monkeypatch.setattr(cases, "_MAX_STREAM_BYTES", 2)
-    outcome = result(run(bench, cases=CASES, execute=a_step(command=("cat",))))
+    outcome = result(run(bench, cases=CASES, execute=make_step(command=("cat",))))
     assert outcome.execute is not None
     assert (outcome.execute.stdout.inline, outcome.execute.stdout_truncated) == (b"12", True)
     assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 2), (2, 2)]

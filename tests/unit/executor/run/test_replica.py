@@ -32,7 +32,7 @@ from accord.executor.spool import Spool
 from accord.executor.toolchains import Toolchains
 from accord.ports.reports import Assignment, FinishedReplica
 from accord.ports.sandbox import Command, CommandResult
-from tests.support.builders import a_compile_step, a_spec, a_step, a_task, a_task_id
+from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandbox, ScriptedSandboxProvider
 
@@ -50,7 +50,7 @@ class Blobs:
         self.data: dict[Digest, bytes] = {}
         self.away = 0
         self.reads = 0
-        self.asked = threading.Event()
+        self.requested = threading.Event()
         self.gate = threading.Event()
         self.gate.set()
 
@@ -64,7 +64,7 @@ class Blobs:
             self.away -= 1
             raise Unavailable
         self.reads += 1
-        self.asked.set()
+        self.requested.set()
         self.gate.wait()
         if digest not in self.data:
             raise NotFound
@@ -79,22 +79,22 @@ class Bench:
     def __init__(self, root: Path) -> None:
         self.clock = FakeClock()
         self.blobs = Blobs()
-        self.sandbox = ScriptedSandboxProvider(ACTS)
+        self.provider = ScriptedSandboxProvider(ACTS)
         self.jobs = JobTable(self.clock, 1)
         self.spool = Spool(root / "spool")
         self.cache = DiskCache(root / "cache", 1 << 20)
         toolchains = Toolchains((), root)
         inputs = InputFetcher(self.blobs, self.cache, self.clock, FakeIds())  # type: ignore[arg-type]  # it only reads blobs
         self.tools = RunContext(
-            sandbox_provider=self.sandbox,
+            sandbox_provider=self.provider,
             inputs=inputs,
             environments=EnvironmentCache(
-                root / "environments", 1 << 20, self.sandbox, inputs, self.clock
+                root / "environments", 1 << 20, self.provider, inputs, self.clock
             ),
             compile_cache=CompileCache(self.cache, self.clock, toolchains),
             spool=self.spool,
             toolchains=toolchains,
-            libraries=LibraryCache(root / "libraries", self.sandbox, self.clock),
+            libraries=LibraryCache(root / "libraries", self.provider, self.clock),
             jobs=self.jobs,
             settings=SandboxSettings(max_output_files=3, max_output_bytes=1 << 20),
         )
@@ -103,7 +103,7 @@ class Bench:
 
     def assign(self, **spec: Any) -> Job:
         self.tasks += 1
-        task = a_task(id=a_task_id(self.tasks), spec=a_spec(**spec), user=self.user)
+        task = make_task(id=make_task_id(self.tasks), spec=make_spec(**spec), user=self.user)
         self.jobs.assign([Assignment(task=task, number=0, registration=RegistrationId("s1"))])
         job = self.jobs.take()
         assert job is not None
@@ -115,8 +115,8 @@ class Bench:
         return ReplicaRun(self.tools, 0, job, job.required_assignment).run()
 
     @property
-    def box(self) -> ScriptedSandbox:
-        return self.sandbox.boxes[-1]
+    def sandbox(self) -> ScriptedSandbox:
+        return self.provider.sandboxes[-1]
 
 
 @pytest.fixture
@@ -163,24 +163,24 @@ def test_verdict_for_each_exit(ended, verdict):
     assert verdict_of(ran, Verdict.RUNTIME_ERROR) is verdict
 
 
-PYTHON = {"language": "python", "execute": a_step(command=("python3", "main.py"))}
+PYTHON = {"language": "python", "execute": make_step(command=("python3", "main.py"))}
 RECORD = b"""{"type": "ValueError", "frames": [{"file": "main.py", "line": 1, "function": "f",
  "locals": {"token": "'hunter2-long'"}}]}"""
 
 
 @pytest.mark.parametrize("umask", ["027", 0o27])
 def test_a_step_has_its_umask(bench, umask):
-    bench.sandbox.acts['umask "$0" && exec "$@"'] = ScriptedProgram()
-    result(bench.run(execute=a_step(command=("./main", "a b"), umask=umask)))
-    argv = bench.sandbox.runs[-1]
+    bench.provider.acts['umask "$0" && exec "$@"'] = ScriptedProgram()
+    result(bench.run(execute=make_step(command=("./main", "a b"), umask=umask)))
+    argv = bench.provider.runs[-1]
     assert argv[:2] == ("bash", "-c")
     assert int(argv[3], 8) == 0o27
     assert argv[4:] == ("./main", "a b")
 
 
 def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(bench):
-    bench.sandbox.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
-    step = a_step(
+    bench.provider.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
+    step = make_step(
         command=("python3", "main.py"),
         env={"KEY": Secret(secret="hunter2-long"), "PYTHONPATH": "lib"},
     )
@@ -189,26 +189,26 @@ def test_an_exception_of_a_python_program_is_recorded_and_secrets_are_masked(ben
     assert ended.execute.exception is not None
     assert ended.execute.exception.type == "ValueError"
     assert ended.execute.exception.frames[0].locals == {"token": "***"}
-    assert bench.box.commands[0].env["PYTHONPATH"] == f"{bench.sandbox.recorder_dir}:lib"
+    assert bench.sandbox.commands[0].env["PYTHONPATH"] == f"{bench.provider.recorder_dir}:lib"
 
 
 @pytest.mark.parametrize(
     "spec",
     [
-        {"execute": a_step(command=("python3", "main.py"))},
-        {"language": "python", "execute": a_step(command="python3")},
+        {"execute": make_step(command=("python3", "main.py"))},
+        {"language": "python", "execute": make_step(command="python3")},
     ],
 )
 def test_exceptions_are_recorded_only_for_python_argv_commands(bench, spec):
-    bench.sandbox.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
+    bench.provider.acts["python3"] = ScriptedProgram(exit_code=1, record=RECORD)
     ended = result(bench.run(**spec))
     assert ended.execute is not None
     assert ended.execute.exception is None
-    assert "PYTHONPATH" not in bench.box.commands[0].env
+    assert "PYTHONPATH" not in bench.sandbox.commands[0].env
 
 
 def test_successful_program_records_no_exception(bench):
-    bench.sandbox.acts["python3"] = ScriptedProgram(record=RECORD)
+    bench.provider.acts["python3"] = ScriptedProgram(record=RECORD)
     ended = result(bench.run(**PYTHON))
     assert ended.execute is not None
     assert ended.execute.exception is None
@@ -219,26 +219,26 @@ def test_successful_program(bench):
     assert ended.verdict is Verdict.OK
     assert ended.execute is not None
     assert ended.execute.stdout.inline == b"hello\n"
-    assert bench.box.closed
+    assert bench.sandbox.closed
 
 
 def test_compile_error_keeps_compiler_output_and_skips_execution(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
-    ended = result(bench.run(compile=a_compile_step()))
+    bench.provider.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
+    ended = result(bench.run(compile=make_compile_step()))
     assert ended.verdict is Verdict.COMPILE_ERROR
     assert ended.execute is None
     assert ended.compile is not None
     assert ended.compile.stderr.inline == b"main.c:1: error\n"
-    assert bench.sandbox.runs == [("gcc", "main.c")]
+    assert bench.provider.runs == [("gcc", "main.c")]
 
 
 def test_a_limit_in_the_compile_step_carries_its_own_verdict(bench):
-    bench.sandbox.acts["gcc"] = ScriptedProgram(exit_code=None, signal=9, limit="memory")
-    assert result(bench.run(compile=a_compile_step())).verdict is Verdict.MEMORY_LIMIT
+    bench.provider.acts["gcc"] = ScriptedProgram(exit_code=None, signal=9, limit="memory")
+    assert result(bench.run(compile=make_compile_step())).verdict is Verdict.MEMORY_LIMIT
 
 
 def test_compile_output_is_kept_beside_the_program_s(bench):
-    ended = result(bench.run(compile=a_compile_step()))
+    ended = result(bench.run(compile=make_compile_step()))
     assert ended.compile is not None
     assert ended.compile.stderr.inline == b"warning\n"
     assert ended.verdict is Verdict.OK
@@ -248,15 +248,15 @@ def test_compile_output_is_kept_beside_the_program_s(bench):
 
 
 def test_a_script_goes_to_bash_with_its_arguments(bench):
-    bench.sandbox.acts["echo $1"] = ScriptedProgram()
-    bench.run(execute=a_step(command="echo $1", args=("a b", "c")))
-    assert bench.sandbox.runs == [("bash", "-c", "echo $1", "accord", "a b", "c")]
+    bench.provider.acts["echo $1"] = ScriptedProgram()
+    bench.run(execute=make_step(command="echo $1", args=("a b", "c")))
+    assert bench.provider.runs == [("bash", "-c", "echo $1", "accord", "a b", "c")]
 
 
 def test_environment_combines_defaults_preset_and_task(bench, monkeypatch):
     monkeypatch.setenv("SECRET_OF_THE_HOST", "1")
-    bench.run(execute=a_step(env={"LANG": "de_DE", "MINE": "1"}), language="go")
-    env = bench.box.commands[0].env
+    bench.run(execute=make_step(env={"LANG": "de_DE", "MINE": "1"}), language="go")
+    env = bench.sandbox.commands[0].env
     assert env["ACCORD_TASK"] == bench.job.key[0]
     assert env["ACCORD_REPLICA"] == "0"
     assert (env["HOME"], env["TMPDIR"], env["LANG"], env["MINE"]) == ("/box", "/tmp", "de_DE", "1")
@@ -266,37 +266,37 @@ def test_environment_combines_defaults_preset_and_task(bench, monkeypatch):
 
 def test_sandbox_gets_the_larger_disk_limit_of_both_steps(bench):
     bench.run(
-        compile=a_compile_step(limits=Limits(disk=300 << 20)),
-        execute=a_step(limits=Limits(disk=100 << 20)),
+        compile=make_compile_step(limits=Limits(disk=300 << 20)),
+        execute=make_step(limits=Limits(disk=100 << 20)),
     )
-    assert bench.box.disk == 300 << 20
+    assert bench.sandbox.disk == 300 << 20
 
 
 def test_sandbox_belongs_to_the_task_user(bench):
     bench.run()
-    assert bench.box.user == "alice"
+    assert bench.sandbox.user == "alice"
 
 
 def test_audit_sandbox_has_no_user(bench):
     bench.user = AUDIT_USER
     bench.run()
-    assert bench.box.user == ""
+    assert bench.sandbox.user == ""
 
 
 def test_stdin_reaches_the_program_but_not_the_sandbox_files(bench):
     data = b"secret input\n" * 10
-    spec = {"execute": a_step(command=("cat",), stdin=inline_content(data))}
-    ended = result(bench.run(compile=a_compile_step(), **spec))
+    spec = {"execute": make_step(command=("cat",), stdin=inline_content(data))}
+    ended = result(bench.run(compile=make_compile_step(), **spec))
     assert ended.execute is not None
     assert ended.execute.stdout.inline == data
-    assert bench.box.files == {}
-    assert bench.box.commands[0].stdin is None, "the compiler must not see it"
+    assert bench.sandbox.files == {}
+    assert bench.sandbox.commands[0].stdin is None, "the compiler must not see it"
 
 
 @pytest.mark.parametrize("size", [5_000, (1 << 20) + 5])
 def test_stdin_from_a_blob_is_exact_and_cannot_be_written(bench, size, tmp_path):
     data = bytes(i % 251 for i in range(size))
-    ended = result(bench.run(execute=a_step(command=("cat",), stdin=bench.blobs.put(data))))
+    ended = result(bench.run(execute=make_step(command=("cat",), stdin=bench.blobs.put(data))))
     assert ended.execute is not None
     assert ended.execute.stdout.digest == inline_content(data).digest
     assert not list((tmp_path / "spool").glob("stdin-*"))
@@ -304,20 +304,22 @@ def test_stdin_from_a_blob_is_exact_and_cannot_be_written(bench, size, tmp_path)
 
 def test_data_is_unpacked_after_the_compile_step(bench):
     def compiler(command: Command) -> ScriptedProgram:
-        assert not any(path.startswith("data/") for path in bench.box.files)
+        assert not any(path.startswith("data/") for path in bench.sandbox.files)
         return ScriptedProgram()
 
-    bench.sandbox.acts["gcc"] = compiler
-    result(bench.run(compile=a_compile_step(), data=inline_content(a_zip({"test.txt": b"1"}))))
-    assert bench.box.files["data/test.txt"] == b"1"
+    bench.provider.acts["gcc"] = compiler
+    result(
+        bench.run(compile=make_compile_step(), data=inline_content(make_zip({"test.txt": b"1"})))
+    )
+    assert bench.sandbox.files["data/test.txt"] == b"1"
 
 
 def test_sources_come_from_the_document_from_blobs_and_from_archives(bench):
     files = {"main.c": inline_content(b"int main"), "big.h": bench.blobs.put(b"x" * 5000)}
     result(bench.run(source=Source(files=files)))
-    assert bench.box.files == {"main.c": b"int main", "big.h": b"x" * 5000}
-    result(bench.run(source=Source(zip=bench.blobs.put(a_zip({"a/b.c": b"2"})))))
-    assert bench.box.files == {"a/b.c": b"2"}
+    assert bench.sandbox.files == {"main.c": b"int main", "big.h": b"x" * 5000}
+    result(bench.run(source=Source(zip=bench.blobs.put(make_zip({"a/b.c": b"2"})))))
+    assert bench.sandbox.files == {"a/b.c": b"2"}
 
 
 # -- outputs -----------------------------------------------------------------------------
@@ -325,7 +327,7 @@ def test_sources_come_from_the_document_from_blobs_and_from_archives(bench):
 
 def test_long_streams_and_output_files_are_spooled(bench):
     long = b"0123456789" * 10_000
-    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(
         stdout=long, files={"out.txt": b"kept", "none": b""}
     )
     ended = bench.run(outputs=("out.*", "none"))
@@ -339,14 +341,14 @@ def test_long_streams_and_output_files_are_spooled(bench):
 
 
 def test_files_over_the_limit_are_listed_as_dropped(bench):
-    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
     ended = result(bench.run(outputs=("f*",)))
     assert sorted(ended.output_files) == ["f0", "f1", "f2"]
     assert ended.dropped_output_files == ("f3", "f4")
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):
-    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(exit_code=1, files={"log": b"why"})
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(exit_code=1, files={"log": b"why"})
     ended = result(bench.run(outputs=("log",)))
     assert (ended.verdict, list(ended.output_files)) == (Verdict.RUNTIME_ERROR, ["log"])
 
@@ -359,19 +361,19 @@ def test_a_bad_archive_is_the_task_s_fault_with_its_message(bench):
     assert ended.error_class is ErrorClass.BAD_INPUT
     assert "no zip" in ended.message
     assert not ended.started
-    assert bench.box.closed
+    assert bench.sandbox.closed
 
 
 def test_an_archive_that_leaves_the_directory_is_the_task_s_fault(bench):
-    ended = failure(bench.run(data=inline_content(a_zip({"../evil": b""}))))
+    ended = failure(bench.run(data=inline_content(make_zip({"../evil": b""}))))
     assert ended.error_class is ErrorClass.BAD_INPUT
 
 
 def test_sources_beyond_the_disk_limit_are_the_task_s_fault(bench):
     source = Source(files={"a": inline_content(b"x" * 5000)})
-    ended = failure(bench.run(source=source, execute=a_step(limits=Limits(disk=4096))))
+    ended = failure(bench.run(source=source, execute=make_step(limits=Limits(disk=4096))))
     assert ended.error_class is ErrorClass.BAD_INPUT
-    assert bench.sandbox.boxes == []
+    assert bench.provider.sandboxes == []
 
 
 @pytest.mark.parametrize(
@@ -387,17 +389,17 @@ def test_sources_beyond_the_disk_limit_are_the_task_s_fault(bench):
     ],
 )
 def test_the_class_of_each_infrastructure_fault(bench, error, error_class):
-    bench.sandbox.acts["/bin/echo"] = ScriptedProgram(fails=error)
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(fails=error)
     ended = failure(bench.run())
     assert ended.error_class is error_class
     assert ended.started
-    assert bench.box.closed
+    assert bench.sandbox.closed
 
 
 def test_sandbox_error_is_classified_by_its_cause(bench):
     error = SandboxError("The box could not be opened.")
     error.__cause__ = OSError(errno.ENOSPC, "No space left on device")
-    bench.sandbox.open_fails = error
+    bench.provider.open_fails = error
     ended = failure(bench.run())
     assert (ended.error_class, ended.started) == (ErrorClass.RESOURCE_FAIL, False)
 
@@ -412,7 +414,7 @@ def test_missing_or_corrupt_input_is_never_used(bench):
     assert failure(bench.run(source=Source(files={"a": blob}))).error_class is (
         ErrorClass.INTERNAL_FAIL
     )
-    assert bench.sandbox.runs == []
+    assert bench.provider.runs == []
 
 
 def test_brief_judicator_outage_only_delays_the_inputs(bench):
@@ -429,7 +431,7 @@ def test_brief_judicator_outage_only_delays_the_inputs(bench):
         bench.clock.advance(5)
     thread.join()
     assert result(ended[0]).verdict is Verdict.OK
-    assert bench.box.files["a"] == b"x" * 3000
+    assert bench.sandbox.files["a"] == b"x" * 3000
 
 
 # -- being stopped -----------------------------------------------------------------------
@@ -445,14 +447,14 @@ def test_a_cancel_between_compile_and_execute_runs_nothing_more(bench):
         cancel_job(bench)
         return ScriptedProgram()
 
-    bench.sandbox.acts["gcc"] = compiler
-    ended = bench.run(compile=a_compile_step())
+    bench.provider.acts["gcc"] = compiler
+    ended = bench.run(compile=make_compile_step())
     assert ended.finished == FinishedReplica(
         task=bench.job.key[0], number=0, registration=RegistrationId("s1"), end=None, killed=True
     )
-    assert [argv[0] for argv in bench.sandbox.runs] == ["gcc"]
-    assert bench.box.closed
-    assert bench.box.kills == 1
+    assert [argv[0] for argv in bench.provider.runs] == ["gcc"]
+    assert bench.sandbox.closed
+    assert bench.sandbox.kills == 1
 
 
 def test_cancel_before_the_sandbox_opens_starts_nothing(bench):
@@ -462,11 +464,11 @@ def test_cancel_before_the_sandbox_opens_starts_nothing(bench):
     assert ended.finished.killed
     assert ended.finished.end is None
     assert not ended.finished.started
-    assert bench.sandbox.runs == []
+    assert bench.provider.runs == []
 
 
 def test_cancel_is_not_confirmed_if_sandbox_cleanup_fails(bench):
-    bench.sandbox.close_fails = SandboxError("A process does not die.")
+    bench.provider.close_fails = SandboxError("A process does not die.")
     job = bench.assign()
     cancel_job(bench)
     ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
@@ -494,7 +496,7 @@ def test_shutdown_aborts_a_running_replica_for_retry(bench):
         bench.jobs.stop_all()
         return ScriptedProgram()
 
-    bench.sandbox.acts["/bin/echo"] = program
+    bench.provider.acts["/bin/echo"] = program
     finished = bench.run().finished
     assert (finished.end, finished.killed, finished.started) == (None, True, True)
 
@@ -507,14 +509,14 @@ def test_phases_are_reported_in_order(bench):
         phases.append(bench.job.phase)
         return ScriptedProgram()
 
-    bench.sandbox.acts |= {"gcc": record_phase, "/bin/echo": record_phase}
-    job = bench.assign(compile=a_compile_step())
+    bench.provider.acts |= {"gcc": record_phase, "/bin/echo": record_phase}
+    job = bench.assign(compile=make_compile_step())
     phases.append(job.phase)
     ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
     assert phases == [Phase.FETCHING, Phase.COMPILING, Phase.RUNNING]
 
 
-def a_zip(files: dict[str, bytes]) -> bytes:
+def make_zip(files: dict[str, bytes]) -> bytes:
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         for name, data in files.items():

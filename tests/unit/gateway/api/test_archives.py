@@ -18,7 +18,7 @@ from accord.gateway.api.intake.uploads import check_zip
 LIMITS = SandboxSettings(max_archive_bytes=10_000, max_archive_entries=50)
 
 
-def a_zip(files: dict[str, bytes], **info: int) -> bytes:
+def make_zip(files: dict[str, bytes], **info: int) -> bytes:
     target = io.BytesIO()
     with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, data in files.items():
@@ -36,16 +36,16 @@ def check(data: bytes) -> None:
 
 def zip_with_raw_name(old: bytes, new: bytes) -> bytes:
     assert len(old) == len(new)
-    return a_zip({old.decode(): b"x"}).replace(old, new)
+    return make_zip({old.decode(): b"x"}).replace(old, new)
 
 
 def test_valid_archive_is_accepted_and_rewound() -> None:
-    stream = io.BytesIO(a_zip({"main.c": b"int main;", "lib/": b"", "lib/é.c": b""}))
+    stream = io.BytesIO(make_zip({"main.c": b"int main;", "lib/": b"", "lib/é.c": b""}))
     check_zip(stream, LIMITS, "source")
     assert stream.tell() == 0
 
 
-VALID_ZIP = a_zip({"a.txt": b"hello" * 100, "b.txt": b"x"})
+VALID_ZIP = make_zip({"a.txt": b"hello" * 100, "b.txt": b"x"})
 END_RECORD_OFFSET = VALID_ZIP.rfind(b"PK\x05\x06")
 
 
@@ -80,25 +80,25 @@ def patch_directory_entry(offset: int, value: int) -> bytes:
         + b"PK\x06\x07"
         + b"\x00" * 16
         + VALID_ZIP[END_RECORD_OFFSET:],
-        a_zip({f"{n}": b"" for n in range(51)}),
-        a_zip({"bomb": b"\x00" * 20_000}),
-        a_zip({"/etc/passwd": b"x"}),
-        a_zip({"../up": b"x"}),
-        a_zip({"a/../../up": b"x"}),
-        a_zip({"a\\..\\up": b"x"}),
-        a_zip({"./../a": b"x"}),
-        a_zip({"a//b": b"x"}),
-        a_zip({"a" * 300: b"x"}),
-        a_zip({"a": b"x", "a/b": b"y"}),
-        a_zip({"line\nbreak": b"x"}),
-        a_zip({"d/" * 32 + "x": b"x"}),
-        a_zip({"a": b"x", "a/": b""}),
+        make_zip({f"{n}": b"" for n in range(51)}),
+        make_zip({"bomb": b"\x00" * 20_000}),
+        make_zip({"/etc/passwd": b"x"}),
+        make_zip({"../up": b"x"}),
+        make_zip({"a/../../up": b"x"}),
+        make_zip({"a\\..\\up": b"x"}),
+        make_zip({"./../a": b"x"}),
+        make_zip({"a//b": b"x"}),
+        make_zip({"a" * 300: b"x"}),
+        make_zip({"a": b"x", "a/b": b"y"}),
+        make_zip({"line\nbreak": b"x"}),
+        make_zip({"d/" * 32 + "x": b"x"}),
+        make_zip({"a": b"x", "a/": b""}),
         b"#!/bin/sh\n" + VALID_ZIP,
         VALID_ZIP + VALID_ZIP,
         patch_end_record(10, "<H", 1),
         patch_directory_entry(45, 0x01),
-        a_zip({"link": b"/etc/passwd"}, external_attr=(stat.S_IFLNK | 0o777) << 16),
-        a_zip({"device": b""}, external_attr=(stat.S_IFCHR | 0o666) << 16),
+        make_zip({"link": b"/etc/passwd"}, external_attr=(stat.S_IFLNK | 0o777) << 16),
+        make_zip({"device": b""}, external_attr=(stat.S_IFCHR | 0o666) << 16),
         zip_with_raw_name(b"main.c_x", b"main\x00c_x"),
         patch_directory_entry(6, 0xFF),
         patch_directory_entry(8, 0x01),
@@ -127,11 +127,11 @@ def test_zip64_directory_is_not_followed() -> None:
 
 def test_two_entries_of_one_name_are_refused() -> None:
     with pytest.raises(Invalid, match="the same name"):
-        check(a_zip({"aaaa": b"1", "bbbb": b"2"}).replace(b"bbbb", b"aaaa"))
+        check(make_zip({"aaaa": b"1", "bbbb": b"2"}).replace(b"bbbb", b"aaaa"))
 
 
 def test_flipping_any_byte_never_crashes_the_check() -> None:
-    data = a_zip({"main.c": b"int main;", "data/é": b"1"})
+    data = make_zip({"main.c": b"int main;", "data/é": b"1"})
     for at in range(len(data)):
         for value in (0x00, 0xFF, data[at] ^ 0x80):
             broken = data[:at] + bytes([value]) + data[at + 1 :]
@@ -142,7 +142,7 @@ def test_flipping_any_byte_never_crashes_the_check() -> None:
 
 
 def test_windows_separators_and_leading_dots_are_normalized() -> None:
-    data = a_zip({"./": b"", "./a.py": b"x", "lib\\": b"", "lib\\b.py": b"y"})
+    data = make_zip({"./": b"", "./a.py": b"x", "lib\\": b"", "lib\\b.py": b"y"})
     assert check_zip(io.BytesIO(data), LIMITS, "source") == ["a.py", "lib/b.py"]
 
 

@@ -17,20 +17,20 @@ from accord.core.model.spec import NumbersComparator
 from accord.core.model.task import ErrorMask, Task
 from accord.core.model.user import Role
 from accord.judicator.signing import public_key_from_pem, verify
-from tests.support.builders import NOW, a_result, a_step_result, a_task_of
+from tests.support.builders import NOW, make_result, make_step_result, make_task_from_codes
 from tests.support.site import Site
 
 
 def store_task(site: Site, codes: str, **changes: Any) -> Task:
     """Validate and store a task with the given replica codes."""
-    task = validate(a_task_of(codes, need_validate=True, **changes), NOW, Policy())
+    task = validate(make_task_from_codes(codes, need_validate=True, **changes), NOW, Policy())
     return site.store.add([msgspec.structs.replace(task, done_time=NOW + 3)])[0]
 
 
 def test_attestation_verifies_with_the_published_key(site: Site) -> None:
     submitted = site.submit(language="python", source="print(42)", name="sum")
     job = site.executor.take()
-    site.executor.finish(job, a_result(b"42\n"))
+    site.executor.finish(job, make_result(b"42\n"))
     key = site.get("/api/v1/key")
     assert (key.status_code, key.content_type) == (200, "application/x-pem-file")
     response = site.get(f"/api/v1/tasks/{submitted['id'].lower()}/attestation")
@@ -72,16 +72,16 @@ def test_task_without_a_result_returns_an_error_with_its_status(site: Site) -> N
     get_error(site, f"{path}?x=1", 422, "invalid")
 
 
-def test_attestation_requires_read_access_to_the_task(guarded: Site) -> None:
-    task = store_task(guarded, "S=a S=a", user=UserName("ada"))
+def test_attestation_requires_read_access_to_the_task(auth_site: Site) -> None:
+    task = store_task(auth_site, "S=a S=a", user=UserName("ada"))
     path = f"/api/v1/tasks/{task.id}/attestation"
-    get_error(guarded, path, 401, "unauthenticated")
-    get_error(guarded, "/api/v1/key", 401, "unauthenticated")
-    other_user = guarded.token("bob", Role.SUBMITTER)
-    get_error(guarded, path, 404, "not_found", token=other_user)
-    assert guarded.get("/api/v1/key", token=other_user).status_code == 200
+    get_error(auth_site, path, 401, "unauthenticated")
+    get_error(auth_site, "/api/v1/key", 401, "unauthenticated")
+    other_user = auth_site.token("bob", Role.SUBMITTER)
+    get_error(auth_site, path, 404, "not_found", token=other_user)
+    assert auth_site.get("/api/v1/key", token=other_user).status_code == 200
     for user in (("ada", Role.READER), ("root", Role.ADMIN)):
-        assert guarded.get(path, token=guarded.token(*user)).status_code == 200
+        assert auth_site.get(path, token=auth_site.token(*user)).status_code == 200
 
 
 # -- the page ----------------------------------------------------------------------------
@@ -119,9 +119,9 @@ def test_page_marks_an_unconfirmed_result(site: Site) -> None:
 @pytest.mark.parametrize("verdict", [Verdict.RUNTIME_ERROR, Verdict.COMPILE_ERROR])
 def test_failed_program_has_an_attestation(site: Site, verdict: Verdict) -> None:
     submitted = site.submit()
-    compile_ = a_step_result(exit_code=1) if verdict is Verdict.COMPILE_ERROR else None
-    execute = None if compile_ else a_step_result(exit_code=1)
-    end = a_result(verdict=verdict, compile=compile_, execute=execute)
+    compile_ = make_step_result(exit_code=1) if verdict is Verdict.COMPILE_ERROR else None
+    execute = None if compile_ else make_step_result(exit_code=1)
+    end = make_result(verdict=verdict, compile=compile_, execute=execute)
     site.executor.finish(site.executor.take(), end)
     assert 'id="attestation"' in site.get(f"/tasks/{submitted['id']}").text
 

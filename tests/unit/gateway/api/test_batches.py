@@ -29,15 +29,15 @@ from accord.gateway.api.batches import next_event
 from accord.gateway.api.intake.batch import MAX_TASKS_PER_LIST, fingerprint_of
 from accord.gateway.api.responses import batch_out
 from accord.gateway.http.parsing import MAX_LINE_BYTES, NDJSON_TYPE
-from tests.support.builders import a_new_task, a_result, a_spec, a_step
+from tests.support.builders import make_new_task, make_result, make_spec, make_step
 from tests.support.site import Site
 
 BATCHES = "/api/v1/batches"
 SWEEP: dict[str, Any] = {"template": {"execute": {"command": "f {n}"}}}
 
 
-def echo(n: Any, **more: Any) -> dict[str, Any]:
-    return {"execute": {"command": ["/bin/echo", str(n)]}, "name": f"t{n}", **more}
+def echo(n: Any, **extra: Any) -> dict[str, Any]:
+    return {"execute": {"command": ["/bin/echo", str(n)]}, "name": f"t{n}", **extra}
 
 
 def expect_json(response: TestResponse, status: int = 201) -> dict[str, Any]:
@@ -95,7 +95,7 @@ def run_tasks(site: Site, count: int, verdicts: dict[str, Verdict] | None = None
         job = site.executor.take()
         verdict = (verdicts or {}).get(job.task.name, Verdict.OK)
         step = StepResult(exit_code=0 if verdict is Verdict.OK else 1, wall_time=1.0)
-        site.executor.finish(job, a_result(verdict=verdict, execute=step))
+        site.executor.finish(job, make_result(verdict=verdict, execute=step))
 
 
 def wait_until_done(site: Site, batch: dict[str, Any]) -> dict[str, Any]:
@@ -203,9 +203,9 @@ def test_rejection_of_the_first_task_leaves_no_batch(site: Site) -> None:
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_invalid_batch_is_rejected_with_its_field(
-    shared: Site, document: dict[str, Any], field: str
+    shared_site: Site, document: dict[str, Any], field: str
 ) -> None:
-    assert expect_error(shared.post(BATCHES, json=document))["field"] == field
+    assert expect_error(shared_site.post(BATCHES, json=document))["field"] == field
 
 
 @pytest.mark.parametrize(
@@ -220,9 +220,9 @@ def test_invalid_batch_is_rejected_with_its_field(
     ids=["args", "env", "tasks", "list", "parameters"],
 )
 def test_validation_of_a_long_list_stops_at_the_first_error(
-    shared: Site, document: dict[str, Any]
+    shared_site: Site, document: dict[str, Any]
 ) -> None:
-    assert len(expect_error(shared.post(BATCHES, json=document))["detail"]) < 500
+    assert len(expect_error(shared_site.post(BATCHES, json=document))["detail"]) < 500
 
 
 def test_batch_assimilator_is_the_default_for_its_tasks(site: Site) -> None:
@@ -268,7 +268,7 @@ def test_interrupted_list_resumes_where_it_stopped(site: Site) -> None:
         )
     )
     some = [
-        a_new_task(user=UserName(LOCAL_USER), name=f"t{n}", spec=a_spec(execute=a_step()))
+        make_new_task(user=UserName(LOCAL_USER), name=f"t{n}", spec=make_spec(execute=make_step()))
         for n in range(10)
     ]
     site.judicator.extend_batch(partial.id, 0, some, False)
@@ -409,10 +409,10 @@ def test_another_stream_with_the_same_key_is_refused(site: Site) -> None:
     first = expect_json(stream(site, [echo(0), echo(1)], headers=headers))
     for other, query in (([echo(0), echo(7)], ""), ([echo(0), echo(1)], "?name=other")):
         expect_error(stream(site, other, query, headers=headers), 409, "key_reused")
-    more = expect_error(
+    extra = expect_error(
         stream(site, [echo(0), echo(1), echo(2)], headers=headers), 409, "already_done"
     )
-    assert more["batch"] == first["id"]
+    assert extra["batch"] == first["id"]
 
 
 def test_bad_first_line_creates_no_batch(site: Site) -> None:
@@ -441,16 +441,16 @@ def test_interrupted_stream_keeps_and_reports_the_accepted_tasks(site: Site) -> 
     assert (batch["total"], batch["open"]) == (1, True)
 
 
-def test_the_query_is_for_streams_alone(shared: Site) -> None:
-    error = expect_error(shared.post(f"{BATCHES}?name=x", json={"tasks": [echo(0)]}))
+def test_the_query_is_for_streams_alone(shared_site: Site) -> None:
+    error = expect_error(shared_site.post(f"{BATCHES}?name=x", json={"tasks": [echo(0)]}))
     assert error["field"] == "name"
-    assert expect_error(stream(shared, [echo(0)], "?reduce={"))["field"] == "reduce"
-    assert expect_error(stream(shared, [echo(0)], "?colour=red"))["field"] == "colour"
-    assert expect_error(stream(shared, [echo(0)], "?label=x"))["field"] == "label"
+    assert expect_error(stream(shared_site, [echo(0)], "?reduce={"))["field"] == "reduce"
+    assert expect_error(stream(shared_site, [echo(0)], "?colour=red"))["field"] == "colour"
+    assert expect_error(stream(shared_site, [echo(0)], "?label=x"))["field"] == "label"
 
 
-def test_a_body_of_another_type_is_refused(shared: Site) -> None:
-    assert shared.post(BATCHES, data="x", content_type="text/plain").status_code == 415
+def test_a_body_of_another_type_is_refused(shared_site: Site) -> None:
+    assert shared_site.post(BATCHES, data="x", content_type="text/plain").status_code == 415
 
 
 # -- open batches ----------------------------------------------------------------------------
@@ -576,7 +576,7 @@ def test_a_long_csv_is_read_as_it_is_needed(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("table", "line", "said"),
+    ("table", "line", "message"),
     [
         ("", None, "empty"),
         ("n\n", None, "no rows"),
@@ -590,14 +590,14 @@ def test_a_long_csv_is_read_as_it_is_needed(site: Site) -> None:
     ],
 )
 def test_a_bad_csv_is_refused_by_its_line(
-    shared: Site, table: str, line: int | None, said: str
+    shared_site: Site, table: str, line: int | None, message: str
 ) -> None:
-    error = expect_error(shared.post(BATCHES, json={**SWEEP, "csv": table}))
-    assert (error.get("line"), said in error["detail"]) == (line, True)
+    error = expect_error(shared_site.post(BATCHES, json={**SWEEP, "csv": table}))
+    assert (error.get("line"), message in error["detail"]) == (line, True)
 
 
 @pytest.mark.parametrize(
-    ("more", "field"),
+    ("extra", "field"),
     [
         ({"parameters": {"n": {}}}, "parameters.n"),
         ({"parameters": {"n": {"range": [0, 1], "list": [1]}}}, "parameters.n"),
@@ -621,27 +621,27 @@ def test_a_bad_csv_is_refused_by_its_line(
     ids=str,
 )
 def test_a_bad_sweep_is_refused_by_its_field(
-    shared: Site, more: dict[str, Any], field: str | None
+    shared_site: Site, extra: dict[str, Any], field: str | None
 ) -> None:
-    error = expect_json(shared.post(BATCHES, json={**SWEEP, **more}), 422)
+    error = expect_json(shared_site.post(BATCHES, json={**SWEEP, **extra}), 422)
     if field is None:
         assert error["field"].startswith("parameters.n.list")
     else:
         assert error["field"] == field
 
 
-def test_more_tasks_than_a_batch_may_have_are_refused_with_what_to_do(shared: Site) -> None:
+def test_more_tasks_than_a_batch_may_have_are_refused_with_what_to_do(shared_site: Site) -> None:
     max_grid = {"n": {"range": [0, 10_000]}, "m": {"range": [0, 10_000]}}
-    assert submit(shared, **SWEEP, parameters=max_grid, cushion=1)["total"] == 100_000_000
+    assert submit(shared_site, **SWEEP, parameters=max_grid, cushion=1)["total"] == 100_000_000
     document = {**SWEEP, "parameters": {**max_grid, "k": {"list": ["a", "b"]}}}
-    assert "Split them into several batches" in expect_error(send(shared, document))["detail"]
+    assert "Split them into several batches" in expect_error(send(shared_site, document))["detail"]
 
 
-def test_the_largest_lists_are_taken_and_larger_ones_are_sent_as_csv(shared: Site) -> None:
+def test_the_largest_lists_are_taken_and_larger_ones_are_sent_as_csv(shared_site: Site) -> None:
     values = [n % 10 for n in range(1 << 15)]
-    assert submit(shared, **SWEEP, parameters={"n": {"list": values}})["total"] == 1 << 15
+    assert submit(shared_site, **SWEEP, parameters={"n": {"list": values}})["total"] == 1 << 15
     error = expect_error(
-        shared.post(BATCHES, json={**SWEEP, "parameters": {"n": {"list": [*values, 1]}}})
+        shared_site.post(BATCHES, json={**SWEEP, "parameters": {"n": {"list": [*values, 1]}}})
     )
     assert "Send them as csv" in error["detail"]
 
@@ -673,11 +673,11 @@ def test_template_invalid_for_its_first_or_last_value_is_rejected(
     assert expect_json(site.get(BATCHES), 200)["items"] == []
 
 
-def test_a_stdin_with_placeholders_must_be_short(shared: Site) -> None:
+def test_a_stdin_with_placeholders_must_be_short(shared_site: Site) -> None:
     for text, status in (("{n}", 422), ("{m}", 201), ("${n}", 201)):
         template = {"execute": {"command": "f", "stdin": text + "x" * MAX_INLINE_STREAM_BYTES}}
         document = {"template": template, "parameters": {"n": {"range": [0, 2]}}}
-        result = expect_json(shared.post(BATCHES, json=document), status)
+        result = expect_json(shared_site.post(BATCHES, json=document), status)
         if status == 422:
             assert result["field"] == "template.execute.stdin"
 
@@ -691,7 +691,7 @@ def test_wait_returns_the_finished_batch(site: Site) -> None:
     job = site.executor.take()
     assert (job.task.reduces, job.task.name) == (batch["id"], "tend")
     assert expect_json(site.get(batch["links"]["self"]), 200)["status"] == "finishing"
-    site.executor.finish(job, a_result())
+    site.executor.finish(job, make_result())
     finished = wait_until_done(site, batch)
     assert (finished["status"], finished["counts"]) == ("done", {"run_failed": 1, "success": 1})
     assert (finished["reduce_task"], finished["reduce_status"]) == (job.task.id, "success")
@@ -728,17 +728,17 @@ def test_batches_are_listed_newest_first_and_filtered(site: Site) -> None:
     run_tasks(site, 1)
     wait_until_done(site, page["items"][0] | {"links": {"self": f"{BATCHES}/{ids[0]}"}})
 
-    def found(query: str) -> list[str]:
+    def listed_names(query: str) -> list[str]:
         return [item["name"] for item in expect_json(site.get(f"{BATCHES}?{query}"), 200)["items"]]
 
-    assert found("label=n:1") == ["b1"]
-    assert found("live=true") == ["b2", "b1"]
-    assert found("live=false") == ["b0"]
-    assert found("search=B2") == ["b2"]
-    assert found(f"search={ids[1]}") == ["b1"]
-    assert found("since=2020-01-01T00:00:00Z") == ["b2", "b1", "b0"]
-    assert found("until=2020-01-01T00:00:00Z") == []
-    assert found("user=nobody") == []
+    assert listed_names("label=n:1") == ["b1"]
+    assert listed_names("live=true") == ["b2", "b1"]
+    assert listed_names("live=false") == ["b0"]
+    assert listed_names("search=B2") == ["b2"]
+    assert listed_names(f"search={ids[1]}") == ["b1"]
+    assert listed_names("since=2020-01-01T00:00:00Z") == ["b2", "b1", "b0"]
+    assert listed_names("until=2020-01-01T00:00:00Z") == []
+    assert listed_names("user=nobody") == []
     for query, field in (("limit=0", "limit"), ("cursor=x", "cursor"), ("label=x", "label")):
         assert expect_error(site.get(f"{BATCHES}?{query}"))["field"] == field
 
@@ -749,7 +749,7 @@ def test_the_tasks_of_a_batch_are_listed_as_all_tasks_are(site: Site) -> None:
     for seconds in (2.0, 3.0, 1.0):
         job = site.executor.take()
         site.pass_time(seconds)
-        site.executor.finish(job, a_result(execute=StepResult(exit_code=0, wall_time=seconds)))
+        site.executor.finish(job, make_result(execute=StepResult(exit_code=0, wall_time=seconds)))
     path = batch["links"]["tasks"]
     slow = expect_json(site.get(f"{path}?order=slowest"), 200)["items"]
     assert [item["name"] for item in slow] == ["t1", "t0", "t2"]
@@ -872,50 +872,52 @@ CALLS = [
 ]
 
 
-def test_batches_of_other_users_are_404(guarded: Site) -> None:
-    mine = guarded.token("ann", Role.SUBMITTER)
-    other = guarded.token("bob", Role.SUBMITTER)
-    batch = expect_json(guarded.post(BATCHES, json={"tasks": [echo(0)]}, token=mine))
+def test_batches_of_other_users_are_404(auth_site: Site) -> None:
+    mine = auth_site.token("ann", Role.SUBMITTER)
+    other = auth_site.token("bob", Role.SUBMITTER)
+    batch = expect_json(auth_site.post(BATCHES, json={"tasks": [echo(0)]}, token=mine))
     for method, path in CALLS:
         json_: Any = {"tasks": []} if path == "/tasks" and method == "POST" else None
-        response = guarded.call(method, batch["links"]["self"] + path, token=other, json=json_)
+        response = auth_site.call(method, batch["links"]["self"] + path, token=other, json=json_)
         expect_error(response, 404, "not_found")
-    response = stream(guarded, [echo(1)], path=batch["links"]["tasks"], token=other)
+    response = stream(auth_site, [echo(1)], path=batch["links"]["tasks"], token=other)
     expect_error(response, 404, "not_found")
-    assert expect_json(guarded.get(BATCHES, token=other), 200)["items"] == []
-    listed = expect_json(guarded.get(f"/api/v1/tasks?batch={batch['id']}", token=other), 200)
+    assert expect_json(auth_site.get(BATCHES, token=other), 200)["items"] == []
+    listed = expect_json(auth_site.get(f"/api/v1/tasks?batch={batch['id']}", token=other), 200)
     assert listed["items"] == []
-    expect_error(guarded.get(f"{BATCHES}?user=ann", token=other), 403, "forbidden")
-    assert len(expect_json(guarded.get(BATCHES, token=mine), 200)["items"]) == 1
+    expect_error(auth_site.get(f"{BATCHES}?user=ann", token=other), 403, "forbidden")
+    assert len(expect_json(auth_site.get(BATCHES, token=mine), 200)["items"]) == 1
 
 
-def test_an_administrator_adds_to_anybodys_batch_in_their_name(guarded: Site) -> None:
-    mine = guarded.token("ann", Role.SUBMITTER)
-    admin = guarded.token("root", Role.ADMIN)
-    batch = expect_json(guarded.post(BATCHES, json={"tasks": [], "open": True}, token=mine))
-    expect_json(guarded.post(batch["links"]["tasks"], json={"tasks": [echo(0)]}, token=admin), 200)
-    page = expect_json(guarded.get(batch["links"]["tasks"], token=mine), 200)
+def test_an_administrator_adds_to_anybodys_batch_in_their_name(auth_site: Site) -> None:
+    mine = auth_site.token("ann", Role.SUBMITTER)
+    admin = auth_site.token("root", Role.ADMIN)
+    batch = expect_json(auth_site.post(BATCHES, json={"tasks": [], "open": True}, token=mine))
+    expect_json(
+        auth_site.post(batch["links"]["tasks"], json={"tasks": [echo(0)]}, token=admin), 200
+    )
+    page = expect_json(auth_site.get(batch["links"]["tasks"], token=mine), 200)
     assert [task["user"] for task in page["items"]] == ["ann"]
-    assert len(expect_json(guarded.get(f"{BATCHES}?user=ann", token=admin), 200)["items"]) == 1
+    assert len(expect_json(auth_site.get(f"{BATCHES}?user=ann", token=admin), 200)["items"]) == 1
 
 
-def test_a_reader_reads_only(guarded: Site) -> None:
-    submitter = guarded.token("ann", Role.SUBMITTER)
-    reader = guarded.token("ann", Role.READER)
-    batch = expect_json(guarded.post(BATCHES, json={"tasks": [echo(0)]}, token=submitter))
+def test_a_reader_reads_only(auth_site: Site) -> None:
+    submitter = auth_site.token("ann", Role.SUBMITTER)
+    reader = auth_site.token("ann", Role.READER)
+    batch = expect_json(auth_site.post(BATCHES, json={"tasks": [echo(0)]}, token=submitter))
     for method, path in CALLS:
         if method == "GET" and path != "/events":
-            assert guarded.get(batch["links"]["self"] + path, token=reader).status_code == 200
+            assert auth_site.get(batch["links"]["self"] + path, token=reader).status_code == 200
         elif method != "GET":
-            response = guarded.call(method, batch["links"]["self"] + path, token=reader)
+            response = auth_site.call(method, batch["links"]["self"] + path, token=reader)
             expect_error(response, 403, "forbidden")
-    expect_error(guarded.post(BATCHES, json={"tasks": [echo(0)]}, token=reader), 403, "forbidden")
-    expect_error(stream(guarded, [echo(0)], token=reader), 403, "forbidden")
-    expect_error(stream(guarded, [echo(0)]), 401, "unauthenticated")
+    expect_error(auth_site.post(BATCHES, json={"tasks": [echo(0)]}, token=reader), 403, "forbidden")
+    expect_error(stream(auth_site, [echo(0)], token=reader), 403, "forbidden")
+    expect_error(stream(auth_site, [echo(0)]), 401, "unauthenticated")
 
 
 @pytest.mark.parametrize(("method", "path"), CALLS)
-def test_unknown_batch_is_404(shared: Site, method: str, path: str) -> None:
+def test_unknown_batch_is_404(shared_site: Site, method: str, path: str) -> None:
     for id_ in ("01ARZ3NDEKTSV4RRFFQ69G5FAV", "x", "..%2F.."):
         json_: Any = {"tasks": []} if path == "/tasks" and method == "POST" else None
-        assert shared.call(method, f"{BATCHES}/{id_}{path}", json=json_).status_code == 404
+        assert shared_site.call(method, f"{BATCHES}/{id_}{path}", json=json_).status_code == 404

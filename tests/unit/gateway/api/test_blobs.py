@@ -13,7 +13,7 @@ import pytest
 
 from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.user import Role
-from tests.support.site import Site, a_site
+from tests.support.site import Site, open_site
 
 DATA = bytes(range(256)) * 9000
 """Over 2 MiB, so three chunks."""
@@ -25,8 +25,8 @@ def blob_url(data: bytes = DATA) -> str:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    with a_site(tmp_path, tokens=True, max_body_bytes=1 << 20) as made:
-        yield made
+    with open_site(tmp_path, tokens=True, max_body_bytes=1 << 20) as test_site:
+        yield test_site
 
 
 def head(site: Site, token: str, data: bytes = DATA) -> tuple[int, str | None, str | None]:
@@ -170,5 +170,5 @@ def test_task_can_reference_the_output_of_its_users_other_task(site: Site) -> No
     step = StepResult(exit_code=0, wall_time=0.1, stdout=Content(digest=digest, size=size))
     assert head(site, ann, DATA[: 1 << 20])[0] == 404
     site.executor.finish(job, Result(verdict=Verdict.OK, execute=step))
-    assert [head(site, who, DATA[: 1 << 20])[0] for who in (ann, bob)] == [200, 404]
+    assert [head(site, token, DATA[: 1 << 20])[0] for token in (ann, bob)] == [200, 404]
     assert site.submit(ann, execute={"command": "cat"}, stdin={"sha256": digest})["id"]

@@ -19,8 +19,8 @@ from accord.core.model.spec import (
     SequenceFormat,
     SizeFormat,
 )
-from tests.support.builders import a_result, a_step_result
-from tests.support.judicator_helpers import a_task_request
+from tests.support.builders import make_result, make_step_result
+from tests.support.judicator_helpers import make_task_request
 from tests.support.site import Site
 
 ECHO: dict[str, Any] = {"execute": {"command": ["cat"]}}
@@ -74,7 +74,7 @@ def test_checker_is_submitted_like_any_program(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "field"),
+    ("extra", "field"),
     [
         ({"check": {"type": "xml"}}, "check.0.type"),
         ({"check": {"type": "regex"}}, "check.0.pattern"),
@@ -93,9 +93,9 @@ def test_checker_is_submitted_like_any_program(site: Site) -> None:
     ],
 )
 def test_invalid_check_is_rejected_with_its_field(
-    shared: Site, more: dict[str, Any], field: str
+    shared_site: Site, extra: dict[str, Any], field: str
 ) -> None:
-    response = shared.post("/api/v1/tasks", json=ECHO | more)
+    response = shared_site.post("/api/v1/tasks", json=ECHO | extra)
     error = response.json or {}
     assert (response.status_code, error["field"]) == (422, field), error
 
@@ -140,10 +140,12 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
         CaseResult(verdict=Verdict.OK, stdout=(0, 2)),
         CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), feedback=FEEDBACK),
     )
-    step = a_step_result(stdout=b"3\n5\n")
+    step = make_step_result(stdout=b"3\n5\n")
     site.executor.finish(
         job,
-        a_result(verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, feedback=FEEDBACK),
+        make_result(
+            verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, feedback=FEEDBACK
+        ),
     )
     task = site.get(submitted["links"]["self"]).json or {}
     assert task["status"] == "wrong_answer"
@@ -178,7 +180,7 @@ def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> No
     case_results[120] = CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=FEEDBACK)
     site.judicator.write_blob("results", 0, encode_case_results(case_results))
     digest, size = site.judicator.commit_blob("results")
-    result = a_result(verdict=Verdict.WRONG_ANSWER, points=249.0)
+    result = make_result(verdict=Verdict.WRONG_ANSWER, points=249.0)
     site.executor.finish(
         job, spill_case_results(result, case_results, Content(digest=digest, size=size))
     )
@@ -231,11 +233,11 @@ def test_case_pack_cannot_be_submitted_directly(site: Site) -> None:
 
 def test_score_of_a_case_pack_comes_from_the_result(site: Site) -> None:
     tests = CasePackRef(pack=inline_content(b"?"), case_count=2, points=7.5, problem="sums")
-    task = site.judicator.add([a_task_request(case_pack=tests)])[0]
+    task = site.judicator.add([make_task_request(case_pack=tests)])[0]
     submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
     assert (submitted["score"], submitted["max_score"]) == (None, 7.5)
     case_results = (CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER))
-    result = a_result(verdict=Verdict.WRONG_ANSWER, cases=case_results, points=2.5)
+    result = make_result(verdict=Verdict.WRONG_ANSWER, cases=case_results, points=2.5)
     site.executor.finish(site.executor.take(), result)
     submitted = site.get(f"/api/v1/tasks/{task.id}").json or {}
     assert (submitted["score"], submitted["max_score"]) == (2.5, 7.5)

@@ -23,7 +23,7 @@ from accord.ports.calls import Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_helpers import a_task_request
+from tests.support.judicator_helpers import make_task_request
 from tests.support.site import BASE_URL, Site
 
 INTERNAL_FAILURE = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="the disk is full")
@@ -33,8 +33,8 @@ RESULT_WITH_CPU_TIME = Result(
 )
 
 
-def test_health_is_ok_with_a_working_judicator(shared: Site) -> None:
-    response = shared.get("/api/v1/health")
+def test_health_is_ok_with_a_working_judicator(shared_site: Site) -> None:
+    response = shared_site.get("/api/v1/health")
     assert (response.status_code, (response.json or {})["status"]) == (200, "ok")
 
 
@@ -50,15 +50,15 @@ class BrokenJudicator(JudicatorStub, Channel):
 
 
 @pytest.mark.parametrize("path", ["/api/v1/health", "/api/v1/tasks", "/execute?code=1", "/tasks"])
-def test_without_a_judicator_all_is_503_with_retry_after(shared: Site, path: str) -> None:
-    app = make_app(BrokenJudicator(Unavailable()), shared.settings, FakeClock(), FakeIds())
+def test_without_a_judicator_all_is_503_with_retry_after(shared_site: Site, path: str) -> None:
+    app = make_app(BrokenJudicator(Unavailable()), shared_site.settings, FakeClock(), FakeIds())
     response = app.test_client().get(path, base_url=BASE_URL)
     assert response.status_code == 503
     assert response.headers["Retry-After"]
 
 
-def test_page_without_a_judicator_refreshes_itself(shared: Site) -> None:
-    app = make_app(BrokenJudicator(Unavailable()), shared.settings, FakeClock(), FakeIds())
+def test_page_without_a_judicator_refreshes_itself(shared_site: Site) -> None:
+    app = make_app(BrokenJudicator(Unavailable()), shared_site.settings, FakeClock(), FakeIds())
     browser = {"Accept": "text/html"}
     read = app.test_client().get("/tasks", base_url=BASE_URL, headers=browser)
     assert (read.status_code, read.headers["Refresh"]) == (503, "3")
@@ -69,9 +69,9 @@ def test_page_without_a_judicator_refreshes_itself(shared: Site) -> None:
 
 @pytest.mark.parametrize("error", [Corrupt("row 7 of secret.db"), RuntimeError("code: print(1)")])
 def test_unexpected_error_is_a_logged_500(
-    shared: Site, error: Exception, caplog: pytest.LogCaptureFixture
+    shared_site: Site, error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    app = make_app(BrokenJudicator(error), shared.settings, FakeClock(), FakeIds())
+    app = make_app(BrokenJudicator(error), shared_site.settings, FakeClock(), FakeIds())
     response = app.test_client().get("/api/v1/executors", base_url=BASE_URL)
     assert (response.status_code, response.content_type) == (500, "application/problem+json")
     assert any(record.levelname == "ERROR" for record in caplog.records)
@@ -119,7 +119,7 @@ def test_user_near_the_storage_limit_is_warned_then_rejected(
         site.store.put_user(User(name=LOCAL_USER, storage=int(used / part)))
         storage.run(0.0)
 
-    site.judicator.add([a_task_request(user=LOCAL_USER)])
+    site.judicator.add([make_task_request(user=LOCAL_USER)])
     limit(0.9)
     response = site.post("/api/v1/tasks", json=HELLO)
     assert response.status_code == 201
@@ -162,8 +162,8 @@ def test_task_reports_the_credit_of_its_replicas(site: Site) -> None:
     assert [replica["credit"] for replica in read["replicas"]] == [2.5]
 
 
-def test_judicators_are_listed(shared: Site) -> None:
-    names = [j["name"] for j in (shared.get("/api/v1/judicators").json or {})["items"]]
+def test_judicators_are_listed(shared_site: Site) -> None:
+    names = [j["name"] for j in (shared_site.get("/api/v1/judicators").json or {})["items"]]
     assert names in ([], ["judicator"])
 
 
@@ -240,9 +240,9 @@ class DegradedCluster(BrokenJudicator):
 
 
 def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
-    shared: Site,
+    shared_site: Site,
 ) -> None:
-    app = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds())
+    app = make_app(DegradedCluster(), shared_site.settings, FakeClock(), FakeIds())
     listing = app.test_client().get("/api/v1/judicators", base_url=BASE_URL).json or {}
     assert [(j["term"], j["clock_offset"], j["error"]) for j in listing["items"]] == [
         (7, -0.25, ""),
@@ -270,15 +270,15 @@ def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
         assert text in page
 
 
-def test_executors_page_ranks_owners_by_credit(shared: Site) -> None:
-    client = make_app(DegradedCluster(), shared.settings, FakeClock(), FakeIds()).test_client()
+def test_executors_page_ranks_owners_by_credit(shared_site: Site) -> None:
+    client = make_app(DegradedCluster(), shared_site.settings, FakeClock(), FakeIds()).test_client()
     text = client.get("/executors", base_url=BASE_URL).text
     assert text.index("70.0") < text.index("3.2")
     assert re.search(r"bob</td><td>0</td><td>70.0", text)
 
 
-def test_page_of_a_single_judicator_lists_no_servers(shared: Site) -> None:
-    page = shared.get("/judicators").text
+def test_page_of_a_single_judicator_lists_no_servers(shared_site: Site) -> None:
+    page = shared_site.get("/judicators").text
     assert "Judicators" in page
     assert "MongoDB" not in page
 
@@ -293,31 +293,31 @@ def test_every_language_is_listed_with_its_executors(site: Site) -> None:
     assert executors["rust"] == {}
 
 
-def test_openapi_document_describes_every_route(shared: Site) -> None:
-    paths = (shared.get("/api/openapi.json").json or {})["paths"]
+def test_openapi_document_describes_every_route(shared_site: Site) -> None:
+    paths = (shared_site.get("/api/openapi.json").json or {})["paths"]
     rules = {
         (rule.rule.replace("<path:", "{").replace("<", "{").replace(">", "}"), method.lower())
-        for rule in shared.app.url_map.iter_rules()
+        for rule in shared_site.app.url_map.iter_rules()
         for method in (rule.methods or set()) - {"HEAD", "OPTIONS"}
         if rule.rule.startswith("/api/v1") or rule.rule == "/execute"
     }
     assert {(path, method) for path in paths for method in paths[path]} == rules
 
 
-def test_operation_ids_are_unique_and_short(shared: Site) -> None:
+def test_operation_ids_are_unique_and_short(shared_site: Site) -> None:
     """Client generators name their methods after them. The default ones repeat the whole path."""
-    paths = (shared.get("/api/openapi.json").json or {})["paths"]
+    paths = (shared_site.get("/api/openapi.json").json or {})["paths"]
     ids = [operation["operationId"] for path in paths.values() for operation in path.values()]
     assert len(set(ids)) == len(ids)
     assert [name for name in ids if name.count("_") > 2] == []
 
 
-def test_swagger_page_serves_its_own_scripts(shared: Site) -> None:
-    page = shared.get("/api/swagger").text
+def test_swagger_page_serves_its_own_scripts(shared_site: Site) -> None:
+    page = shared_site.get("/api/swagger").text
     assert "http://" not in page
     assert "https://" not in page
     for path in ("/api/swagger/js/swagger-ui-bundle.js", "/static/api.js"):
-        with shared.get(path) as response:
+        with shared_site.get(path) as response:
             assert response.status_code == 200
 
 

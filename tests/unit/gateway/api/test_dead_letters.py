@@ -9,7 +9,7 @@ import pytest
 from accord.core.model.result import ErrorClass, ExceptionInfo, StepResult, Verdict
 from accord.core.model.user import Role
 from accord.gateway.api import dead_letters
-from tests.support.builders import a_failure, a_result
+from tests.support.builders import make_failure, make_result
 from tests.support.site import Site
 
 DEAD_LETTERS_URL = "/api/v1/dead-letters"
@@ -29,7 +29,7 @@ def run_until_failed(site: Site, id_: str, code: int = 75) -> dict[str, Any]:
     step = StepResult(exit_code=code, exception=raised)
     for _ in range(2):
         job = site.executor.take()
-        site.executor.finish(job, a_result(verdict=Verdict.RUNTIME_ERROR, execute=step))
+        site.executor.finish(job, make_result(verdict=Verdict.RUNTIME_ERROR, execute=step))
     task: dict[str, Any] = site.get(f"/api/v1/tasks/{id_}").json or {}
     assert task["status"] == "run_failed"
     return task
@@ -114,20 +114,20 @@ def test_failed_task_is_a_dead_letter_but_a_plain_runtime_error_is_not(
     site: Site,
 ) -> None:
     site.submit(**PROGRAM, retry={"internal_fail": 0})
-    site.executor.finish(site.executor.take(), a_failure())
+    site.executor.finish(site.executor.take(), make_failure())
     site.submit()
     step = StepResult(exit_code=1)
-    ended = a_result(verdict=Verdict.RUNTIME_ERROR, execute=step)
+    ended = make_result(verdict=Verdict.RUNTIME_ERROR, execute=step)
     site.executor.finish(site.executor.take(), ended)
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
     assert (group["error_class"], group["count"]) == ("internal_fail", 1)
 
 
-def test_users_see_only_their_own_dead_letters(guarded: Site) -> None:
-    site = guarded
+def test_users_see_only_their_own_dead_letters(auth_site: Site) -> None:
+    site = auth_site
     alice, bob = (site.token(name, Role.SUBMITTER) for name in ("alice", "bob"))
     task = site.submit(alice, **PROGRAM, retry={"internal_fail": 0})
-    site.executor.finish(site.executor.take(), a_failure())
+    site.executor.finish(site.executor.take(), make_failure())
     (group,) = (site.get(DEAD_LETTERS_URL, token=alice).json or {})["items"]
     assert group["latest"]["id"] == task["id"]
     assert (site.get(DEAD_LETTERS_URL, token=bob).json or {})["items"] == []
@@ -138,9 +138,9 @@ def test_users_see_only_their_own_dead_letters(guarded: Site) -> None:
 
 def test_invalid_check_is_fixed_in_a_replay(site: Site) -> None:
     checks = [{"type": "regex", "pattern": "("}, {"type": "size", "max": 9}]
-    made = site.submit(**PROGRAM, check=checks, expected="1")
-    site.executor.finish(site.executor.take(), a_failure(ErrorClass.BAD_INPUT))
-    url = f"{made['links']['self']}/retry"
+    submitted = site.submit(**PROGRAM, check=checks, expected="1")
+    site.executor.finish(site.executor.take(), make_failure(ErrorClass.BAD_INPUT))
+    url = f"{submitted['links']['self']}/retry"
 
     def spec(**edit: Any) -> dict[str, Any]:
         task: dict[str, Any] = (site.post(url, json=edit).json or {})["spec"]
@@ -149,15 +149,15 @@ def test_invalid_check_is_fixed_in_a_replay(site: Site) -> None:
     assert site.post(url, json={"check": {"type": "regex"}}).status_code == 422
     fixed = spec(check={"type": "regex", "pattern": "."})
     assert [check["type"] for check in fixed["check"]] == ["regex"]
-    assert fixed["expected"] == made["spec"]["expected"]
+    assert fixed["expected"] == submitted["spec"]["expected"]
     assert spec(check=[])["check"] == []
     other = spec(expected={"type": "tokens", "text": "2"})
-    assert (other["expected"]["type"], other["check"]) == ("tokens", made["spec"]["check"])
+    assert (other["expected"]["type"], other["check"]) == ("tokens", submitted["spec"]["check"])
 
 
 def test_a_task_is_changed_on_its_page_and_run_again(site: Site) -> None:
     task = site.submit(language="python", source="import sys\n", stdin="1\n", args=["a", "b"])
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     url = f"/tasks/{task['id']}/retry"
     assert url in site.get(f"/tasks/{task['id']}").text
     page = site.get(url).text
@@ -186,7 +186,7 @@ def test_a_task_is_changed_on_its_page_and_run_again(site: Site) -> None:
 def test_expected_output_is_fixed_on_the_retry_page(site: Site) -> None:
     numbers = {"type": "numbers", "text": "3\n", "abs": 0.5}
     task = site.submit(**PROGRAM, expected=numbers)
-    site.executor.finish(site.executor.take(), a_failure(ErrorClass.BAD_INPUT))
+    site.executor.finish(site.executor.take(), make_failure(ErrorClass.BAD_INPUT))
     url = f"/tasks/{task['id']}/retry"
     assert "Expected output" in site.get(url).text
     response = site.post(url, data={"expected": "4\r\n"})
@@ -203,7 +203,7 @@ def test_binary_or_multi_file_input_is_not_editable_on_the_page(site: Site) -> N
     task = site.submit(
         source={"files": files}, execute={"command": "x", "stdin": {"base64": "/w=="}}
     )
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     page = site.get(f"/tasks/{task['id']}/retry").text
     assert "not a single text file" in page
     assert 'name="stdin"' not in page

@@ -12,7 +12,7 @@ from accord.core.model.errors import Unavailable
 from accord.core.model.replica import Phase
 from accord.gateway.api import events
 from accord.ports.judicator import TaskUpdates
-from tests.support.builders import a_result
+from tests.support.builders import make_result
 from tests.support.site import BASE_URL, Site
 
 
@@ -81,7 +81,7 @@ def test_state_and_output_come_as_they_happen(site: Site) -> None:
     assert read_until(blocks, "output")[-1].data["text"] == "one\n"
     site.executor.print(job, 4, b"\xff\x00")
     assert read_until(blocks, "output")[-1].data["base64"] == "/wA="
-    site.executor.finish(job, a_result(b"one\n\xff\x00"))
+    site.executor.finish(job, make_result(b"one\n\xff\x00"))
     last = read_until(blocks, "done")
     assert [e.data["status"] for e in last if e.name == "state"][-1] == "success"
     assert list(blocks) == []
@@ -89,7 +89,7 @@ def test_state_and_output_come_as_they_happen(site: Site) -> None:
 
 def test_done_task_is_streamed_in_full_at_once(site: Site) -> None:
     task = site.submit()
-    site.executor.finish(site.executor.take(), a_result(b"42\n"))
+    site.executor.finish(site.executor.take(), make_result(b"42\n"))
     received = parse_events("".join(stream(site, task["links"]["events"])))
     assert join_output(received) == b"42\n"
     assert received[-1].name == "done"
@@ -105,7 +105,7 @@ def test_reconnecting_client_misses_nothing(site: Site) -> None:
         first += parse_events(next(blocks))
     blocks.close()  # type: ignore[attr-defined]  # a generator's
     site.executor.print(job, 4, b"two\n")
-    site.executor.finish(job, a_result(b"one\ntwo\nthree\n"))
+    site.executor.finish(job, make_result(b"one\ntwo\nthree\n"))
     second = parse_events(
         "".join(stream(site, task["links"]["events"], **{"Last-Event-ID": first[-1].id}))
     )
@@ -120,7 +120,7 @@ def test_reconnecting_client_misses_nothing(site: Site) -> None:
 
 def test_only_the_last_event_of_an_update_carries_the_cursor(site: Site) -> None:
     task = site.submit()
-    site.executor.finish(site.executor.take(), a_result(b"x"))
+    site.executor.finish(site.executor.take(), make_result(b"x"))
     for block in stream(site, task["links"]["events"]):
         received = parse_events(block)
         assert all(event.id is None for event in received[:-1])

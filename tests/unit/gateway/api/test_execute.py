@@ -15,7 +15,7 @@ from werkzeug.test import TestResponse
 from accord.core.model.errors import Unavailable
 from accord.core.model.result import Feedback, Result, StepResult, Verdict, inline_content
 from accord.ports.reports import Assignment
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.site import BASE_URL, Site
 
 CODE = 'print("a+b & c = d%20", 1 + 1)\n# é \N{SNOWMAN} \U0001f600;\tx=1\r\n\n'
@@ -70,7 +70,7 @@ def test_the_code_arrives_exactly_and_reaches_no_log(
     site: Site, name: str, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    response, job = call_with_executor(site, lambda: CALLS[name](site), a_result(b"42\n"))
+    response, job = call_with_executor(site, lambda: CALLS[name](site), make_result(b"42\n"))
     assert source_of(job) == CODE
     if name == "form":
         stdin = job.task.spec.execute.stdin
@@ -84,16 +84,16 @@ def test_the_code_arrives_exactly_and_reaches_no_log(
         assert secret not in logged
 
 
-def test_unmatched_url_is_not_logged(shared: Site, caplog: pytest.LogCaptureFixture) -> None:
+def test_unmatched_url_is_not_logged(shared_site: Site, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
-    assert shared.get("/execute/print(6*7)?code=print(6*7)").status_code == 404
+    assert shared_site.get("/execute/print(6*7)?code=print(6*7)").status_code == 404
     assert caplog.records
     assert not any("print" in str(vars(record)) for record in caplog.records)
 
 
 def test_response_is_plain_text_with_the_status_in_headers(site: Site) -> None:
     response, job = call_with_executor(
-        site, lambda: site.get("/execute?code=print(6*7)"), a_result(b"42\n")
+        site, lambda: site.get("/execute?code=print(6*7)"), make_result(b"42\n")
     )
     assert response.text == "42\n"
     assert response.content_type == "text/plain; charset=utf-8"
@@ -109,7 +109,7 @@ def test_response_is_plain_text_with_the_status_in_headers(site: Site) -> None:
 )
 def test_response_is_json_on_request(site: Site, query: str, headers: dict[str, str]) -> None:
     response, job = call_with_executor(
-        site, lambda: site.get(f"/execute?code=1{query}", headers=headers), a_result(b"42\n")
+        site, lambda: site.get(f"/execute?code=1{query}", headers=headers), make_result(b"42\n")
     )
     assert response.json is not None
     assert (response.json["id"], response.json["stdout"]) == (job.task.id, "42\n")
@@ -119,7 +119,7 @@ def test_json_parameters_are_parsed_as_in_a_task(site: Site) -> None:
     check = {"type": "sequence", "pattern": "page(\\d+)", "start": 1}
     query = urlencode({"code": "1", "check": json.dumps(check)})
     response, _ = call_with_executor(
-        site, lambda: site.get(f"/execute?{query}&format=json"), a_result()
+        site, lambda: site.get(f"/execute?{query}&format=json"), make_result()
     )
     (stored_check,) = (response.json or {})["spec"]["check"]
     assert check.items() <= stored_check.items()
@@ -129,15 +129,15 @@ def test_format_error_response_includes_the_feedback(site: Site) -> None:
     feedback = Feedback(
         check="url", location="line 1", message="Line 1 is not a URL: got é.", actual="é"
     )
-    result = a_result(b"out", verdict=Verdict.FORMAT_ERROR, feedback=feedback)
+    result = make_result(b"out", verdict=Verdict.FORMAT_ERROR, feedback=feedback)
     response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert response.text == "out\nLine 1 is not a URL: got é.\n"
     assert response.headers["X-Accord-Verdict"] == "format_error"
 
 
 def test_failed_run_returns_stderr(site: Site) -> None:
-    result = a_result(
-        verdict=Verdict.RUNTIME_ERROR, execute=a_step_result(b"out\n", b"err\n", exit_code=3)
+    result = make_result(
+        verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(b"out\n", b"err\n", exit_code=3)
     )
     response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert (response.status_code, response.data) == (200, b"out\nerr\n")
@@ -162,7 +162,7 @@ def test_output_is_exact_however_long_and_whatever_bytes(site: Site) -> None:
     site.judicator.write_blob("upload-1", 0, data)
     digest, size = site.judicator.commit_blob("upload-1")
     stored = type(inline_content(b""))(digest=digest, size=size)
-    result = a_result(execute=StepResult(exit_code=0, stdout=stored))
+    result = make_result(execute=StepResult(exit_code=0, stdout=stored))
     response, _ = call_with_executor(site, lambda: site.get("/execute?code=1"), result)
     assert response.data == data
 
@@ -247,9 +247,9 @@ def test_large_code_comes_by_post_only(site: Site) -> None:
     ],
 )
 def test_a_bad_call_is_refused_and_runs_nothing(
-    shared: Site, method: str, query: str, options: dict[str, Any], status: int
+    shared_site: Site, method: str, query: str, options: dict[str, Any], status: int
 ) -> None:
-    response = shared.call(method, f"/execute?{query}", **options)
+    response = shared_site.call(method, f"/execute?{query}", **options)
     assert response.status_code == status, response.text
     assert response.content_type == "application/problem+json"
-    assert (shared.get("/api/v1/tasks").json or {})["total"] == 0
+    assert (shared_site.get("/api/v1/tasks").json or {})["total"] == 0

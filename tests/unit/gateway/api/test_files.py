@@ -9,7 +9,7 @@ import zipfile
 import pytest
 
 from accord.core.model.result import Content, StepResult, inline_content
-from tests.support.builders import a_result
+from tests.support.builders import make_result
 from tests.support.site import Site
 
 DATA = bytes(range(256)) * 3000  # three quarters of a megabyte, no UTF-8, a blob
@@ -31,7 +31,7 @@ def files(site: Site) -> str:
         "out/<i>.html": inline_content(b"<script>alert(1)</script>"),
         'é"\r\n;x': inline_content(b""),
     }
-    site.executor.finish(job, a_result(execute=step, output_files=outputs))
+    site.executor.finish(job, make_result(execute=step, output_files=outputs))
     files_url: str = submitted["links"]["files"]
     return files_url
 

@@ -88,8 +88,8 @@ def scrape(site: Site, judicator: Any) -> Samples:
     return parse_metrics(response.text)
 
 
-def test_gateway_exports_cluster_metrics(shared: Site) -> None:
-    samples = scrape(shared, Cluster())
+def test_gateway_exports_cluster_metrics(shared_site: Site) -> None:
+    samples = scrape(shared_site, Cluster())
     expected = {
         ("accord_judicator_reachable",): 1,
         ("accord_tasks", "pending"): 7,
@@ -114,8 +114,8 @@ def test_gateway_exports_cluster_metrics(shared: Site) -> None:
     assert {key: samples.get(key) for key in expected} == expected
 
 
-def test_gateway_exports_exactly_the_declared_metrics(shared: Site) -> None:
-    names = {name for name, *_ in scrape(shared, Cluster())}
+def test_gateway_exports_exactly_the_declared_metrics(shared_site: Site) -> None:
+    names = {name for name, *_ in scrape(shared_site, Cluster())}
     described = {m.name for m in METRICS if m.source is MetricSource.GATEWAY}
     histograms = {m.name for m in METRICS if m.kind is MetricKind.HISTOGRAM}
     parts = {f"{h}_{part}" for h in histograms & described for part in ("bucket", "sum", "count")}
@@ -129,32 +129,32 @@ class UnreachableChannel(Channel):
         raise Unavailable
 
 
-def test_gateway_exports_its_own_metrics_without_a_judicator(shared: Site) -> None:
-    samples = scrape(shared, JudicatorStub(UnreachableChannel()))
+def test_gateway_exports_its_own_metrics_without_a_judicator(shared_site: Site) -> None:
+    samples = scrape(shared_site, JudicatorStub(UnreachableChannel()))
     assert samples["accord_judicator_reachable",] == 0
     assert not any(name == "accord_tasks" for name, *_ in samples)
     assert samples["accord_http_requests_total", "GET", "200"] > 0
 
 
-def test_requests_are_counted_but_long_polls_are_not_timed(shared: Site) -> None:
+def test_requests_are_counted_but_long_polls_are_not_timed(shared_site: Site) -> None:
     def counted() -> tuple[float, float]:
-        samples = parse_metrics(shared.get("/metrics").text)
+        samples = parse_metrics(shared_site.get("/metrics").text)
         route = ("accord_http_request_duration_seconds_count", "/api/v1/tasks/<task_id>")
         return samples.get(("accord_http_requests_total", "GET", "404"), 0), samples.get(route, 0)
 
     unknown = "/api/v1/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV"
     requests, timed = counted()
-    shared.get(unknown)
-    shared.get(f"{unknown}?wait=0.01")
-    shared.call("BREW", "/")  # anybody may send any word
+    shared_site.get(unknown)
+    shared_site.get(f"{unknown}?wait=0.01")
+    shared_site.call("BREW", "/")  # anybody may send any word
     assert counted() == (requests + 2, timed + 1)
-    assert "BREW" not in shared.get("/metrics").text
+    assert "BREW" not in shared_site.get("/metrics").text
 
 
-def test_metrics_require_a_token_but_a_reader_suffices(guarded: Site) -> None:
-    assert guarded.get("/metrics").status_code == 401
-    reader = guarded.token("prometheus", Role.READER)
-    assert guarded.get("/metrics", token=reader).status_code == 200
+def test_metrics_require_a_token_but_a_reader_suffices(auth_site: Site) -> None:
+    assert auth_site.get("/metrics").status_code == 401
+    reader = auth_site.token("prometheus", Role.READER)
+    assert auth_site.get("/metrics", token=reader).status_code == 200
 
 
 def test_any_worker_process_reports_the_totals_of_all(

@@ -14,9 +14,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from accord.core.model.spec import FilesComparator, ProgramComparator, Redundancy
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.site import Executor, Site
-from tests.unit.gateway.api.test_archives import a_zip
+from tests.unit.gateway.api.test_archives import make_zip
 
 TASKS = "/api/v1/tasks"
 BATCHES = "/api/v1/batches"
@@ -51,8 +51,8 @@ COMPARATORS: list[tuple[Any, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("given_", "read"), COMPARATORS, ids=str)
-def test_a_comparator_reads_back(shared: Site, given_: Any, read: dict[str, Any]) -> None:
-    assert round_trip(shared, min_quorum=2, comparator=given_)["comparator"] == read
+def test_a_comparator_reads_back(shared_site: Site, given_: Any, read: dict[str, Any]) -> None:
+    assert round_trip(shared_site, min_quorum=2, comparator=given_)["comparator"] == read
 
 
 tolerances = st.floats(min_value=0, allow_nan=False, allow_infinity=False, max_value=1e17)
@@ -88,8 +88,8 @@ def policies(draw: st.DrawFn) -> dict[str, Any]:
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(policy=policies())
-def test_any_policy_reads_back_whole(shared: Site, policy: dict[str, Any]) -> None:
-    assert round_trip(shared, **policy) == policy
+def test_any_policy_reads_back_whole(shared_site: Site, policy: dict[str, Any]) -> None:
+    assert round_trip(shared_site, **policy) == policy
 
 
 words = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=20)
@@ -135,7 +135,7 @@ def content_summary(data: bytes) -> dict[str, Any]:
     files=st.dictionaries(st.from_regex(r"[a-z]{1,9}", fullmatch=True), contents, max_size=3),
 )
 def test_any_program_comparator_reads_back(
-    shared: Site,
+    shared_site: Site,
     execute: dict[str, Any],
     compile_: dict[str, Any] | None,
     files: dict[str, tuple[Any, bytes]],
@@ -146,7 +146,7 @@ def test_any_program_comparator_reads_back(
         "compile": compile_ and step_request(compile_),
         "source": {"files": {path: data[0] for path, data in files.items()}},
     }
-    read = round_trip(shared, min_quorum=2, comparator=comparator)["comparator"]
+    read = round_trip(shared_site, min_quorum=2, comparator=comparator)["comparator"]
     assert (read["type"], read["language"]) == ("program", None)
     assert read["source"]["files"] == {
         path: content_summary(data[1]) for path, data in files.items()
@@ -155,7 +155,7 @@ def test_any_program_comparator_reads_back(
     assert read["compile"] is None if compile_ is None else matches_step(read["compile"], compile_)
 
 
-def test_program_comparator_gets_language_defaults_like_a_task(shared: Site) -> None:
+def test_program_comparator_gets_language_defaults_like_a_task(shared_site: Site) -> None:
     comparator = {
         "type": "program",
         "language": "cpp",
@@ -166,7 +166,7 @@ def test_program_comparator_gets_language_defaults_like_a_task(shared: Site) -> 
         "limits": {"wall": 7},
         "compile": {"limits": {"cpu": 3}},
     }
-    read = round_trip(shared, min_quorum=2, comparator=comparator)["comparator"]
+    read = round_trip(shared_site, min_quorum=2, comparator=comparator)["comparator"]
     assert (read["type"], read["language"]) == ("program", "cpp")
     assert read["source"]["files"]["main.cpp"]["size"] == 12
     assert (read["compile"]["command"][0], read["compile"]["limits"]["cpu"]) == ("g++", 3.0)
@@ -209,9 +209,9 @@ def test_program_comparator_is_accepted_in_the_long_form(site: Site) -> None:
     ids=str,
 )
 def test_omitted_replica_limits_adapt_to_the_given_ones(
-    shared: Site, given_: dict[str, int], read: tuple[int, ...]
+    shared_site: Site, given_: dict[str, int], read: tuple[int, ...]
 ) -> None:
-    policy = round_trip(shared, **given_)
+    policy = round_trip(shared_site, **given_)
     names = ("min_quorum", "target_replicas", "max_error_replicas", "max_total_replicas")
     assert tuple(policy[n] for n in (*names, "max_success_replicas")) == read
 
@@ -277,9 +277,9 @@ def test_omitted_replica_limits_adapt_to_the_given_ones(
     ids=lambda value: str(value)[:70],
 )
 def test_invalid_policy_is_422_with_its_field(
-    shared: Site, redundancy: dict[str, Any], field: str | None
+    shared_site: Site, redundancy: dict[str, Any], field: str | None
 ) -> None:
-    response = shared.post(TASKS, json=redundant_task(**redundancy))
+    response = shared_site.post(TASKS, json=redundant_task(**redundancy))
     error = response.json or {}
     assert (response.status_code, error["code"]) == (422, "invalid"), response.text
     if field is not None:
@@ -288,24 +288,24 @@ def test_invalid_policy_is_422_with_its_field(
 
 
 @pytest.mark.parametrize("number", [math.inf, math.nan])
-def test_non_finite_tolerance_is_invalid_json(shared: Site, number: float) -> None:
+def test_non_finite_tolerance_is_invalid_json(shared_site: Site, number: float) -> None:
     body = json.dumps(redundant_task(comparator={"type": "numbers", "abs": number}))
-    response = shared.post(TASKS, data=body, content_type="application/json")
+    response = shared_site.post(TASKS, data=body, content_type="application/json")
     assert response.status_code == 400
 
 
 @pytest.mark.parametrize("outputs", [[], ["y", "x/*"]])
-def test_compared_files_must_be_output_files(shared: Site, outputs: list[str]) -> None:
+def test_compared_files_must_be_output_files(shared_site: Site, outputs: list[str]) -> None:
     document = {**redundant_task(comparator={"type": "files", "paths": ["x"]}), "outputs": outputs}
-    response = shared.post(TASKS, json=document)
+    response = shared_site.post(TASKS, json=document)
     assert (response.status_code, (response.json or {})["field"]) == (
         422,
         "redundancy.comparator.paths",
     )
 
 
-def test_openapi_document_describes_every_comparator(shared: Site) -> None:
-    document = shared.get("/api/openapi.json").json or {}
+def test_openapi_document_describes_every_comparator(shared_site: Site) -> None:
+    document = shared_site.get("/api/openapi.json").json or {}
     schemas = document["components"]["schemas"]
     comparator_schema = json.dumps(schemas["Redundancy"]["properties"]["comparator"])
     for type_ in ("Default", "Numbers", "Files", "Program"):
@@ -321,7 +321,7 @@ def test_openapi_document_describes_every_comparator(shared: Site) -> None:
 
 def test_policy_is_accepted_in_a_multipart_document(site: Site) -> None:
     fields = {
-        "source": (io.BytesIO(a_zip({"main.py": b"x"})), "p.zip"),
+        "source": (io.BytesIO(make_zip({"main.py": b"x"})), "p.zip"),
         "task": json.dumps(
             {"language": "python", **redundant_task(min_quorum=2, comparator=PROGRAM_COMPARATOR)}
         ),
@@ -436,7 +436,7 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
     for executor, stdout in ((site.executor, b"same\n"), (other, b"same  \n\n")):
         job = executor.take()
         site.pass_time(1)
-        executor.finish(job, a_result(stdout, output_files={"f": a_step_result().stdout}))
+        executor.finish(job, make_result(stdout, output_files={"f": make_step_result().stdout}))
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["stdout"]) == ("success", "same\n")
     first, second = task["replicas"]
@@ -445,10 +445,10 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
         assert (replica["state"], replica["outcome"], replica["verdict"], replica["validity"]) == (
             "over", "success", "ok", "valid",
         )  # fmt: skip
-        assert replica["output_digests"] == {"f": a_step_result().stdout.digest}
+        assert replica["output_digests"] == {"f": make_step_result().stdout.digest}
         assert (replica["exit_code"], replica["owner"], replica["credit"]) == (0, "", 0.25)
         assert replica["over_time"].endswith("Z")
-    assert first["digest"] == a_result(b"same\n").execute.stdout.digest  # type: ignore[union-attr]  # it has one
+    assert first["digest"] == make_result(b"same\n").execute.stdout.digest  # type: ignore[union-attr]  # it has one
     assert first["digest"] != second["digest"]
     assert (first["canonical"], second["canonical"]) == (True, False)
     files = submitted["links"]["files"]
@@ -459,7 +459,7 @@ def test_without_consensus_there_is_no_result_but_replica_outputs_remain(site: S
     submitted = site.submit(**redundant_task(min_quorum=2, max_success_replicas=2, distinct="none"))
     for _ in range(3):
         job = site.executor.take()
-        site.executor.finish(job, a_result(f"I am {job.number}\n".encode()))
+        site.executor.finish(job, make_result(f"I am {job.number}\n".encode()))
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["reason"]) == ("failed", "no_consensus")
     fields = ("verdict", "exit_code", "stdout", "wall_time")
@@ -484,7 +484,7 @@ def test_comparison_run_is_visible(site: Site) -> None:
     )
     for _ in range(2):
         job = site.executor.take()
-        site.executor.finish(job, a_result(f"{job.number}\n".encode()))
+        site.executor.finish(job, make_result(f"{job.number}\n".encode()))
     task = site.get(submitted["links"]["self"]).json or {}
     assert (task["status"], task["need_validate"]) == ("validating", True)
     comparison = task["comparison"]

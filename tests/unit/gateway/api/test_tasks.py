@@ -15,9 +15,9 @@ from accord.core.model.replica import Phase
 from accord.core.model.result import StepResult, Verdict, inline_content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.core.model.user import Role
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site
-from tests.unit.gateway.api.test_archives import a_zip
+from tests.unit.gateway.api.test_archives import make_zip
 from tests.unit.gateway.api.test_execute import call_with_executor
 
 PROGRAM = {"language": "python", "source": "print(6*7)"}
@@ -75,10 +75,10 @@ def test_a_language_fills_only_what_is_absent(site: Site) -> None:
 
 
 def test_a_zip_comes_by_multipart(site: Site) -> None:
-    packed = a_zip({"Makefile": b"all:", "main.c": b"int main;"})
+    packed = make_zip({"Makefile": b"all:", "main.c": b"int main;"})
     fields = {
         "source": (io.BytesIO(packed), "project.zip"),
-        "data": (io.BytesIO(a_zip({"in.txt": b"1"})), "d.zip"),
+        "data": (io.BytesIO(make_zip({"in.txt": b"1"})), "d.zip"),
         "stdin": (io.BytesIO(b"\xff\x00"), "stdin"),
         "task": '{"compile": {"command": "make"}, "execute": {"command": "./main"}}',
     }
@@ -118,7 +118,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
     )
     job = site.executor.take()
     site.pass_time(2)
-    result = a_result(
+    result = make_result(
         verdict=Verdict.RUNTIME_ERROR,
         execute=StepResult(
             signal=11,
@@ -129,7 +129,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
             stderr=inline_content("é".encode()),
             stderr_truncated=True,
         ),
-        compile=a_step_result(b"c-out", b"c-err", cached=True),
+        compile=make_step_result(b"c-out", b"c-err", cached=True),
         output_files={"out/é.txt": inline_content(b"kept")},
     )
     site.executor.finish(job, result)
@@ -160,7 +160,7 @@ def test_long_output_is_cut_at_a_character_and_whole_under_files(site: Site) -> 
     digest, size = site.judicator.commit_blob("upload-1")
     stdout = inline_content(text).__class__(digest=digest, size=size)
     site.executor.finish(
-        job, a_result(execute=a_step_result().__class__(exit_code=0, stdout=stdout))
+        job, make_result(execute=make_step_result().__class__(exit_code=0, stdout=stdout))
     )
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert task["stdout"] == "é" * 32768
@@ -200,7 +200,7 @@ def test_wait_returns_when_the_task_ends(site: Site) -> None:
         )
     )
     waiting.start()
-    site.executor.finish(job, a_result())
+    site.executor.finish(job, make_result())
     waiting.join(30)
     assert responses[0]["status"] == "success"
 
@@ -209,7 +209,7 @@ def test_submit_with_wait_returns_the_short_result(site: Site) -> None:
     response, job = call_with_executor(
         site,
         lambda: site.post("/api/v1/tasks?wait=30&short=true", json=PROGRAM),
-        a_result(b"42\n"),
+        make_result(b"42\n"),
     )
     assert response.status_code == 201
     task = response.json or {}
@@ -255,8 +255,8 @@ def test_repeated_idempotency_key_returns_the_same_task(site: Site) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "x" * 201, "é"])
-def test_a_bad_key_is_refused(shared: Site, key: str) -> None:
-    response = shared.post(
+def test_a_bad_key_is_refused(shared_site: Site, key: str) -> None:
+    response = shared_site.post(
         "/api/v1/tasks", json={"execute": {"command": "true"}}, headers={"Idempotency-Key": key}
     )
     assert (response.status_code, (response.json or {})["field"]) == (422, "Idempotency-Key")
@@ -279,7 +279,7 @@ def test_cancel_is_202_until_the_executor_confirms_then_200(site: Site) -> None:
 
 def test_cancel_of_a_task_that_ended_is_409(site: Site) -> None:
     submitted = site.submit()
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     response = site.call("DELETE", submitted["links"]["self"])
     assert (response.status_code, (response.json or {})["code"]) == (409, "already_done")
 
@@ -287,7 +287,7 @@ def test_cancel_of_a_task_that_ended_is_409(site: Site) -> None:
 def test_retry_makes_a_new_task(site: Site) -> None:
     submitted = site.submit()
     assert site.post(f"{submitted['links']['self']}/retry").status_code == 409
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     response = site.post(f"{submitted['links']['self']}/retry")
     retried = response.json or {}
     assert response.status_code == 201
@@ -298,7 +298,7 @@ def test_retry_makes_a_new_task(site: Site) -> None:
 def test_purge_removes_a_done_task(site: Site) -> None:
     submitted = site.submit()
     assert site.post(f"{submitted['links']['self']}/purge").status_code == 409
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     assert site.post(f"{submitted['links']['self']}/purge").status_code == 204
     assert site.get(submitted["links"]["self"]).status_code == 404
 
@@ -324,8 +324,8 @@ def test_explain_says_why(site: Site) -> None:
     ],
 )
 @pytest.mark.parametrize("id_", ["01ARZ3NDEKTSV4RRFFQ69G5FAV", "nonsense", "..%2f", "é", "%00"])
-def test_an_unknown_task_is_404(shared: Site, method: str, path: str, id_: str) -> None:
-    response = shared.call(method, f"/api/v1/tasks/{id_}{path}")
+def test_an_unknown_task_is_404(shared_site: Site, method: str, path: str, id_: str) -> None:
+    response = shared_site.call(method, f"/api/v1/tasks/{id_}{path}")
     assert response.status_code == 404
     assert response.content_type == "application/problem+json"
 
@@ -374,13 +374,13 @@ def test_lists_filter_and_page(site: Site) -> None:
     assert _ids(site, "status=pending&user=local&since=2020-01-01T00:00:00+00:00") == ids[::-1]
     assert _ids(site, "until=2020-01-01T00:00:00Z") == []
     assert _ids(site, "since=1e9&until=9e9") == ids[::-1]
-    seen, query = [], "limit=2"
+    listed_ids, query = [], "limit=2"
     while query:
         page = site.get(f"/api/v1/tasks?{query}").json or {}
         assert (page["total"], page["total_is_lower_bound"]) == (5, False)
-        seen += [item["id"] for item in page["items"]]
+        listed_ids += [item["id"] for item in page["items"]]
         query = f"limit=2&cursor={page['next']}" if page["next"] else ""
-    assert seen == ids[::-1]
+    assert listed_ids == ids[::-1]
 
 
 @pytest.mark.parametrize(
@@ -401,8 +401,8 @@ def test_lists_filter_and_page(site: Site) -> None:
         "page=2",
     ],
 )
-def test_a_bad_filter_is_422_and_named(shared: Site, query: str) -> None:
-    response = shared.get(f"/api/v1/tasks?{query}")
+def test_a_bad_filter_is_422_and_named(shared_site: Site, query: str) -> None:
+    response = shared_site.get(f"/api/v1/tasks?{query}")
     assert response.status_code == 422
     assert (response.json or {})["field"] == query.partition("=")[0]
 
@@ -474,9 +474,9 @@ VALID_TASK: dict[str, Any] = {"execute": {"command": "true"}}
     ids=lambda value: repr(value)[:60],
 )
 def test_a_bad_document_is_422_and_says_what_to_change(
-    shared: Site, document: Any, field: str | None
+    shared_site: Site, document: Any, field: str | None
 ) -> None:
-    response = shared.post("/api/v1/tasks", json=document)
+    response = shared_site.post("/api/v1/tasks", json=document)
     error = response.json or {}
     assert (response.status_code, error["code"]) == (422, "invalid"), response.text
     assert response.content_type == "application/problem+json"
@@ -486,21 +486,21 @@ def test_a_bad_document_is_422_and_says_what_to_change(
 
 
 @pytest.mark.parametrize(
-    ("more", "field"),
+    ("extra", "field"),
     [({"name": "a\u2028b"}, "name"), ({"requires": {"tags": ["a b!"]}}, "requires.tags")],
 )
 def test_invalid_task_is_rejected_before_its_blobs_are_uploaded(
-    shared: Site, more: dict[str, Any], field: str
+    shared_site: Site, extra: dict[str, Any], field: str
 ) -> None:
     large = f"{field} {'x' * 100_000}"
-    response = shared.post("/api/v1/tasks", json=VALID_TASK | more | {"stdin": large})
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | extra | {"stdin": large})
     assert (response.status_code, (response.json or {})["field"]) == (422, field)
     digest = hashlib.sha256(large.encode()).hexdigest()
-    assert shared.get(f"/api/v1/blobs/{digest}").status_code == 404
+    assert shared_site.get(f"/api/v1/blobs/{digest}").status_code == 404
 
 
 @pytest.mark.parametrize(
-    ("more", "told"),
+    ("extra", "message"),
     [
         ({"limits": {"wal": 1}}, "limits.wal: there is no such field. Did you mean wall?"),
         ({"standard_in": ""}, "standard_in: there is no such field. There are: language"),
@@ -511,10 +511,10 @@ def test_invalid_task_is_rejected_before_its_blobs_are_uploaded(
     ],
 )
 def test_validation_error_names_the_field_path(
-    shared: Site, more: dict[str, Any], told: str
+    shared_site: Site, extra: dict[str, Any], message: str
 ) -> None:
-    response = shared.post("/api/v1/tasks", json=VALID_TASK | more)
-    assert (response.json or {})["detail"].startswith(told), response.text
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | extra)
+    assert (response.json or {})["detail"].startswith(message), response.text
 
 
 def test_contents_may_be_blobs_that_were_uploaded(site: Site) -> None:
@@ -527,10 +527,10 @@ def test_contents_may_be_blobs_that_were_uploaded(site: Site) -> None:
     assert submitted["spec"]["execute"]["stdin"] == {"size": 100_000, "sha256": digest}
 
 
-def test_retry_rules_read_back_and_raise_the_replica_limit(shared: Site) -> None:
+def test_retry_rules_read_back_and_raise_the_replica_limit(shared_site: Site) -> None:
     rule = {"attempts": 4, "delay": 5, "executor": "same", "memory_factor": 2}
     document = VALID_TASK | {"retry": {"network_fail": 2, "memory_limit": rule, "exit:75": 9}}
-    spec = (shared.post("/api/v1/tasks", json=document).json or {})["spec"]
+    spec = (shared_site.post("/api/v1/tasks", json=document).json or {})["spec"]
     assert spec["retry"]["network_fail"]["attempts"] == 2
     assert spec["retry"]["memory_limit"].items() >= rule.items()
     assert spec["redundancy"]["max_total_replicas"] == 25
@@ -547,21 +547,23 @@ def test_retry_rules_read_back_and_raise_the_replica_limit(shared: Site) -> None
         (3, "retry"),
     ],
 )
-def test_invalid_retry_rule_is_rejected(shared: Site, retry: object, field: str) -> None:
-    response = shared.post("/api/v1/tasks", json=VALID_TASK | {"retry": retry})
+def test_invalid_retry_rule_is_rejected(shared_site: Site, retry: object, field: str) -> None:
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | {"retry": retry})
     error = response.json or {}
     assert (response.status_code, error["code"], error["field"]) == (422, "invalid", field)
 
 
-def test_a_task_may_not_ask_for_the_network_unless_the_administrator_lets_it(shared: Site) -> None:
-    response = shared.post("/api/v1/tasks", json=VALID_TASK | {"network": True})
+def test_a_task_may_not_ask_for_the_network_unless_the_administrator_lets_it(
+    shared_site: Site,
+) -> None:
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | {"network": True})
     error = response.json or {}
     assert (response.status_code, error["code"], error["field"]) == (422, "invalid", "network")
     assert "policy.network_allowed" in error["detail"]
 
 
-def test_task_cannot_set_its_own_batch(shared: Site) -> None:
-    response = shared.post(
+def test_task_cannot_set_its_own_batch(shared_site: Site) -> None:
+    response = shared_site.post(
         "/api/v1/tasks", json=VALID_TASK | {"batch": "01ARZ3NDEKTSV4RRFFQ69G5FAV"}
     )
     error = response.json or {}
@@ -569,7 +571,7 @@ def test_task_cannot_set_its_own_batch(shared: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "told"),
+    ("given", "message"),
     [
         (None, {"handler": "none", "options": {}}),
         ("append", {"handler": "append", "options": {}}),
@@ -579,15 +581,15 @@ def test_task_cannot_set_its_own_batch(shared: Site) -> None:
         ),
     ],
 )
-def test_task_selects_its_assimilator(shared: Site, given: Any, told: Any) -> None:
-    assert shared.submit(**VALID_TASK, assimilate=given)["spec"]["assimilate"] == told
+def test_task_selects_its_assimilator(shared_site: Site, given: Any, message: Any) -> None:
+    assert shared_site.submit(**VALID_TASK, assimilate=given)["spec"]["assimilate"] == message
 
 
 @pytest.mark.parametrize(
     "given", ["nobody", {"handler": "append", "options": {"x": "y"}}, {"handler": 1}, 7]
 )
-def test_invalid_assimilator_is_rejected(shared: Site, given: Any) -> None:
-    response = shared.post("/api/v1/tasks", json=VALID_TASK | {"assimilate": given})
+def test_invalid_assimilator_is_rejected(shared_site: Site, given: Any) -> None:
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | {"assimilate": given})
     error = response.json or {}
     assert (response.status_code, error["code"]) == (422, "invalid")
     assert error["field"].startswith("assimilate")
@@ -609,13 +611,13 @@ def _hostile_zip(name: str) -> bytes:
         _hostile_zip("../x"),
         _hostile_zip("/x"),
         _hostile_zip("a/../../x"),
-        a_zip({"bomb": b"\0" * (2 << 20)}),
+        make_zip({"bomb": b"\0" * (2 << 20)}),
     ],
     ids=["empty", "nonsense", "up", "absolute", "deep", "bomb"],
 )
-def test_a_hostile_archive_is_422(shared: Site, part: str, data: bytes) -> None:
+def test_a_hostile_archive_is_422(shared_site: Site, part: str, data: bytes) -> None:
     fields = {part: (io.BytesIO(data), "x.zip"), "task": '{"execute": {"command": "true"}}'}
-    response = shared.post("/api/v1/tasks", data=fields)
+    response = shared_site.post("/api/v1/tasks", data=fields)
     assert (response.status_code, (response.json or {})["field"]) == (422, part), response.text
 
 
@@ -654,31 +656,31 @@ def test_a_hostile_archive_is_422(shared: Site, part: str, data: bytes) -> None:
         (b"x" * (5 << 20), "multipart/form-data; boundary=X", 413),
     ],
 )
-def test_a_hostile_body_is_refused(shared: Site, body: bytes, kind: str, status: int) -> None:
-    response = shared.post("/api/v1/tasks", data=body, content_type=kind)
+def test_a_hostile_body_is_refused(shared_site: Site, body: bytes, kind: str, status: int) -> None:
+    response = shared_site.post("/api/v1/tasks", data=body, content_type=kind)
     assert response.status_code == status
     assert response.content_type == "application/problem+json"
     assert (response.json or {})["detail"]
 
 
-def test_other_methods_are_405_with_what_is_allowed(shared: Site) -> None:
-    response = shared.call("PUT", "/api/v1/tasks")
+def test_other_methods_are_405_with_what_is_allowed(shared_site: Site) -> None:
+    response = shared_site.call("PUT", "/api/v1/tasks")
     assert response.status_code == 405
     assert "POST" in response.headers["Allow"]
     assert (response.json or {})["code"] == "method_not_allowed"
 
 
-def test_only_the_owner_sends_live_input_even_without_javascript(guarded: Site) -> None:
-    ann, admin = guarded.token("ann", Role.SUBMITTER), guarded.token("root", Role.ADMIN)
-    submitted = guarded.submit(ann, language="python", source="print(input())", live_input=True)
-    job = guarded.executor.take()
-    guarded.executor.print(job, 0, b"Who are you? ")
+def test_only_the_owner_sends_live_input_even_without_javascript(auth_site: Site) -> None:
+    ann, admin = auth_site.token("ann", Role.SUBMITTER), auth_site.token("root", Role.ADMIN)
+    submitted = auth_site.submit(ann, language="python", source="print(input())", live_input=True)
+    job = auth_site.executor.take()
+    auth_site.executor.print(job, 0, b"Who are you? ")
     page_url = f"/tasks/{submitted['id']}"
-    assert guarded.post(f"/api/v1{page_url}/stdin", data=b"x", token=admin).status_code == 403
+    assert auth_site.post(f"/api/v1{page_url}/stdin", data=b"x", token=admin).status_code == 403
     for token, has_form in ((ann, True), (admin, False)):
-        page = guarded.get(page_url, token=token).text
+        page = auth_site.get(page_url, token=token).text
         assert (f'action="{page_url}/stdin"' in page, "Who are you?" in page) == (has_form, True)
-    assert guarded.post(f"{page_url}/stdin", data={"line": "Änn"}, token=ann).status_code == 303
-    assert guarded.post(f"{page_url}/stdin", data={"line": "", "close": "1"}, token=ann).location
-    assert guarded.judicator.read_input(job.task.id, 0, 0.0).data == "Änn\n".encode()
-    assert guarded.judicator.read_input(job.task.id, 5, 0.0).ended
+    assert auth_site.post(f"{page_url}/stdin", data={"line": "Änn"}, token=ann).status_code == 303
+    assert auth_site.post(f"{page_url}/stdin", data={"line": "", "close": "1"}, token=ann).location
+    assert auth_site.judicator.read_input(job.task.id, 0, 0.0).data == "Änn\n".encode()
+    assert auth_site.judicator.read_input(job.task.id, 5, 0.0).ended

@@ -17,9 +17,9 @@ from accord.core.model.errors import Unavailable
 from accord.core.model.ids import TaskId, TokenId, UserName
 from accord.core.model.user import Role, Token
 from accord.gateway.http.auth import TOKEN_COOKIE, TokenCache
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.clock import FakeClock
-from tests.support.site import BASE_URL, Site, a_site
+from tests.support.site import BASE_URL, Site, open_site
 
 DOCUMENT = {"execute": {"command": "true"}}
 ACCEPT_HTML = {"Accept": "text/html"}
@@ -41,83 +41,83 @@ PROTECTED_ROUTES = [
 @pytest.mark.parametrize(("method", "path"), PROTECTED_ROUTES)
 @pytest.mark.parametrize("header", [None, "Bearer wrong", "Bearer", "Basic eDp5", "Bearer \xff"])
 def test_a_call_without_a_valid_token_is_401(
-    guarded: Site, method: str, path: str, header: str | None
+    auth_site: Site, method: str, path: str, header: str | None
 ) -> None:
     headers = {"Authorization": header} if header else {}
     options: dict[str, Any] = {"json": DOCUMENT} if path == "/api/v1/tasks" else {}
-    response = guarded.call(method, path, headers=headers, **options)
+    response = auth_site.call(method, path, headers=headers, **options)
     assert (response.status_code, (response.json or {})["code"]) == (401, "unauthenticated")
     assert response.headers["WWW-Authenticate"].startswith("Bearer")
 
 
 @pytest.mark.parametrize("path", ["/execute", "/api/v1/dead-letters/a:b:c/replay"])
-def test_unauthenticated_body_is_not_parsed(guarded: Site, path: str) -> None:
-    assert guarded.post(path, data=b"\xff", content_type="text/plain").status_code == 401
+def test_unauthenticated_body_is_not_parsed(auth_site: Site, path: str) -> None:
+    assert auth_site.post(path, data=b"\xff", content_type="text/plain").status_code == 401
 
 
-def test_health_without_a_token_returns_only_the_status(guarded: Site) -> None:
+def test_health_without_a_token_returns_only_the_status(auth_site: Site) -> None:
     for token in (None, "wrong"):
-        response = guarded.get("/api/v1/health", token=token)
+        response = auth_site.get("/api/v1/health", token=token)
         assert response.status_code == 200
         fields = {name: value for name, value in (response.json or {}).items() if value is not None}
         assert fields == {"status": "ok"}
-    response = guarded.get("/api/v1/health", token=guarded.token("ann", Role.READER))
+    response = auth_site.get("/api/v1/health", token=auth_site.token("ann", Role.READER))
     assert (response.json or {})["judicator"]["name"]
 
 
-def test_token_identifies_the_user_who_sees_only_their_own_tasks(guarded: Site) -> None:
-    alice = guarded.token("alice", Role.SUBMITTER)
-    bob = guarded.token("bob", Role.SUBMITTER)
-    reader = guarded.token("alice", Role.READER)
-    admin = guarded.token("root", Role.ADMIN)
-    task = guarded.submit(alice, **DOCUMENT)
-    theirs = guarded.submit(bob, **DOCUMENT)
+def test_token_identifies_the_user_who_sees_only_their_own_tasks(auth_site: Site) -> None:
+    alice = auth_site.token("alice", Role.SUBMITTER)
+    bob = auth_site.token("bob", Role.SUBMITTER)
+    reader = auth_site.token("alice", Role.READER)
+    admin = auth_site.token("root", Role.ADMIN)
+    task = auth_site.submit(alice, **DOCUMENT)
+    theirs = auth_site.submit(bob, **DOCUMENT)
     assert task["user"] == "alice"
     task_url = task["links"]["self"]
 
     for path in ("", "/explain", "/files", "/files/stdout", "/events"):
-        assert guarded.get(task_url + path, token=bob).status_code == 404
+        assert auth_site.get(task_url + path, token=bob).status_code == 404
     for method, path in (("DELETE", ""), ("POST", "/retry"), ("POST", "/purge")):
-        assert guarded.call(method, task_url + path, token=bob).status_code == 404
-    assert guarded.get(f"/tasks/{task['id']}", token=bob).status_code == 404
+        assert auth_site.call(method, task_url + path, token=bob).status_code == 404
+    assert auth_site.get(f"/tasks/{task['id']}", token=bob).status_code == 404
 
     def listed(token: str, query: str = "") -> set[str]:
-        items = (guarded.get(f"/api/v1/tasks?{query}", token=token).json or {})["items"]
+        items = (auth_site.get(f"/api/v1/tasks?{query}", token=token).json or {})["items"]
         return {item["id"] for item in items}
 
     assert listed(alice) == listed(reader) == listed(alice, "user=alice") == {task["id"]}
     assert listed(admin) == {task["id"], theirs["id"]}
     assert listed(admin, "user=bob") == {theirs["id"]}
-    assert guarded.get("/api/v1/tasks?user=bob", token=alice).status_code == 403
-    assert guarded.get(task_url, token=reader).status_code == 200
-    assert guarded.get(task_url, token=admin).status_code == 200
+    assert auth_site.get("/api/v1/tasks?user=bob", token=alice).status_code == 403
+    assert auth_site.get(task_url, token=reader).status_code == 200
+    assert auth_site.get(task_url, token=admin).status_code == 200
 
 
 @pytest.mark.parametrize("kind", ["tasks", "batches"])
 def test_another_users_resource_is_indistinguishable_from_a_missing_one(
-    guarded: Site, kind: str
+    auth_site: Site, kind: str
 ) -> None:
     document = DOCUMENT if kind == "tasks" else {"tasks": [DOCUMENT]}
-    created = guarded.post(
-        f"/api/v1/{kind}", json=document, token=guarded.token("a", Role.SUBMITTER)
+    created = auth_site.post(
+        f"/api/v1/{kind}", json=document, token=auth_site.token("a", Role.SUBMITTER)
     )
-    bob = guarded.token("bob", Role.SUBMITTER)
-    foreign = guarded.get(f"/api/v1/{kind}/{(created.json or {})['id']}", token=bob)
-    missing = guarded.get(f"/api/v1/{kind}/01ARZ3NDEKTSV4RRFFQ69G5FAV", token=bob)
+    bob = auth_site.token("bob", Role.SUBMITTER)
+    foreign = auth_site.get(f"/api/v1/{kind}/{(created.json or {})['id']}", token=bob)
+    missing = auth_site.get(f"/api/v1/{kind}/01ARZ3NDEKTSV4RRFFQ69G5FAV", token=bob)
     assert (foreign.status_code, foreign.json) == (404, missing.json)
 
 
-def test_a_wait_does_not_show_others_tasks(guarded: Site) -> None:
-    task = guarded.submit(guarded.token("alice", Role.SUBMITTER), **DOCUMENT)
-    guarded.executor.finish(guarded.executor.take(), a_result())
-    bob = guarded.token("bob", Role.SUBMITTER)
-    assert guarded.get(f"{task['links']['self']}?wait=30", token=bob).status_code == 404
+def test_a_wait_does_not_show_others_tasks(auth_site: Site) -> None:
+    task = auth_site.submit(auth_site.token("alice", Role.SUBMITTER), **DOCUMENT)
+    auth_site.executor.finish(auth_site.executor.take(), make_result())
+    bob = auth_site.token("bob", Role.SUBMITTER)
+    assert auth_site.get(f"{task['links']['self']}?wait=30", token=bob).status_code == 404
 
 
-def test_a_reader_changes_nothing(guarded: Site) -> None:
-    submitter = guarded.token("alice", Role.SUBMITTER)
-    reader = guarded.token("alice", Role.READER)
-    task = guarded.submit(submitter, **DOCUMENT)
+def test_a_reader_changes_nothing(auth_site: Site) -> None:
+    submitter = auth_site.token("alice", Role.SUBMITTER)
+    reader = auth_site.token("alice", Role.READER)
+    task = auth_site.submit(submitter, **DOCUMENT)
     task_url = task["links"]["self"]
     calls: list[tuple[str, str, dict[str, Any]]] = [
         ("POST", "/api/v1/tasks", {"json": DOCUMENT}),
@@ -129,8 +129,8 @@ def test_a_reader_changes_nothing(guarded: Site) -> None:
         ("POST", f"/tasks/{task['id']}/cancel", {}),
     ]
     for method, path, options in calls:
-        assert guarded.call(method, path, token=reader, **options).status_code == 403, path
-    assert (guarded.get("/api/v1/tasks", token=reader).json or {})["total"] == 1
+        assert auth_site.call(method, path, token=reader, **options).status_code == 403, path
+    assert (auth_site.get("/api/v1/tasks", token=reader).json or {})["total"] == 1
 
 
 INFRASTRUCTURE_PATTERN = re.compile(r"executor|judicator|replica|box1", re.IGNORECASE)
@@ -138,54 +138,56 @@ INFRASTRUCTURE_PATTERN = re.compile(r"executor|judicator|replica|box1", re.IGNOR
 
 @pytest.mark.parametrize(("role", "course"), [(Role.TEACHER, ""), (Role.SUBMITTER, "algorithms")])
 def test_teachers_and_students_see_no_infrastructure_details(
-    guarded: Site, role: Role, course: str
+    auth_site: Site, role: Role, course: str
 ) -> None:
-    token = guarded.token("ann", role, course)
-    waiting, ended, failed = (guarded.submit(token, **DOCUMENT, name=n) for n in ("a", "b", "c"))
-    jobs = {job.task.id: job for job in (guarded.executor.take() for _ in range(2))}
-    guarded.executor.finish(jobs[TaskId(waiting["id"])], None)
-    guarded.executor.finish(jobs[TaskId(ended["id"])], a_result())
+    token = auth_site.token("ann", role, course)
+    waiting, ended, failed = (auth_site.submit(token, **DOCUMENT, name=n) for n in ("a", "b", "c"))
+    jobs = {job.task.id: job for job in (auth_site.executor.take() for _ in range(2))}
+    auth_site.executor.finish(jobs[TaskId(waiting["id"])], None)
+    auth_site.executor.finish(jobs[TaskId(ended["id"])], make_result())
     texts = [
-        guarded.get(f"/tasks/{task['id']}{more}", token=token, headers=ACCEPT_HTML).text
+        auth_site.get(f"/tasks/{task['id']}{extra}", token=token, headers=ACCEPT_HTML).text
         for task in (waiting, ended, failed)
-        for more in ("", "/retry")
+        for extra in ("", "/retry")
     ]
     texts += [
-        guarded.get(f"/api/v1/tasks/{task['id']}/explain", token=token).text
+        auth_site.get(f"/api/v1/tasks/{task['id']}/explain", token=token).text
         for task in (waiting, ended, failed)
     ]
     texts += [
-        guarded.get(path, token=token, headers=ACCEPT_HTML).text
+        auth_site.get(path, token=token, headers=ACCEPT_HTML).text
         for path in ("/submit", "/tasks", "/nothing", "/executors", "/judicators", "/pools")
     ]
     for text in texts:
         assert not INFRASTRUCTURE_PATTERN.search(text), text
         assert "Status 500" not in text
     for path in ("executors", "judicators", "pools", "credit"):
-        assert guarded.get(f"/api/v1/{path}", token=token).status_code == 403
-    assert guarded.get("/metrics", token=token).status_code == 403
+        assert auth_site.get(f"/api/v1/{path}", token=token).status_code == 403
+    assert auth_site.get("/metrics", token=token).status_code == 403
     for path in ("tasks", f"tasks/{ended['id']}", "dead-letters", "health", "languages"):
-        response = guarded.get(f"/api/v1/{path}", token=token)
+        response = auth_site.get(f"/api/v1/{path}", token=token)
         assert (response.status_code, "box1" in response.text) == (200, False), path
     assert (
         "box1"
-        in guarded.get("/tasks", token=guarded.token("root", Role.ADMIN), headers=ACCEPT_HTML).text
+        in auth_site.get(
+            "/tasks", token=auth_site.token("root", Role.ADMIN), headers=ACCEPT_HTML
+        ).text
     )
 
 
-def test_only_an_administrator_manages_executors(guarded: Site) -> None:
-    submitter, admin = guarded.token("a", Role.SUBMITTER), guarded.token("r", Role.ADMIN)
-    guarded.submit(submitter, **DOCUMENT)
-    guarded.executor.take()
+def test_only_an_administrator_manages_executors(auth_site: Site) -> None:
+    submitter, admin = auth_site.token("a", Role.SUBMITTER), auth_site.token("r", Role.ADMIN)
+    auth_site.submit(submitter, **DOCUMENT)
+    auth_site.executor.take()
     path = "/api/v1/executors/box1/drain"
-    assert guarded.post(path, token=submitter).status_code == 403
-    assert guarded.post("/executors/box1/drain", token=submitter).status_code == 403
-    assert (guarded.post(path, token=admin).json or {})["state"] == "draining"
+    assert auth_site.post(path, token=submitter).status_code == 403
+    assert auth_site.post("/executors/box1/drain", token=submitter).status_code == 403
+    assert (auth_site.post(path, token=admin).json or {})["state"] == "draining"
 
 
 @pytest.mark.parametrize("role", [Role.SUBMITTER, Role.ADMIN])
-def test_only_an_administrator_sets_a_positive_priority(guarded: Site, role: Role) -> None:
-    token = guarded.token("ann", role)
+def test_only_an_administrator_sets_a_positive_priority(auth_site: Site, role: Role) -> None:
+    token = auth_site.token("ann", role)
     urgent, low_priority = DOCUMENT | {"priority": 1}, DOCUMENT | {"priority": -100}
     line = json.dumps(urgent).encode()
     calls: list[tuple[str, dict[str, Any], str]] = [
@@ -196,7 +198,7 @@ def test_only_an_administrator_sets_a_positive_priority(guarded: Site, role: Rol
         ("batches", {"data": line, "content_type": "application/x-ndjson"}, "priority"),
     ]
     for path, options, field in calls:
-        response = guarded.post(f"/api/v1/{path}", token=token, **options)
+        response = auth_site.post(f"/api/v1/{path}", token=token, **options)
         if role is Role.ADMIN:
             assert response.status_code == 201, response.text
         else:
@@ -204,41 +206,41 @@ def test_only_an_administrator_sets_a_positive_priority(guarded: Site, role: Rol
             assert (response.status_code, error["code"]) == (422, "invalid")
             assert error["field"].endswith(field)
             assert "administrator" in response.text
-    assert guarded.submit(token, **low_priority)["priority"] == -100
+    assert auth_site.submit(token, **low_priority)["priority"] == -100
 
 
 def test_priority_set_by_an_administrator_is_not_inherited_by_user_retries(
-    guarded: Site,
+    auth_site: Site,
 ) -> None:
-    ann, admin = guarded.token("ann", Role.SUBMITTER), guarded.token("root", Role.ADMIN)
-    task_url = guarded.submit(ann, **DOCUMENT)["links"]["self"]
-    guarded.executor.finish(guarded.executor.take(), a_result())
-    retried = guarded.post(f"{task_url}/retry", json={"priority": 50}, token=admin).json or {}
+    ann, admin = auth_site.token("ann", Role.SUBMITTER), auth_site.token("root", Role.ADMIN)
+    task_url = auth_site.submit(ann, **DOCUMENT)["links"]["self"]
+    auth_site.executor.finish(auth_site.executor.take(), make_result())
+    retried = auth_site.post(f"{task_url}/retry", json={"priority": 50}, token=admin).json or {}
     assert retried["priority"] == 50
-    guarded.executor.finish(guarded.executor.take(), a_result())
+    auth_site.executor.finish(auth_site.executor.take(), make_result())
     retry_url = f"{retried['links']['self']}/retry"
     for edit in ({}, {"json": {"env": {"A": "1"}}}):
-        response = guarded.post(retry_url, token=ann, **edit)
+        response = auth_site.post(retry_url, token=ann, **edit)
         assert (response.status_code, (response.json or {})["priority"]) == (201, 0)
-    assert guarded.post(retry_url, json={"priority": 50}, token=ann).status_code == 422
-    assert (guarded.post(retry_url, token=admin).json or {})["priority"] == 50
+    assert auth_site.post(retry_url, json={"priority": 50}, token=ann).status_code == 422
+    assert (auth_site.post(retry_url, token=admin).json or {})["priority"] == 50
 
 
-def test_only_an_administrator_sees_the_credit_of_others(guarded: Site) -> None:
+def test_only_an_administrator_sees_the_credit_of_others(auth_site: Site) -> None:
     for user in ("ann", "bob"):
-        guarded.submit(guarded.token(user, Role.SUBMITTER), **DOCUMENT)
-        job = guarded.executor.take()
-        guarded.pass_time(2.5)
-        guarded.executor.finish(job, a_result(execute=a_step_result(cpu_time=2.5)))
-    guarded.judicator.housekeeping.step()
+        auth_site.submit(auth_site.token(user, Role.SUBMITTER), **DOCUMENT)
+        job = auth_site.executor.take()
+        auth_site.pass_time(2.5)
+        auth_site.executor.finish(job, make_result(execute=make_step_result(cpu_time=2.5)))
+    auth_site.judicator.housekeeping.step()
 
-    def seen(user: str, role: Role) -> set[str]:
-        response = guarded.get("/api/v1/credit", token=guarded.token(user, role)).json or {}
+    def visible_ids(user: str, role: Role) -> set[str]:
+        response = auth_site.get("/api/v1/credit", token=auth_site.token(user, role)).json or {}
         return {*response["users"], *response["owners"]}
 
-    assert seen("root", Role.ADMIN) == {"ann", "bob"}
-    assert seen("ann", Role.READER) == {"ann"}
-    assert seen("bob", Role.SUBMITTER) == {"bob"}
+    assert visible_ids("root", Role.ADMIN) == {"ann", "bob"}
+    assert visible_ids("ann", Role.READER) == {"ann"}
+    assert visible_ids("bob", Role.SUBMITTER) == {"bob"}
 
 
 def test_revoked_token_is_cached_for_at_most_two_seconds() -> None:
@@ -347,14 +349,16 @@ CROSS_SITE_HEADERS: list[dict[str, str]] = [
 
 
 @pytest.mark.parametrize("headers", CROSS_SITE_HEADERS, ids=str)
-def test_cross_site_request_is_403_and_has_no_effect(shared: Site, headers: dict[str, str]) -> None:
+def test_cross_site_request_is_403_and_has_no_effect(
+    shared_site: Site, headers: dict[str, str]
+) -> None:
     environ = {"HTTP_HOST": headers["Host"]} if "Host" in headers else {}
     sent = {k: v for k, v in headers.items() if k != "Host"}
     pages = [("GET", "/api/v1/health"), ("POST", "/submit"), ("GET", "/tasks"), ("GET", "/none")]
     for method, path in [*PROTECTED_ROUTES, *pages]:
-        response = shared.call(method, path, headers=sent, environ_overrides=environ)
+        response = shared_site.call(method, path, headers=sent, environ_overrides=environ)
         assert response.status_code == 403, path
-    assert (shared.get("/api/v1/tasks").json or {})["total"] == 0
+    assert (shared_site.get("/api/v1/tasks").json or {})["total"] == 0
 
 
 @pytest.mark.parametrize(
@@ -371,15 +375,17 @@ def test_cross_site_request_is_403_and_has_no_effect(shared: Site, headers: dict
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:7000", "localhost:7000", "[::1]:7000", "127.8.8.8:7000"]
 )
-def test_same_origin_request_is_accepted(shared: Site, host: str, headers: dict[str, str]) -> None:
+def test_same_origin_request_is_accepted(
+    shared_site: Site, host: str, headers: dict[str, str]
+) -> None:
     host_headers = {k: v.replace("127.0.0.1:7000", host) for k, v in headers.items()}
-    response = shared.call(
+    response = shared_site.call(
         "GET", "/api/v1/tasks", headers=host_headers, environ_overrides={"HTTP_HOST": host}
     )
     assert response.status_code == 200
 
 
-def test_non_loopback_host_always_requires_tokens(guarded: Site) -> None:
+def test_non_loopback_host_always_requires_tokens(auth_site: Site) -> None:
     from accord.config import GatewaySettings
     from accord.gateway.http.auth import needs_tokens
 
@@ -395,43 +401,43 @@ def _sign_in(site: Site, secret: str, **options: Any) -> Any:
     return site.post("/sign-in", data={"token": secret, "next": "/tasks"}, **options)
 
 
-def test_a_browser_signs_in_with_a_cookie_that_scripts_cannot_read(guarded: Site) -> None:
-    secret = guarded.token("alice", Role.SUBMITTER)
-    response = guarded.get("/tasks")
+def test_a_browser_signs_in_with_a_cookie_that_scripts_cannot_read(auth_site: Site) -> None:
+    secret = auth_site.token("alice", Role.SUBMITTER)
+    response = auth_site.get("/tasks")
     assert (response.status_code, response.headers["Location"]) == (303, "/sign-in?next=/tasks")
-    filtered = guarded.get("/tasks?status=failed&search=a").headers["Location"]
+    filtered = auth_site.get("/tasks?status=failed&search=a").headers["Location"]
     assert parse_qs(urlsplit(filtered).query)["next"] == ["/tasks?status=failed&search=a"]
-    response = _sign_in(guarded, secret)
+    response = _sign_in(auth_site, secret)
     assert (response.status_code, response.headers["Location"]) == (303, "/tasks")
     cookie = response.headers["Set-Cookie"]
     assert "HttpOnly" in cookie
     assert "SameSite=Strict" in cookie
-    assert guarded.get("/tasks").status_code == 200
-    assert guarded.post("/sign-out", headers={"Origin": BASE_URL}).status_code == 303
-    assert guarded.get("/tasks").status_code == 303
+    assert auth_site.get("/tasks").status_code == 200
+    assert auth_site.post("/sign-out", headers={"Origin": BASE_URL}).status_code == 303
+    assert auth_site.get("/tasks").status_code == 303
 
 
-def test_a_wrong_token_does_not_sign_in(guarded: Site) -> None:
-    response = _sign_in(guarded, "wrong")
+def test_a_wrong_token_does_not_sign_in(auth_site: Site) -> None:
+    response = _sign_in(auth_site, "wrong")
     assert response.status_code == 401
     assert "Set-Cookie" not in response.headers
 
 
-def test_sign_in_body_size_is_limited(guarded: Site) -> None:
+def test_sign_in_body_size_is_limited(auth_site: Site) -> None:
     kind = "application/x-www-form-urlencoded"
-    response = guarded.post("/sign-in", data=b"token=" + b"%41" * 30_000, content_type=kind)
+    response = auth_site.post("/sign-in", data=b"token=" + b"%41" * 30_000, content_type=kind)
     assert response.status_code == 413
     assert "At most 65536 bytes are allowed." in response.text
 
 
-def test_the_cookie_is_of_no_use_to_other_sites(guarded: Site) -> None:
-    _sign_in(guarded, guarded.token("alice", Role.SUBMITTER))
+def test_the_cookie_is_of_no_use_to_other_sites(auth_site: Site) -> None:
+    _sign_in(auth_site, auth_site.token("alice", Role.SUBMITTER))
     foreign = {"Sec-Fetch-Site": "cross-site", "Origin": "https://evil.example"}
     fields = {"language": "python", "source": "1"}
-    assert guarded.post("/submit", data=fields, headers=foreign).status_code == 403
-    assert guarded.get("/execute?code=1&wait=0", headers=foreign).status_code == 403
-    assert guarded.post("/sign-in", data={"token": "x"}, headers=foreign).status_code == 403
-    assert guarded.post("/submit", data=fields, headers={"Origin": BASE_URL}).status_code == 303
+    assert auth_site.post("/submit", data=fields, headers=foreign).status_code == 403
+    assert auth_site.get("/execute?code=1&wait=0", headers=foreign).status_code == 403
+    assert auth_site.post("/sign-in", data={"token": "x"}, headers=foreign).status_code == 403
+    assert auth_site.post("/submit", data=fields, headers={"Origin": BASE_URL}).status_code == 303
 
 
 OTHER_PORT = "http://127.0.0.1:8081"
@@ -447,11 +453,11 @@ OTHER_PORT_HEADERS: list[dict[str, str]] = [
 
 @pytest.mark.parametrize("headers", OTHER_PORT_HEADERS, ids=str)
 def test_page_on_another_port_cannot_use_the_cookie_to_write(
-    guarded: Site, headers: dict[str, str]
+    auth_site: Site, headers: dict[str, str]
 ) -> None:
     """Browsers send it the cookie, since ports do not count for SameSite."""
-    secret = guarded.token("alice", Role.SUBMITTER)
-    _sign_in(guarded, secret)
+    secret = auth_site.token("alice", Role.SUBMITTER)
+    _sign_in(auth_site, secret)
     fields = {"language": "python", "source": "1"}
     calls: list[tuple[str, str, dict[str, Any]]] = [
         ("GET", "/execute?code=1&wait=0", {}),
@@ -461,8 +467,8 @@ def test_page_on_another_port_cannot_use_the_cookie_to_write(
         ("POST", "/sign-out", {}),
     ]
     for method, path, options in calls:
-        assert guarded.call(method, path, headers=headers, **options).status_code == 403, path
-    assert (guarded.get("/api/v1/tasks", token=secret).json or {})["total"] == 0
+        assert auth_site.call(method, path, headers=headers, **options).status_code == 403, path
+    assert (auth_site.get("/api/v1/tasks", token=secret).json or {})["total"] == 0
 
 
 @pytest.mark.parametrize(
@@ -470,30 +476,30 @@ def test_page_on_another_port_cannot_use_the_cookie_to_write(
     [{"Origin": BASE_URL}, {"Referer": f"{BASE_URL}/submit"}, {"Sec-Fetch-Site": "same-origin"}],
     ids=str,
 )
-def test_the_sites_own_forms_work_with_the_cookie(guarded: Site, headers: dict[str, str]) -> None:
-    _sign_in(guarded, guarded.token("alice", Role.SUBMITTER))
+def test_the_sites_own_forms_work_with_the_cookie(auth_site: Site, headers: dict[str, str]) -> None:
+    _sign_in(auth_site, auth_site.token("alice", Role.SUBMITTER))
     fields = {"language": "python", "source": "1"}
-    assert guarded.post("/submit", data=fields, headers=headers).status_code == 303
+    assert auth_site.post("/submit", data=fields, headers=headers).status_code == 303
     code = {"code": "1"}
-    assert guarded.post("/execute?wait=0", data=code, headers=headers).status_code == 202
-    linked = guarded.get("/tasks", headers={"Referer": f"{OTHER_PORT}/wiki"})
+    assert auth_site.post("/execute?wait=0", data=code, headers=headers).status_code == 202
+    linked = auth_site.get("/tasks", headers={"Referer": f"{OTHER_PORT}/wiki"})
     assert linked.status_code == 200
 
 
-def test_a_program_runs_code_by_get_with_its_token(guarded: Site) -> None:
-    secret = guarded.token("alice", Role.SUBMITTER)
+def test_a_program_runs_code_by_get_with_its_token(auth_site: Site) -> None:
+    secret = auth_site.token("alice", Role.SUBMITTER)
     path = "/execute?code=1&wait=0"
-    assert guarded.get(path, token=secret).status_code == 202
-    _sign_in(guarded, secret)  # its cookie changes nothing of that
-    assert guarded.get(path, token=secret).status_code == 202
-    assert guarded.get(path).status_code == 403
+    assert auth_site.get(path, token=secret).status_code == 202
+    _sign_in(auth_site, secret)  # its cookie changes nothing of that
+    assert auth_site.get(path, token=secret).status_code == 202
+    assert auth_site.get(path).status_code == 403
 
 
-def test_sign_in_is_not_an_open_redirect(guarded: Site) -> None:
-    secret = guarded.token("alice", Role.SUBMITTER)
+def test_sign_in_is_not_an_open_redirect(auth_site: Site) -> None:
+    secret = auth_site.token("alice", Role.SUBMITTER)
     for target in ("//evil.example", "https://evil.example", "/\\evil.example", "/a\r\nb"):
         fields = {"token": secret, "next": target}
-        response = guarded.post("/sign-in", data=fields, headers={"Origin": BASE_URL})
+        response = auth_site.post("/sign-in", data=fields, headers={"Origin": BASE_URL})
         assert response.headers["Location"] == "/"
 
 
@@ -503,8 +509,8 @@ def test_sign_in_is_not_an_open_redirect(guarded: Site) -> None:
 @pytest.mark.parametrize(
     "path", ["/submit", "/tasks", "/nothing", "/api/v1/health", "/api/swagger"]
 )
-def test_every_response_has_the_security_headers(shared: Site, path: str) -> None:
-    headers = shared.get(path, headers={"Accept": "text/html"}).headers
+def test_every_response_has_the_security_headers(shared_site: Site, path: str) -> None:
+    headers = shared_site.get(path, headers={"Accept": "text/html"}).headers
     policy = headers["Content-Security-Policy"]
     assert "script-src 'self';" in policy
     assert "frame-ancestors 'none'" in policy
@@ -514,11 +520,11 @@ def test_every_response_has_the_security_headers(shared: Site, path: str) -> Non
     assert "Access-Control-Allow-Origin" not in headers
 
 
-def test_the_token_reaches_no_log(guarded: Site, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_token_reaches_no_log(auth_site: Site, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG")
-    secret = guarded.token("alice", Role.SUBMITTER)
-    _sign_in(guarded, secret)
-    guarded.get("/tasks", token=secret)
+    secret = auth_site.token("alice", Role.SUBMITTER)
+    _sign_in(auth_site, secret)
+    auth_site.get("/tasks", token=secret)
     hashed = hashlib.sha256(secret.encode()).hexdigest()
     logged = "".join(str(vars(record)) for record in caplog.records)
     assert "alice" in logged
@@ -528,7 +534,7 @@ def test_the_token_reaches_no_log(guarded: Site, caplog: pytest.LogCaptureFixtur
 
 def test_cors_allows_configured_origins_with_a_token(tmp_path: Path) -> None:
     ours, other = "https://editor.example.org", "https://elsewhere.example.org"
-    with a_site(tmp_path, tokens=True, origins=(ours,)) as site:
+    with open_site(tmp_path, tokens=True, origins=(ours,)) as site:
         preflight = site.call("OPTIONS", "/api/v1/tasks", headers={"Origin": ours})
         assert preflight.status_code == 200
         assert preflight.headers["Access-Control-Allow-Origin"] == ours

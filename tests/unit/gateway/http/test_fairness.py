@@ -13,9 +13,9 @@ from werkzeug.test import TestResponse
 from accord.core.model.errors import Unauthenticated
 from accord.core.model.user import Role
 from accord.gateway.app import make_app
-from tests.support.builders import a_result
+from tests.support.builders import make_result
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.site import BASE_URL, Site, a_site
+from tests.support.site import BASE_URL, Site, open_site
 
 TASK: dict[str, Any] = {"execute": {"command": "true"}}
 
@@ -23,7 +23,7 @@ TASK: dict[str, Any] = {"execute": {"command": "true"}}
 @pytest.fixture
 def narrow(tmp_path: Path) -> Iterator[Site]:
     """A gateway that allows each user one long-lived request."""
-    with a_site(tmp_path, tokens=True, concurrency=5) as site:
+    with open_site(tmp_path, tokens=True, concurrency=5) as site:
         yield site
 
 
@@ -64,14 +64,14 @@ def test_one_user_cannot_take_all_connection_slots(narrow: Site) -> None:
     theirs.close()
 
     held_stream.close()
-    narrow.executor.finish(narrow.executor.take(), a_result())
+    narrow.executor.finish(narrow.executor.take(), make_result())
     for path in (f"{task['self']}?wait=60", task["events"], batch_links["results"]):
         with narrow.get(path, token=ann) as response:
             assert response.status_code == 200, path
 
 
 def test_without_tokens_there_is_no_per_user_limit(tmp_path: Path) -> None:
-    with a_site(tmp_path, concurrency=1) as site:
+    with open_site(tmp_path, concurrency=1) as site:
         events = site.submit()["links"]["events"]
         streams = [site.app.test_client().get(events, base_url=BASE_URL) for _ in range(3)]
         assert [stream.status_code for stream in streams] == [200] * 3
@@ -101,29 +101,29 @@ class RevocableSite:
         self.clock.advance(2.1)
 
 
-def test_task_events_end_when_the_token_is_revoked(guarded: Site) -> None:
-    revoked = RevocableSite(guarded)
-    task = guarded.submit(revoked.secret)
+def test_task_events_end_when_the_token_is_revoked(auth_site: Site) -> None:
+    revoked = RevocableSite(auth_site)
+    task = auth_site.submit(revoked.secret)
     chunks = revoked.stream(task["links"]["events"])
     assert b"pending" in next(chunks) + next(chunks)
     revoked.revoke()
-    guarded.executor.take()
+    auth_site.executor.take()
     assert list(chunks) == []
 
 
-def test_batch_events_end_when_the_token_is_revoked(guarded: Site) -> None:
-    revoked = RevocableSite(guarded)
-    response = guarded.post("/api/v1/batches", json={"tasks": [TASK]}, token=revoked.secret)
+def test_batch_events_end_when_the_token_is_revoked(auth_site: Site) -> None:
+    revoked = RevocableSite(auth_site)
+    response = auth_site.post("/api/v1/batches", json={"tasks": [TASK]}, token=revoked.secret)
     chunks = revoked.stream((response.json or {})["links"]["events"])
     assert b"pending" in next(chunks) + next(chunks)
     revoked.revoke()
-    guarded.executor.finish(guarded.executor.take(), a_result())
+    auth_site.executor.finish(auth_site.executor.take(), make_result())
     assert list(chunks) == []
 
 
-def test_results_stream_aborts_when_the_token_is_revoked(guarded: Site) -> None:
-    revoked = RevocableSite(guarded)
-    response = guarded.post("/api/v1/batches", json={"tasks": [TASK] * 150}, token=revoked.secret)
+def test_results_stream_aborts_when_the_token_is_revoked(auth_site: Site) -> None:
+    revoked = RevocableSite(auth_site)
+    response = auth_site.post("/api/v1/batches", json={"tasks": [TASK] * 150}, token=revoked.secret)
     chunks = revoked.stream((response.json or {})["links"]["results"])
     assert next(chunks).count(b"\n") == 100
     revoked.revoke()

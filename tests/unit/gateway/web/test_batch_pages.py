@@ -22,7 +22,7 @@ from accord.core.model.result import Content, Verdict, inline_content
 from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.responses import batch_out
 from accord.gateway.web.widgets.progress_bar import BAR_WIDTH, progress_segments, throughput_bars
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site
 from tests.unit.gateway.api.test_batches import submit
 
@@ -32,9 +32,9 @@ TEMPLATE: dict[str, Any] = {"execute": {"command": "f {n}"}}
 REDUCE: dict[str, Any] = {"execute": {"command": "join"}, "outputs": ["**"]}
 
 
-def submit_sweep(site: Site, count: int, **more: Any) -> dict[str, Any]:
+def submit_sweep(site: Site, count: int, **extra: Any) -> dict[str, Any]:
     """Submit a batch of ``count`` tasks that vary in n."""
-    return submit(site, template=TEMPLATE, parameters={"n": {"range": [0, count]}}, **more)
+    return submit(site, template=TEMPLATE, parameters={"n": {"range": [0, count]}}, **extra)
 
 
 def duration_of(number: int) -> float:
@@ -49,11 +49,11 @@ def finish_all(site: Site, batch: dict[str, Any], *failing: int, **finish: Any) 
         number = int(job.task.parameters["n"])
         bad: dict[str, Any] = {"exit_code": 1} if number in failing else {}
         verdict = Verdict.RUNTIME_ERROR if bad else Verdict.OK
-        step = a_step_result(wall_time=duration_of(number), **bad)
+        step = make_step_result(wall_time=duration_of(number), **bad)
         site.pass_time(duration_of(number))
-        site.executor.finish(job, a_result(verdict=verdict, execute=step))
+        site.executor.finish(job, make_result(verdict=verdict, execute=step))
     if finish:
-        site.executor.finish(site.executor.take(), a_result(**finish))
+        site.executor.finish(site.executor.take(), make_result(**finish))
     assert get_json(site, f"{batch['links']['self']}?wait=30")["done"]
 
 
@@ -89,7 +89,7 @@ def test_batch_page_shows_progress_and_parameters(site: Site) -> None:
         name=HOSTILE,
     )
     for _ in range(3):
-        site.executor.finish(site.executor.take(), a_result())
+        site.executor.finish(site.executor.take(), make_result())
     page = page_of(site, batch)
     assert HOSTILE not in page
     assert 'aria-valuenow="3"' in page
@@ -126,7 +126,7 @@ def test_empty_batch_has_a_page(site: Site) -> None:
 def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
     outputs = {"out/a b.png": inline_content(PNG), "table.csv": inline_content(b"1,2")}
     batch = submit_sweep(site, 2, reduce=REDUCE)
-    finish_all(site, batch, execute=a_step_result(b"joined <2>"), output_files=outputs)
+    finish_all(site, batch, execute=make_step_result(b"joined <2>"), output_files=outputs)
     page = page_of(site, batch)
     result = section(page, "result")
     assert "joined &lt;2&gt;" in result
@@ -145,7 +145,7 @@ def test_no_result_is_shown_without_a_reduce_task(site: Site) -> None:
 
 def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
     batch = submit_sweep(site, 3, reduce=REDUCE)
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     for path in ("/batches", batch["links"]["page"], f"/tasks?batch={batch['id']}"):
         page = site.get(path).text
         assert not re.search(r'(?:src|href|action)="(?:https?:)?//', page)
@@ -158,7 +158,7 @@ def test_pages_of_batches_have_no_inline_script_or_style(site: Site) -> None:
 def finish_with_outputs(site: Site, kept: dict[str, Content]) -> str:
     """Run a task that produces these output files, and return its id."""
     task_id: str = site.submit()["id"]
-    site.executor.finish(site.executor.take(), a_result(output_files=kept))
+    site.executor.finish(site.executor.take(), make_result(output_files=kept))
     return task_id
 
 
@@ -207,15 +207,17 @@ def test_non_image_is_never_served_as_an_image(site: Site, data: bytes) -> None:
     assert site.get(f"/api/v1/tasks/{task_id}/files/outputs/one.png").data == data
 
 
-def test_only_output_files_are_served_as_images_and_only_to_their_owner(guarded: Site) -> None:
-    mine, others = guarded.token("ann", Role.SUBMITTER), guarded.token("bob", Role.SUBMITTER)
-    task_id = guarded.submit(mine, execute={"command": "true"})["id"]
-    kept, printed = {"one.png": inline_content(PNG)}, a_step_result(PNG)
-    guarded.executor.finish(guarded.executor.take(), a_result(execute=printed, output_files=kept))
+def test_only_output_files_are_served_as_images_and_only_to_their_owner(auth_site: Site) -> None:
+    mine, others = auth_site.token("ann", Role.SUBMITTER), auth_site.token("bob", Role.SUBMITTER)
+    task_id = auth_site.submit(mine, execute={"command": "true"})["id"]
+    kept, printed = {"one.png": inline_content(PNG)}, make_step_result(PNG)
+    auth_site.executor.finish(
+        auth_site.executor.take(), make_result(execute=printed, output_files=kept)
+    )
     path = f"/tasks/{task_id}/images/"
-    assert guarded.get(f"{path}one.png", token=mine).status_code == 200
-    assert guarded.get(f"{path}one.png", token=others).status_code == 404
-    assert guarded.get(f"{path}stdout", token=mine).status_code == 404
+    assert auth_site.get(f"{path}one.png", token=mine).status_code == 200
+    assert auth_site.get(f"{path}one.png", token=others).status_code == 404
+    assert auth_site.get(f"{path}stdout", token=mine).status_code == 404
 
 
 # -- buttons ---------------------------------------------------------------------------------
@@ -255,22 +257,22 @@ def test_only_applicable_actions_are_offered(site: Site) -> None:
     assert refused.status_code == 409
 
 
-def test_a_reader_reads_and_another_user_sees_nothing(guarded: Site) -> None:
-    mine, other = guarded.token("ann", Role.SUBMITTER), guarded.token("bob", Role.SUBMITTER)
-    reader = guarded.token("ann", Role.READER)
+def test_a_reader_reads_and_another_user_sees_nothing(auth_site: Site) -> None:
+    mine, other = auth_site.token("ann", Role.SUBMITTER), auth_site.token("bob", Role.SUBMITTER)
+    reader = auth_site.token("ann", Role.READER)
     document = {"template": TEMPLATE, "parameters": {"n": {"range": [0, 2]}}}
-    batch = guarded.post("/api/v1/batches", json=document, token=mine).json
+    batch = auth_site.post("/api/v1/batches", json=document, token=mine).json
     assert batch is not None
     path = batch["links"]["page"]
-    assert "/cancel" in page_of(guarded, batch, token=mine)
-    assert "/cancel" not in page_of(guarded, batch, token=reader)
+    assert "/cancel" in page_of(auth_site, batch, token=mine)
+    assert "/cancel" not in page_of(auth_site, batch, token=reader)
     for verb in ("cancel", "retry", "purge"):
-        assert guarded.post(f"{path}/{verb}", token=reader).status_code == 403
-        assert guarded.post(f"{path}/{verb}", token=other).status_code == 404
-    assert guarded.get(path, token=other).status_code == 404
-    assert batch["id"] not in guarded.get("/batches", token=other).text
-    assert batch["id"] in guarded.get("/batches", token=reader).text
-    assert guarded.get(path).headers["Location"] == f"/sign-in?next={path}"
+        assert auth_site.post(f"{path}/{verb}", token=reader).status_code == 403
+        assert auth_site.post(f"{path}/{verb}", token=other).status_code == 404
+    assert auth_site.get(path, token=other).status_code == 404
+    assert batch["id"] not in auth_site.get("/batches", token=other).text
+    assert batch["id"] in auth_site.get("/batches", token=reader).text
+    assert auth_site.get(path).headers["Location"] == f"/sign-in?next={path}"
 
 
 # -- lists -----------------------------------------------------------------------------------

@@ -16,9 +16,9 @@ from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunOutcome
 from accord.gateway.web.pages import task_list
-from tests.support.builders import a_result, a_step_result
+from tests.support.builders import make_result, make_step_result
 from tests.support.site import Executor, Site
-from tests.unit.gateway.api.test_archives import a_zip
+from tests.unit.gateway.api.test_archives import make_zip
 
 HOSTILE = "<script>alert(1)</script>&\"'"
 
@@ -37,7 +37,7 @@ def test_empty_home_page_says_what_to_do(site: Site) -> None:
 
 def test_home_shows_what_runs_and_why_others_wait(site: Site) -> None:
     ended = site.submit(execute={"command": "true"})
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     running = site.submit(execute={"command": "true"})
     site.executor.take()
     waiting = site.submit(language="rust", source="x")
@@ -71,7 +71,7 @@ def test_the_form_submits_exactly_what_was_typed(site: Site) -> None:
 
 
 def test_form_accepts_a_zip_with_custom_commands(site: Site) -> None:
-    packed = (io.BytesIO(a_zip({"Makefile": b"all:"})), "p.zip")
+    packed = (io.BytesIO(make_zip({"Makefile": b"all:"})), "p.zip")
     response = submit(site, language="", files=packed, compile="make", execute="./main")
     assert response.status_code == 303
     spec = site.executor.take().task.spec
@@ -98,7 +98,7 @@ def test_language_is_detected_from_uploaded_files(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "told"),
+    ("fields", "message"),
     [
         ({}, "Add the source"),
         ({"source": "x", "wall": "abc"}, "wall must be a number"),
@@ -112,11 +112,11 @@ def test_language_is_detected_from_uploaded_files(site: Site) -> None:
     ids=lambda value: value if isinstance(value, str) else "form",
 )
 def test_invalid_form_is_shown_again_with_the_error(
-    site: Site, fields: dict[str, Any], told: str
+    site: Site, fields: dict[str, Any], message: str
 ) -> None:
     response = submit(site, **{"args": HOSTILE, **fields})
     assert response.status_code == 422
-    assert told in response.text
+    assert message in response.text
     assert "&lt;script&gt;" in response.text  # what was typed is kept, and escaped
     assert HOSTILE not in response.text
 
@@ -126,9 +126,9 @@ def test_task_page_shows_the_result(site: Site) -> None:
     page = site.get(f"/tasks/{task['id']}").text
     assert "pending" in page
     assert f"/api/v1/tasks/{task['id']}/events" in page
-    step = a_step_result(HOSTILE.encode(), b"\xff", exit_code=3, limit="wall")
+    step = make_step_result(HOSTILE.encode(), b"\xff", exit_code=3, limit="wall")
     kept = {f"out/{HOSTILE}": inline_content(b"1")}
-    result = a_result(verdict=Verdict.TIME_LIMIT, execute=step, output_files=kept)
+    result = make_result(verdict=Verdict.TIME_LIMIT, execute=step, output_files=kept)
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
     assert HOSTILE not in page
@@ -147,7 +147,7 @@ def test_task_page_shows_the_result(site: Site) -> None:
 def test_a_page_shows_a_wrong_output_beside_the_expected_one(site: Site) -> None:
     expected = {"type": "lines", "text": "1\n<4>\n9\n"}
     task = site.submit(execute={"command": "true"}, expected=expected)
-    result = a_result(b"1\n<5>\n9\n", verdict=Verdict.WRONG_ANSWER)
+    result = make_result(b"1\n<5>\n9\n", verdict=Verdict.WRONG_ANSWER)
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
     (differs,) = re.findall(r'<tr class="differs">(.*?)</tr>', page)
@@ -159,7 +159,7 @@ def test_task_page_shows_running_state_and_timing(site: Site) -> None:
     assert "no executor yet" in site.get(f"/tasks/{task['id']}").text
     job = site.executor.take()
     assert re.search(r'box1 <span class="live">', site.get(f"/tasks/{task['id']}").text)
-    site.executor.finish(job, a_result())
+    site.executor.finish(job, make_result())
     page = site.get(f"/tasks/{task['id']}").text
     assert "<title>pending " in page
     assert '<span class="live">' not in page
@@ -167,8 +167,8 @@ def test_task_page_shows_running_state_and_timing(site: Site) -> None:
 
 def test_compiler_usage_is_shown_against_the_compile_limits(site: Site) -> None:
     task = site.submit(language="cpp", source="x")
-    result = a_result(
-        verdict=Verdict.COMPILE_ERROR, compile=a_step_result(exit_code=1), execute=None
+    result = make_result(
+        verdict=Verdict.COMPILE_ERROR, compile=make_step_result(exit_code=1), execute=None
     )
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
@@ -198,7 +198,7 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
         },
     )
     for text in (b"1.0\n", b"2.0\n", b"1.00\n"):
-        site.executor.finish(site.executor.take(), a_result(text))
+        site.executor.finish(site.executor.take(), make_result(text))
     page = site.get(f"/tasks/{task['id']}").text
     table = page[page.index(">Replicas</h2>") :]
     rows = re.findall(r"<tr><td>(\d)</td>(.*?)</tr>", table, re.DOTALL)
@@ -221,7 +221,7 @@ def test_a_page_of_a_single_run_says_nothing_of_a_quorum(site: Site) -> None:
 
 def test_task_page_explains_why_a_replica_is_pending(site: Site) -> None:
     task = site.submit(execute={"command": "true"}, redundancy={"min_quorum": 2})
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     explanation = (site.get(task["links"]["explain"]).json or {})["explanation"]
     assert explanation
     assert explanation in html.unescape(site.get(f"/tasks/{task['id']}").text)
@@ -236,7 +236,7 @@ def test_the_form_asks_for_a_quorum(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "told"),
+    ("fields", "message"),
     [
         ({"quorum": "two"}, "quorum must be a number"),
         ({"quorum": "1.5"}, "quorum must be an integer"),
@@ -247,11 +247,11 @@ def test_the_form_asks_for_a_quorum(site: Site) -> None:
     ids=str,
 )
 def test_invalid_quorum_is_shown_again_with_the_error(
-    site: Site, fields: dict[str, str], told: str
+    site: Site, fields: dict[str, str], message: str
 ) -> None:
     response = submit(site, source="print(1)", **fields)
     assert response.status_code == 422
-    assert told in response.text
+    assert message in response.text
     assert f'value="{fields["quorum"]}"' in response.text  # it is kept, and the part is open
     assert "<details open>" in response.text
 
@@ -268,7 +268,7 @@ def test_cancel_and_retry_by_button(site: Site) -> None:
 
 def test_late_cancel_redirects_to_the_finished_task(site: Site) -> None:
     task = site.submit()
-    site.executor.finish(site.executor.take(), a_result())
+    site.executor.finish(site.executor.take(), make_result())
     response = site.post(f"/tasks/{task['id']}/cancel")
     assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{task['id']}")
 
@@ -286,9 +286,9 @@ def test_the_list_filters_and_pages(site: Site) -> None:
 
 @pytest.mark.parametrize("path", ["/tasks", "/batches"])
 def test_invalid_filter_is_reported_and_other_filters_are_preserved(
-    shared: Site, path: str
+    shared_site: Site, path: str
 ) -> None:
-    response = shared.get(f"{path}?label=nonsense&label=a:b&search=mine")
+    response = shared_site.get(f"{path}?label=nonsense&label=a:b&search=mine")
     assert response.status_code == 422
     assert 'role="alert"' in response.text
     assert 'value="mine"' in response.text
@@ -305,16 +305,16 @@ def apply_bulk_action(site: Site, url: str, verb: str, token: str) -> str:
 
 
 def test_all_own_tasks_that_match_are_cancelled_run_again_and_downloaded(
-    guarded: Site, monkeypatch: pytest.MonkeyPatch
+    auth_site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(task_list, "PAGE_SIZE", 2)
-    ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
+    ann, bob = (auth_site.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
     for token, name in [*[(ann, "wanted")] * 5, (ann, "other"), (bob, "wanted")]:
-        guarded.submit(token, execute={"command": "true"}, name=name)
+        auth_site.submit(token, execute={"command": "true"}, name=name)
     query = "search=wanted&order=oldest&limit=1"
-    assert "5 tasks cancelled" in apply_bulk_action(guarded, f"/tasks?{query}", "cancel", ann)
-    assert "5 tasks retried" in apply_bulk_action(guarded, f"/tasks?{query}", "retry", ann)
-    with guarded.get(f"/tasks.jsonl?{query}", token=ann) as download:
+    assert "5 tasks cancelled" in apply_bulk_action(auth_site, f"/tasks?{query}", "cancel", ann)
+    assert "5 tasks retried" in apply_bulk_action(auth_site, f"/tasks?{query}", "retry", ann)
+    with auth_site.get(f"/tasks.jsonl?{query}", token=ann) as download:
         statuses = [json.loads(line)["status"] for line in download.data.splitlines()]
     assert sorted(statuses) == ["cancelled"] * 5 + ["pending"] * 5
 
@@ -325,7 +325,7 @@ def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
     monkeypatch.setattr(task_list, "PAGE_SIZE", 5)
     for verdict in [Verdict.OK] * 4 + [Verdict.RUNTIME_ERROR]:
         site.submit(execute={"command": "true"}, name="mine")
-        site.executor.finish(site.executor.take(), a_result(verdict=verdict))
+        site.executor.finish(site.executor.take(), make_result(verdict=verdict))
     site.submit(execute={"command": "true"}, name="mine")
     page = site.get("/tasks?limit=5&search=mine").text
     assert 'search=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
@@ -333,31 +333,31 @@ def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
 
 def test_the_list_has_the_points_of_a_task(site: Site) -> None:
     site.submit(execute={"command": "true"}, cases=[{"stdin": "", "expected": "", "points": 7.5}])
-    site.executor.finish(site.executor.take(), a_result(cases=(CaseResult(verdict=Verdict.OK),)))
+    site.executor.finish(site.executor.take(), make_result(cases=(CaseResult(verdict=Verdict.OK),)))
     assert ">7.5</td>" in site.get("/tasks").text
 
 
-def test_the_list_says_why_own_tasks_cannot_start(guarded: Site) -> None:
-    ann, bob = (guarded.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
-    guarded.submit(ann)
-    assert "1 task cannot start" in guarded.get("/tasks", token=ann).text
-    assert "cannot start" not in guarded.get("/tasks", token=bob).text
+def test_the_list_says_why_own_tasks_cannot_start(auth_site: Site) -> None:
+    ann, bob = (auth_site.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
+    auth_site.submit(ann)
+    assert "1 task cannot start" in auth_site.get("/tasks", token=ann).text
+    assert "cannot start" not in auth_site.get("/tasks", token=bob).text
 
 
-def test_only_an_administrator_sees_users_sets_quotas_and_revokes_tokens(guarded: Site) -> None:
-    ada, tina = guarded.token("ada", Role.ADMIN), guarded.token("tina", Role.TEACHER)
-    page = guarded.get("/users", token=ada).text
+def test_only_an_administrator_sees_users_sets_quotas_and_revokes_tokens(auth_site: Site) -> None:
+    ada, tina = auth_site.token("ada", Role.ADMIN), auth_site.token("tina", Role.TEACHER)
+    page = auth_site.get("/users", token=ada).text
     assert "<summary>teacher" in page
     assert 'href="/pools"' in page
-    assert guarded.get("/users", token=tina).status_code == 403
+    assert auth_site.get("/users", token=tina).status_code == 403
     for wrong in ({"weight": "0"}, {"storage": "1e11"}, {"storage": "much"}):
-        assert guarded.post("/users/tina", data=wrong, token=ada).status_code == 422
+        assert auth_site.post("/users/tina", data=wrong, token=ada).status_code == 422
     for token, status in ((tina, 403), (ada, 303)):
         for path in ("/users/tina", "/users/tokens/tina-teacher/revoke"):
-            response = guarded.post(path, data={"weight": "2", "storage": "0.5"}, token=token)
+            response = auth_site.post(path, data={"weight": "2", "storage": "0.5"}, token=token)
             assert response.status_code == status
-    assert [(u.weight, u.storage) for u in guarded.store.users()] == [(1, None), (2, 1 << 29)]
-    assert guarded.judicator.authenticate(hash_token(tina)) is None
+    assert [(u.weight, u.storage) for u in auth_site.store.users()] == [(1, None), (2, 1 << 29)]
+    assert auth_site.judicator.authenticate(hash_token(tina)) is None
 
 
 def test_executors_are_shown_and_can_be_drained(site: Site) -> None:
@@ -380,10 +380,12 @@ def test_language_list_shows_availability(site: Site) -> None:
 
 
 @pytest.mark.parametrize("path", ["/nothing", "/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV", "/tasks?x=1"])
-def test_an_error_is_a_page_for_people_and_a_document_for_programs(shared: Site, path: str) -> None:
+def test_an_error_is_a_page_for_people_and_a_document_for_programs(
+    shared_site: Site, path: str
+) -> None:
     browser = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
-    page = shared.get(path, headers={"Accept": browser})
-    document = shared.get(path, headers={"Accept": "*/*"})
+    page = shared_site.get(path, headers={"Accept": browser})
+    document = shared_site.get(path, headers={"Accept": "*/*"})
     assert page.status_code == document.status_code
     assert page.content_type.startswith("text/html")
     assert document.content_type == "application/problem+json"

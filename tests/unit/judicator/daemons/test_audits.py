@@ -25,7 +25,7 @@ from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
 from accord.ports.reports import Assignment
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 
 TRUST = TrustPolicy(probation=2, min_spot_check_rate=0.0)
 
@@ -85,10 +85,10 @@ def catch(
     task = add_adaptive(world, comparator)
     other = fleet["e1"].take()
     (own,) = fleet["e0"].take()
-    fleet["e0"].finish(own, end=a_result(b"wrong"))
-    fleet["e1"].finish(*other, end=a_result(b"1.0"))
+    fleet["e0"].finish(own, end=make_result(b"wrong"))
+    fleet["e1"].finish(*other, end=make_result(b"1.0"))
     (third,) = fleet["e2"].take()
-    fleet["e2"].finish(third, end=a_result(b"1.0"))
+    fleet["e2"].finish(third, end=make_result(b"1.0"))
     return task
 
 
@@ -108,7 +108,7 @@ def run_audit_round(
         for assignment in machine.poll(vacant=1).assign
     ]
     for name, assignment in assigned:
-        fleet[name].finish(assignment, end=a_result(output_of(name)))
+        fleet[name].finish(assignment, end=make_result(output_of(name)))
     world.work()
 
 
@@ -242,16 +242,16 @@ def test_a_tie_settles_nothing(world: JudicatorHarness) -> None:
 def test_task_that_needs_a_comparison_run_is_not_audited(world: JudicatorHarness) -> None:
     fleet = machines(world, 6)
     prove(world, fleet)
-    program = ProgramComparator(execute=a_step())
+    program = ProgramComparator(execute=make_step())
     (own, *_), other = assign_adaptive(world, fleet, program)
-    fleet["e0"].finish(own, end=a_result(b"wrong"))
-    fleet["e1"].finish(*other, end=a_result(b"1.0"))
+    fleet["e0"].finish(own, end=make_result(b"wrong"))
+    fleet["e1"].finish(*other, end=make_result(b"1.0"))
     (comparison,) = fleet["e5"].take()
-    fleet["e5"].finish(comparison, end=a_result(b'{"groups": [[0], [1]]}'))
+    fleet["e5"].finish(comparison, end=make_result(b'{"groups": [[0], [1]]}'))
     (third,) = fleet["e2"].take()
-    fleet["e2"].finish(third, end=a_result(b"1.00"))
+    fleet["e2"].finish(third, end=make_result(b"1.00"))
     (comparison,) = fleet["e5"].take()
-    fleet["e5"].finish(comparison, end=a_result(b'{"groups": [[1], [0, 2]]}'))
+    fleet["e5"].finish(comparison, end=make_result(b'{"groups": [[1], [0, 2]]}'))
     assert caught_and_checked(world, "e0")[0] == 1
     world.work()
     assert not audits_of(world)
@@ -284,7 +284,7 @@ def test_sample_of_zero_disables_audits(world: JudicatorHarness) -> None:
 
 def test_an_audit_cannot_be_submitted(world: JudicatorHarness) -> None:
     with pytest.raises(Invalid):
-        world.judicator.add([a_task_request(assimilate=Assimilation(handler="audit"))])
+        world.judicator.add([make_task_request(assimilate=Assimilation(handler="audit"))])
 
 
 def test_audit_options_are_strings(world: JudicatorHarness) -> None:

@@ -24,9 +24,9 @@ from accord.core.scheduling.executor import Executor, ExecutorState, Isolation
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.ports.store import Chunk
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 from tests.support.memory.store import MemoryStore
-from tests.support.suites.redundancy_suite import LARGE_OUTPUT, a_large_result
+from tests.support.suites.redundancy_suite import LARGE_OUTPUT, make_large_result
 
 ALICE = UserName("alice")
 
@@ -114,7 +114,7 @@ def test_late_result_of_a_lost_executor_is_accepted_if_still_needed(
     assert world.status(task) is Status.RETRYING
     machine.hello()
     assert machine.poll().cancel == ()  # it may run on: nobody else has taken over yet
-    machine.finish(assignment, end=a_result(b"late"))
+    machine.finish(assignment, end=make_result(b"late"))
     assert world.status(task) is Status.SUCCESS
 
 
@@ -227,7 +227,7 @@ def test_replicas_of_a_lost_executor_are_recovered_on_every_pass(world: Judicato
     assert world.status(task) is Status.RETRYING
 
 
-SHORT_STEP = a_step(limits=Limits(wall=5.0))
+SHORT_STEP = make_step(limits=Limits(wall=5.0))
 
 
 def test_overdue_replica_is_killed_before_its_task_is_cancelled(world: JudicatorHarness) -> None:
@@ -275,7 +275,7 @@ def test_a_retry_is_sent_when_its_back_off_is_over(world: JudicatorHarness) -> N
 
 def test_a_replica_past_its_report_deadline_is_given_up(world: JudicatorHarness) -> None:
     machine = world.machine()
-    task = world.add(execute=a_step())
+    task = world.add(execute=make_step())
     (assignment,) = machine.take()
     deadline = assignment.task.replicas[0].report_deadline
     assert deadline is not None
@@ -312,7 +312,10 @@ def test_a_task_past_its_own_deadline_fails(world: JudicatorHarness) -> None:
 def test_task_stored_without_replicas_is_recovered(world: JudicatorHarness) -> None:
     """A task that was stored without any replica: the write after it never came."""
     task = create_task(
-        a_task_request(), world.ids.new_task_id(world.clock.now()), world.clock.now(), world.policy
+        make_task_request(),
+        world.ids.new_task_id(world.clock.now()),
+        world.clock.now(),
+        world.policy,
     )
     world.store.add([msgspec.structs.replace(task, replicas=(), transition_time=0.0)])
     world.pass_time(1)
@@ -431,7 +434,7 @@ def test_replica_added_after_an_unsendable_comparison_run_gets_its_own_hour(
     redundancy = Redundancy(min_quorum=2, target_replicas=2, comparator=NumbersComparator(rel=1e-3))
     task = world.add(redundancy=redundancy)
     for machine, blank in zip(machines, (b"", b" "), strict=True):
-        end = a_large_result(world.judicator, LARGE_OUTPUT + blank)
+        end = make_large_result(world.judicator, LARGE_OUTPUT + blank)
         machine.finish(*machine.take(), end=end)
 
     for _ in range(2):
@@ -452,7 +455,7 @@ def test_young_tasks_of_high_priority_do_not_hide_the_old(world: JudicatorHarnes
     old = world.add(requires=needs)
     world.clock.advance(3601)
     for _ in range(3):
-        world.judicator.add([a_task_request(requires=needs, priority=9) for _ in range(100)])
+        world.judicator.add([make_task_request(requires=needs, priority=9) for _ in range(100)])
     machine.report(poll=False)
     world.work()
     assert world.status(old) is Status.FAILED
@@ -486,7 +489,7 @@ def test_unreferenced_blobs_are_swept_after_the_grace_period(world: JudicatorHar
 def test_blobs_referenced_by_a_result_stay(world: JudicatorHarness) -> None:
     machine = world.machine()
     task = world.add()
-    machine.finish(machine.take()[0], end=a_result(b"x" * 20_000))
+    machine.finish(machine.take()[0], end=make_result(b"x" * 20_000))
     world.clock.advance(7200)
     world.work()
     result = world.judicator.get(task.id).task.replicas[0].result
@@ -645,7 +648,7 @@ def test_d2_tasks_of_a_batch_stay_as_long_as_it_does(world: JudicatorHarness) ->
     world.policy = Policy(delete_delay=10.0, purge_after=20.0)
     world.new_judicator()
     batch = world.judicator.create_batch(NewBatch(user=ALICE, source=BatchSource.LIST))
-    world.judicator.extend_batch(batch.id, 0, [a_task_request()], True)
+    world.judicator.extend_batch(batch.id, 0, [make_task_request()], True)
     machine = world.machine()
     machine.finish(*machine.take())
     world.pass_time(120, machine)

@@ -31,11 +31,11 @@ from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.handlers.result_export import ResultsArchive
 from accord.ports.assimilator import TaskCompletion
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 from tests.support.memory.batches import CounterChanges
 from tests.support.memory.store import MemoryStore
 from tests.support.seeds import list_seeds
-from tests.support.suites.batch_suite import a_batch, a_sweep
+from tests.support.suites.batch_suite import make_batch, make_sweep
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def world(tmp_path: Path) -> JudicatorHarness:
     return JudicatorHarness(tmp_path)
 
 
-RUNTIME_ERROR = a_result(verdict=Verdict.RUNTIME_ERROR)
+RUNTIME_ERROR = make_result(verdict=Verdict.RUNTIME_ERROR)
 
 
 def advance_one_second(world: JudicatorHarness, machine: FakeExecutor) -> None:
@@ -71,7 +71,7 @@ def run_all(world: JudicatorHarness, machine: FakeExecutor, **end: Any) -> list[
 
 
 def test_pending_tasks_never_exceed_the_cushion(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1_000_000, cushion=100))
+    batch = world.judicator.create_batch(make_sweep(1_000_000, cushion=100))
     world.work()
     assert counts(world, batch) == {Status.PENDING: 100}
     machine = world.machine(slots=50)
@@ -85,7 +85,7 @@ def test_pending_tasks_never_exceed_the_cushion(world: JudicatorHarness) -> None
 
 
 def test_a_sweep_makes_each_task_once_and_in_order(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(250, cushion=20))
+    batch = world.judicator.create_batch(make_sweep(250, cushion=20))
     tasks = run_all(world, world.machine())
     assert [task.parameters["n"] for task in tasks] == list(range(250))
     assert world.judicator.batch(batch.id).status is BatchStatus.DONE
@@ -128,7 +128,7 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
         TableAxis(names=("row",), rows=inline_content(rows), size=40),
         RangeAxis(name="n", start=0, stop=7),
     )
-    sweep = a_sweep(axes=axes, cushion=13, reduce=a_task_request(name="last"))
+    sweep = make_sweep(axes=axes, cushion=13, reduce=make_task_request(name="last"))
     batch = world.judicator.create_batch(sweep)
     world.store.chance = random.Random(seed)
     machine = world.machine()
@@ -150,10 +150,10 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
 
 
 def test_invalid_parameter_values_fail_only_their_task(world: JudicatorHarness) -> None:
-    template = a_task_request(execute=a_step(args=("{x}",)))
+    template = make_task_request(execute=make_step(args=("{x}",)))
     rows = inline_content(b'["a"]\n["\\u0000"]\n')
     axes = (TableAxis(names=("x",), rows=rows, size=2),)
-    batch = world.judicator.create_batch(a_sweep(template=template, axes=axes))
+    batch = world.judicator.create_batch(make_sweep(template=template, axes=axes))
     run_all(world, world.machine())
     assert counts(world, batch) == {Status.SUCCESS: 1, Status.FAILED: 1}
     bad = world.judicator.get(batch_task_id(batch.id, 1)).task
@@ -165,8 +165,8 @@ def test_a_batch_that_cannot_go_on_does_not_keep_the_others_waiting(
     world: JudicatorHarness,
 ) -> None:
     short = TableAxis(names=("n",), rows=inline_content(b'["a"]\n'), size=3)
-    bad = world.judicator.create_batch(a_sweep(axes=(short,)))
-    good = world.judicator.create_batch(a_sweep(1200))
+    bad = world.judicator.create_batch(make_sweep(axes=(short,)))
+    good = world.judicator.create_batch(make_sweep(1200))
     machine = world.machine()
     assert len(run_all(world, machine)) == 1200
     assert world.judicator.batch(good.id).status is BatchStatus.DONE
@@ -184,12 +184,12 @@ def test_invalid_template_is_rejected_on_creation(
     world: JudicatorHarness, part: str, changes: dict[str, Any]
 ) -> None:
     with pytest.raises(Invalid):
-        world.judicator.create_batch(a_sweep(3, **{part: a_task_request(**changes)}))
+        world.judicator.create_batch(make_sweep(3, **{part: make_task_request(**changes)}))
 
 
 def test_long_values_are_cut_in_lists_and_whole_in_tasks(world: JudicatorHarness) -> None:
     long = "y" * 60_000
-    batch = world.judicator.create_batch(a_sweep(axes=(ListAxis(name="n", values=(long,)),)))
+    batch = world.judicator.create_batch(make_sweep(axes=(ListAxis(name="n", values=(long,)),)))
     world.work()
     (item,) = world.judicator.search(TaskQuery(batch=batch.id)).items
     assert len(str(item.parameters["n"])) <= 1024
@@ -200,9 +200,9 @@ def test_long_values_are_cut_in_lists_and_whole_in_tasks(world: JudicatorHarness
 
 
 def test_interrupted_submission_is_closed_after_an_idle_hour(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_batch())
-    world.judicator.extend_batch(batch.id, 0, [a_task_request()], False)
-    open_batch = world.judicator.create_batch(a_batch(stays_open=True))
+    batch = world.judicator.create_batch(make_batch())
+    world.judicator.extend_batch(batch.id, 0, [make_task_request()], False)
+    open_batch = world.judicator.create_batch(make_batch(stays_open=True))
     machine = world.machine()
     run_all(world, machine)
     world.clock.advance(SUBMISSION_IDLE_TIMEOUT_SECONDS - 60)
@@ -221,25 +221,25 @@ def test_interrupted_submission_is_closed_after_an_idle_hour(world: JudicatorHar
 
 
 def test_what_fails_again_after_a_retry_is_not_retried_by_itself(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     machine = world.machine()
-    run_all(world, machine, end=a_result(verdict=Verdict.RUNTIME_ERROR))
+    run_all(world, machine, end=make_result(verdict=Verdict.RUNTIME_ERROR))
     world.clock.advance(1)
     machine.report(poll=False)
     world.judicator.retry_batch(batch.id)
     world.clock.advance(1)
-    again = run_all(world, machine, end=a_result(verdict=Verdict.RUNTIME_ERROR))
+    again = run_all(world, machine, end=make_result(verdict=Verdict.RUNTIME_ERROR))
     assert [index_and_attempt(task.id) for task in again] == [(0, 1), (1, 1), (2, 1)]
     assert counts(world, batch) == {Status.RUN_FAILED: 3}
     assert world.judicator.batch(batch.id).status is BatchStatus.DONE
 
 
 def test_other_tasks_take_the_places_of_failed_ones(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     machine = world.machine()
-    former = run_all(world, machine, end=a_result(verdict=Verdict.RUNTIME_ERROR))
+    former = run_all(world, machine, end=make_result(verdict=Verdict.RUNTIME_ERROR))
     advance_one_second(world, machine)
-    new = [a_task_request(name="fixed", retry_of=task.id) for task in former[:2]]
+    new = [make_task_request(name="fixed", retry_of=task.id) for task in former[:2]]
     for _ in range(2):  # a repeat replaces nothing twice
         assert world.judicator.replace_tasks(batch.id, new).status is BatchStatus.RUNNING
     again = run_all(world, machine)
@@ -251,15 +251,15 @@ def test_other_tasks_take_the_places_of_failed_ones(world: JudicatorHarness) -> 
     assert counts(world, batch) == {Status.SUCCESS: 2, Status.RUN_FAILED: 1}
     assert world.judicator.batch(batch.id).status is BatchStatus.DONE
     with pytest.raises(NotFound):
-        world.judicator.replace_tasks(batch.id, [a_task_request()])
+        world.judicator.replace_tasks(batch.id, [make_task_request()])
 
 
 def test_a_task_that_runs_or_is_not_made_yet_cannot_be_replaced(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(9, cushion=1))
+    batch = world.judicator.create_batch(make_sweep(9, cushion=1))
     machine = world.machine()
     world.work()
     (run,) = machine.take()
-    new = [a_task_request(retry_of=run.task.id)]
+    new = [make_task_request(retry_of=run.task.id)]
     with pytest.raises(NotDone, match="not done"):
         world.judicator.replace_tasks(batch.id, new)
     machine.finish(run, end=RUNTIME_ERROR)
@@ -269,8 +269,8 @@ def test_a_task_that_runs_or_is_not_made_yet_cannot_be_replaced(world: Judicator
 
 def test_a_retry_that_was_interrupted_makes_nothing_twice(tmp_path: Path) -> None:
     world = JudicatorHarness(tmp_path, CrashingStore)
-    batch = world.judicator.create_batch(a_sweep(5))
-    run_all(world, world.machine(), end=a_result(verdict=Verdict.RUNTIME_ERROR))
+    batch = world.judicator.create_batch(make_sweep(5))
+    run_all(world, world.machine(), end=make_result(verdict=Verdict.RUNTIME_ERROR))
     world.clock.advance(1)
     world.judicator.retry_batch(batch.id)
     old = world.store.batch_tasks(batch.id)
@@ -293,7 +293,7 @@ def test_a_retry_that_was_interrupted_makes_nothing_twice(tmp_path: Path) -> Non
 def test_a_retry_begins_at_the_first_task_though_a_former_one_was_broken_off(
     world: JudicatorHarness,
 ) -> None:
-    batch = world.judicator.create_batch(a_sweep(1200, cushion=2000))
+    batch = world.judicator.create_batch(make_sweep(1200, cushion=2000))
     machine = world.machine()
     run_all(world, machine, end=RUNTIME_ERROR)
     advance_one_second(world, machine)
@@ -312,7 +312,7 @@ def test_a_retry_begins_at_the_first_task_though_a_former_one_was_broken_off(
 
 
 def test_purging_removes_every_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(30, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(30, reduce=make_task_request()))
     run_all(world, world.machine())
     world.judicator.purge_batch(batch.id)
     world.work()
@@ -322,7 +322,7 @@ def test_purging_removes_every_task(world: JudicatorHarness) -> None:
 
 
 def test_purging_removes_what_a_retry_replaced(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(3, reduce=make_task_request()))
     other = world.add()
     machine = world.machine()
     run_all(world, machine, end=RUNTIME_ERROR)
@@ -337,7 +337,7 @@ def test_purging_removes_what_a_retry_replaced(world: JudicatorHarness) -> None:
 
 
 def test_key_of_a_batch_being_purged_is_unavailable(world: JudicatorHarness) -> None:
-    new = a_sweep(1, key="k", fingerprint="f")
+    new = make_sweep(1, key="k", fingerprint="f")
     batch = world.judicator.create_batch(new)
     run_all(world, world.machine())
     world.judicator.purge_batch(batch.id)
@@ -365,7 +365,7 @@ def _deltas(batch: Batch) -> CounterChanges:
 
 def test_recount_fixes_wrong_counters(tmp_path: Path) -> None:
     world = JudicatorHarness(tmp_path, MiscountingStore)
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     run_all(world, world.machine())
     assert not world.store.recount(batch.id)
     world.store.falsify(batch)
@@ -387,9 +387,9 @@ def archive_of(
 
 
 def test_files_over_the_archive_limit_are_omitted_and_counted(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(4))
+    batch = world.judicator.create_batch(make_sweep(4))
     files = {"big": inline_content(b"x" * 5000), "small": inline_content(b"y")}
-    run_all(world, world.machine(), end=a_result(output_files=files))
+    run_all(world, world.machine(), end=make_result(output_files=files))
     whole, omitted = archive_of(world, batch)
     assert (len(whole.namelist()), omitted) == (9, 0)
     capped, omitted = archive_of(world, batch, max_bytes=14_000)
@@ -405,10 +405,10 @@ def test_files_over_the_archive_limit_are_omitted_and_counted(world: JudicatorHa
 def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
     world: JudicatorHarness,
 ) -> None:
-    batch = world.judicator.create_batch(a_sweep(1))
+    batch = world.judicator.create_batch(make_sweep(1))
     deep = "/".join("d" * 40)
     files = {name: inline_content(b"y") for name in ("good", "a\\b", deep, "x" * 300)}
-    run_all(world, world.machine(), end=a_result(output_files=files))
+    run_all(world, world.machine(), end=make_result(output_files=files))
     whole, omitted = archive_of(world, batch)
     assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
     assert omitted == 3
@@ -418,9 +418,9 @@ def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
 def test_lines_and_files_together_stay_within_the_archive_limit(
     world: JudicatorHarness, size: int
 ) -> None:
-    batch = world.judicator.create_batch(a_sweep(20))
+    batch = world.judicator.create_batch(make_sweep(20))
     files = {f"f{n}": inline_content(b"x" * (1 << n)) for n in range(12)}
-    run_all(world, world.machine(), end=a_result(b"y" * 400, output_files=files))
+    run_all(world, world.machine(), end=make_result(b"y" * 400, output_files=files))
     archive, omitted = archive_of(world, batch, size)
     sizes = [i.file_size for i in archive.infolist() if i.filename != "omitted.json"]
     assert omitted
@@ -428,7 +428,7 @@ def test_lines_and_files_together_stay_within_the_archive_limit(
 
 
 def test_the_same_results_make_the_same_archive(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     run_all(world, world.machine())
     first, second = (
         b"".join(ResultsArchive(world.store, world.blobs, batch, 1 << 20).chunks())
@@ -438,12 +438,12 @@ def test_the_same_results_make_the_same_archive(world: JudicatorHarness) -> None
 
 
 def test_retry_reruns_a_failed_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(1, reduce=make_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take())
     world.work()
-    machine.finish(*machine.take(), end=a_result(verdict=Verdict.RUNTIME_ERROR))
+    machine.finish(*machine.take(), end=make_result(verdict=Verdict.RUNTIME_ERROR))
     world.work()
     view = world.judicator.batch(batch.id)
     assert (view.status, view.reduce_status) == (BatchStatus.DONE, Status.RUN_FAILED)
@@ -455,7 +455,7 @@ def test_retry_reruns_a_failed_reduce_task(world: JudicatorHarness) -> None:
 
 
 def test_cancelling_a_batch_cancels_its_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(1, reduce=make_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take())
@@ -473,16 +473,16 @@ class HookedStore(MemoryStore):
 
     def batch_tasks(self, batch: Any, *args: Any) -> list[Task]:
         happens, self.meanwhile = self.meanwhile, None
-        found = super().batch_tasks(batch, *args)
+        page = super().batch_tasks(batch, *args)
         if happens:
             happens()
-        return found
+        return page
 
 
 def batch_before_reduce(tmp_path: Path) -> tuple[JudicatorHarness, FakeExecutor, Batch]:
     """A batch with one failed task, whose results the next pass will collect."""
     world = JudicatorHarness(tmp_path, HookedStore)
-    batch = world.judicator.create_batch(a_sweep(2, reduce=a_task_request(name="last")))
+    batch = world.judicator.create_batch(make_sweep(2, reduce=make_task_request(name="last")))
     machine = world.machine()
     world.work()
     one, two = machine.take(2)
@@ -517,7 +517,7 @@ def test_nothing_runs_of_a_batch_that_is_cancelled_while_results_are_gathered(
 
 
 def test_retry_cancels_a_running_reduce_task(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(1, reduce=make_task_request()))
     machine = world.machine()
     world.work()
     machine.finish(*machine.take(), end=RUNTIME_ERROR)
@@ -530,7 +530,7 @@ def test_retry_cancels_a_running_reduce_task(world: JudicatorHarness) -> None:
 
 
 def test_reduce_attempts_are_limited_by_the_id_space(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(1, reduce=a_task_request()))
+    batch = world.judicator.create_batch(make_sweep(1, reduce=make_task_request()))
     machine = world.machine()
     run_all(world, machine)
     stored = world.store.batches([batch.id])[batch.id][0]
@@ -551,7 +551,7 @@ class RecordingAssimilator:
     """Records its calls, and raises on the next ``raises`` of them."""
 
     def __init__(self) -> None:
-        self.told: list[TaskCompletion] = []
+        self.completions: list[TaskCompletion] = []
         self.raises = 0
 
     def check(self, options: Any) -> None:
@@ -559,7 +559,7 @@ class RecordingAssimilator:
             raise Invalid("no", field="assimilate.options")
 
     def assimilate(self, completion: TaskCompletion) -> None:
-        self.told.append(completion)
+        self.completions.append(completion)
         if self.raises:
             self.raises -= 1
             raise RuntimeError("not now")
@@ -572,11 +572,11 @@ def test_assimilator_is_called_once_with_a_token(world: JudicatorHarness) -> Non
     task = world.add(assimilate=assimilation)
     machine = world.machine()
     world.work()
-    assert notes.told == []
-    machine.finish(*machine.take(), end=a_result(b"said"))
+    assert notes.completions == []
+    machine.finish(*machine.take(), end=make_result(b"said"))
     world.work()
     world.work()
-    (ending,) = notes.told
+    (ending,) = notes.completions
     assert (ending.token, ending.options) == (task.id, {"a": "b"})
     assert (ending.result["status"], ending.result["stdout"]) == ("success", "said")
     assert world.judicator.get(task.id).task.assimilate_state is Stage.DONE
@@ -592,8 +592,8 @@ def test_a_handler_that_raises_is_called_again_with_the_same_token(world: Judica
     machine.finish(*machine.take(2))
     for _ in range(20):
         world.pass_time(1, machine)
-    assert len(notes.told) == 3
-    assert len({ending.token for ending in notes.told}) == 1
+    assert len(notes.completions) == 3
+    assert len({ending.token for ending in notes.completions}) == 1
     assert world.judicator.get(other.id).task.assimilate_state is Stage.DONE
 
 
@@ -611,7 +611,7 @@ def test_tasks_whose_handlers_keep_raising_keep_no_others_waiting(
     machine = world.machine()
     machine.finish(*machine.take(11))
     world.pass_time(3, machine)
-    assert [ending.token for ending in good.told] == [last.id]
+    assert [ending.token for ending in good.completions] == [last.id]
 
 
 def test_crash_before_recording_assimilation_repeats_the_call(tmp_path: Path) -> None:
@@ -629,7 +629,7 @@ def test_crash_before_recording_assimilation_repeats_the_call(tmp_path: Path) ->
     world.new_judicator()
     world.clock.advance(11)  # the former leader's term is over
     world.work()
-    assert len(notes.told) == 2
+    assert len(notes.completions) == 2
 
 
 def _raising(_: Any) -> list[bool]:
@@ -646,8 +646,8 @@ def test_a_handler_refuses_options(world: JudicatorHarness) -> None:
 def test_append_writes_a_line_for_each_task(world: JudicatorHarness, tmp_path: Path) -> None:
     world.handlers["append"] = AppendAssimilator(tmp_path / "out")
     world.new_judicator()
-    new = a_task_request(assimilate=Assimilation(handler="append"))
-    batch = world.judicator.create_batch(a_sweep(3, template=new))
+    new = make_task_request(assimilate=Assimilation(handler="append"))
+    batch = world.judicator.create_batch(make_sweep(3, template=new))
     named = Assimilation(handler="append", options={"file": "mine"})
     world.add(user=UserName("bob"), assimilate=named)
     run_all(world, world.machine())
@@ -682,7 +682,7 @@ def test_append_writes_nowhere_else(tmp_path: Path, options: dict[str, str]) -> 
 
 
 def test_the_lists_of_tasks_know_their_batch(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     world.add()
     world.work()
     page = world.judicator.search(TaskQuery(batch=batch.id, oldest_first=True))
@@ -691,7 +691,7 @@ def test_the_lists_of_tasks_know_their_batch(world: JudicatorHarness) -> None:
 
 
 def test_stale_batch_write_is_rejected(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(3))
+    batch = world.judicator.create_batch(make_sweep(3))
     stale = msgspec.structs.replace(batch, name="stale")
     world.work()
     assert world.store.apply_batches([stale]) == [False]
@@ -711,8 +711,8 @@ def test_explain_names_a_failing_assimilator(world: JudicatorHarness) -> None:
 
 
 def test_results_are_readable_after_their_files_expire(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_sweep(2))
-    long = a_result(b"x" * 20_000)
+    batch = world.judicator.create_batch(make_sweep(2))
+    long = make_result(b"x" * 20_000)
     run_all(world, world.machine(), end=long)
     line = json.loads(world.judicator.results(batch.id, "", 10).lines[0])
     assert len(line["stdout"]) == 20_000

@@ -16,7 +16,7 @@ from accord.core.model.result import inline_content
 from accord.core.model.spec import FilesComparator
 from accord.core.model.task import Task
 from accord.judicator.signing import public_key_from_pem, verify
-from tests.support.builders import NOW, a_finished_replica, a_result, a_task_of
+from tests.support.builders import NOW, make_finished_replica, make_result, make_task_from_codes
 from tests.support.judicator_harness import JudicatorHarness
 
 
@@ -29,10 +29,10 @@ def store_task(harness: JudicatorHarness, paths: tuple[str, ...] = ("a",), **cha
     """Store a task with two agreeing replicas."""
     files = {path: inline_content(b"1") for path in paths}
     replicas = tuple(
-        a_finished_replica(n, result=a_result(output_files=files), executor=f"e{n}")
+        make_finished_replica(n, result=make_result(output_files=files), executor=f"e{n}")
         for n in range(2)
     )
-    task = a_task_of("", replicas=replicas, need_validate=True, **changes)
+    task = make_task_from_codes("", replicas=replicas, need_validate=True, **changes)
     harness.store.add([task := validate(task, NOW, Policy())])
     return task
 

@@ -18,7 +18,7 @@ from tests.support.judicator_helpers import (
     LONG_POLL_SECONDS,
     BackgroundCall,
     FakeExecutor,
-    a_task_request,
+    make_task_request,
     task_names,
 )
 
@@ -124,7 +124,7 @@ def test_new_work_wakes_as_many_executors_as_it_fills(world: JudicatorHarness) -
         machine, wait = world.machine(name, slots=4, cores=4), LONG_POLL_SECONDS + number
         calls.append(BackgroundCall(partial(machine.poll, vacant=4, wait=wait)))
         world.clock.wait_for_wait(wait)
-    world.judicator.add([a_task_request(requires=Requirements(cpus=3)) for _ in calls])
+    world.judicator.add([make_task_request(requires=Requirements(cpus=3)) for _ in calls])
     assert [len(call.result().assign) for call in calls] == [1, 1]
 
 

@@ -29,10 +29,17 @@ from accord.core.scheduling.matching import (
     resources_for,
     score,
 )
-from tests.support.builders import a_compile_step, a_spec, a_step, a_task, a_task_id, an_executor
+from tests.support.builders import (
+    make_compile_step,
+    make_executor,
+    make_spec,
+    make_step,
+    make_task,
+    make_task_id,
+)
 
 GIB = 1024 * MIB
-NEEDS = requirement_class(a_task())
+NEEDS = requirement_class(make_task())
 DEFAULT_SIZE = Resources(1, 512 * MIB)
 
 
@@ -40,12 +47,12 @@ DEFAULT_SIZE = Resources(1, 512 * MIB)
 
 
 def test_interchangeable_tasks_share_a_queue() -> None:
-    key = index_of(a_task()).ready
-    assert index_of(a_task(id=a_task_id(2), name="other")).ready == key
+    key = index_of(make_task()).ready
+    assert index_of(make_task(id=make_task_id(2), name="other")).ready == key
     others = [
-        a_task(user=UserName("bob")),
-        a_task(priority=1),
-        a_task(spec=a_spec(language="c")),
+        make_task(user=UserName("bob")),
+        make_task(priority=1),
+        make_task(spec=make_spec(language="c")),
     ]
     assert len({key, *(index_of(task).ready for task in others)}) == 4
 
@@ -78,28 +85,28 @@ def test_legacy_queue_key_has_no_user() -> None:
 def test_a_task_takes_what_it_asks_for(
     requires: Requirements, limits: Limits, size: Resources
 ) -> None:
-    spec = a_spec(requires=requires, execute=a_step(limits=limits))
-    info = an_executor(slots=4, cores=4, memory=8 * GIB).info
-    assert resources_for(requirement_class(a_task(spec=spec)), info) == size
+    spec = make_spec(requires=requires, execute=make_step(limits=limits))
+    info = make_executor(slots=4, cores=4, memory=8 * GIB).info
+    assert resources_for(requirement_class(make_task(spec=spec)), info) == size
     assert ExecutorResources(4, 4, 8 * GIB).required_by(spec) == size
 
 
 def test_an_ordinary_task_takes_one_slot_however_small_the_slots_are() -> None:
     """The administrator has chosen how many there are."""
-    crowded = an_executor(slots=8, cores=2, memory=2 * GIB).info
+    crowded = make_executor(slots=8, cores=2, memory=2 * GIB).info
     assert resources_for(NEEDS, crowded) == Resources(1, 256 * MIB)
-    compiled = requirement_class(a_task(spec=a_spec(compile=a_compile_step())))
+    compiled = requirement_class(make_task(spec=make_spec(compile=make_compile_step())))
     assert resources_for(compiled, crowded) == Resources(1, 256 * MIB)
 
 
 def test_a_compile_step_counts_where_more_than_the_default_is_asked_for_it() -> None:
     limits = Limits(memory=2 * DEFAULT_COMPILE_LIMITS.memory)
-    spec = a_spec(compile=a_compile_step(limits=limits))
+    spec = make_spec(compile=make_compile_step(limits=limits))
     assert ExecutorResources(4, 4, 8 * GIB).required_by(spec) == Resources(1, 4 * GIB)
 
 
 def test_unreported_free_memory_is_proportional_to_vacant_slots() -> None:
-    info = an_executor(slots=4, memory=8 * GIB).info
+    info = make_executor(slots=4, memory=8 * GIB).info
     assert free_resources(info, 2, None) == Resources(2, 4 * GIB)
     assert free_resources(info, 2, 7 * GIB) == Resources(2, 7 * GIB)
 
@@ -107,21 +114,21 @@ def test_unreported_free_memory_is_proportional_to_vacant_slots() -> None:
 # -- scores ----------------------------------------------------------------------------------
 
 
-def an_offer(
+def make_offer(
     user: str = "alice", first: int = 1, priority: int = 0, **changes: Any
 ) -> CandidateQueue:
     key = f"{user}/{priority}/{first}"
     queue = Queue(class_key="", needs=NEEDS, user=UserName(user), priority=priority)
-    return CandidateQueue(key, queue, DEFAULT_SIZE, a_task_id(first))._replace(**changes)
+    return CandidateQueue(key, queue, DEFAULT_SIZE, make_task_id(first))._replace(**changes)
 
 
 def usage(**used: float) -> Any:
     """Claimants with the given past usage. Each task costs 1."""
 
-    def of(users: Collection[UserName]) -> Mapping[UserName, UserShare]:
+    def shares_of(users: Collection[UserName]) -> Mapping[UserName, UserShare]:
         return {user: UserShare(used.get(user, 0.0), 0, 1.0) for user in users}
 
-    return of
+    return shares_of
 
 
 def counts_by_queue(scheduled: list[Turn]) -> dict[str, int]:
@@ -130,37 +137,37 @@ def counts_by_queue(scheduled: list[Turn]) -> dict[str, int]:
 
 def test_the_terms_of_a_score_count_in_their_order() -> None:
     user = UserShare(2.0, 7, 1.0)
-    offer = an_offer(priority=3, first=5)
+    offer = make_offer(priority=3, first=5)
     assert score(offer, user) == QueueScore(
-        not_overdue=True, negated_priority=-3, usage=2.0, last_turn=7, oldest_task=a_task_id(5)
+        not_overdue=True, negated_priority=-3, usage=2.0, last_turn=7, oldest_task=make_task_id(5)
     )
     ranked = [
         score(offer, user, {offer.key}),  # it is its turn, whatever its priority
-        score(an_offer(priority=9), UserShare(99.0, 9, 1.0)),
-        score(an_offer(priority=3, first=9), UserShare(1.0, 9, 1.0)),
-        score(an_offer(priority=3, first=9), UserShare(2.0, 6, 1.0)),
-        score(an_offer(priority=3, first=4), user),
+        score(make_offer(priority=9), UserShare(99.0, 9, 1.0)),
+        score(make_offer(priority=3, first=9), UserShare(1.0, 9, 1.0)),
+        score(make_offer(priority=3, first=9), UserShare(2.0, 6, 1.0)),
+        score(make_offer(priority=3, first=4), user),
         score(offer, user),
     ]
     assert ranked == sorted(ranked)
 
 
 def test_single_user_fills_the_capacity_oldest_first() -> None:
-    offers = [an_offer(first=7), an_offer(first=3), an_offer(first=1, priority=-1)]
+    offers = [make_offer(first=7), make_offer(first=3), make_offer(first=1, priority=-1)]
     assert counts_by_queue(plan_turns(offers, Resources(5, 8 * GIB), usage())) == {
         "alice/0/3+alice/0/7": 5
     }
 
 
 def test_priority_beats_fair_share() -> None:
-    offers = [an_offer("alice", priority=5), an_offer("bob")]
+    offers = [make_offer("alice", priority=5), make_offer("bob")]
     assert counts_by_queue(plan_turns(offers, Resources(2, 8 * GIB), usage(alice=99.0))) == {
         "alice/5/1": 2
     }
 
 
 def test_user_with_the_least_usage_goes_first() -> None:
-    offers = [an_offer("alice", 1), an_offer("bob", 2), an_offer("carol", 3)]
+    offers = [make_offer("alice", 1), make_offer("bob", 2), make_offer("carol", 3)]
     assert counts_by_queue(
         plan_turns(offers, Resources(1, 8 * GIB), usage(alice=1.0, carol=1.0))
     ) == {"bob/0/2": 1}
@@ -171,27 +178,27 @@ def test_user_with_the_least_usage_goes_first() -> None:
 
 
 def test_a_claim_for_hundreds_serves_some_users_with_several_tasks_each() -> None:
-    offers = [an_offer(f"u{n}") for n in range(100)]
+    offers = [make_offer(f"u{n}") for n in range(100)]
     result = plan_turns(offers, Resources(80, 80 * GIB), usage())
     assert [turn.number for turn in result] == [10] * 8
 
 
 def test_what_does_not_fit_beside_the_others_is_left() -> None:
-    wide = an_offer("bob", size=Resources(2, 6 * GIB))
+    wide = make_offer("bob", size=Resources(2, 6 * GIB))
     assert counts_by_queue(plan_turns([wide], Resources(4, 8 * GIB), usage())) == {wide.key: 1}
-    both = plan_turns([an_offer("alice"), wide], Resources(2, 8 * GIB), usage(bob=1.0))
+    both = plan_turns([make_offer("alice"), wide], Resources(2, 8 * GIB), usage(bob=1.0))
     assert counts_by_queue(both) == {"alice/0/1": 2}
 
 
 def test_overdue_queue_gets_one_turn_first() -> None:
-    old = an_offer("bob", priority=-9)
-    result = plan_turns([an_offer(), old], Resources(3, 8 * GIB), usage(), {old.key})
+    old = make_offer("bob", priority=-9)
+    result = plan_turns([make_offer(), old], Resources(3, 8 * GIB), usage(), {old.key})
     assert counts_by_queue(result) == {old.key: 1, "alice/0/1": 2}
 
 
 def test_no_turns_without_offers_or_capacity() -> None:
     assert plan_turns([], Resources(3, 8 * GIB), usage()) == []
-    assert plan_turns([an_offer()], Resources(0, 8 * GIB), usage()) == []
+    assert plan_turns([make_offer()], Resources(0, 8 * GIB), usage()) == []
 
 
 # -- locality --------------------------------------------------------------------------------
@@ -201,15 +208,22 @@ def test_an_executor_prefers_tasks_whose_inputs_it_has() -> None:
     small, large = (
         Content(digest=inline_content(b).digest, size=s) for b, s in ((b"s", 9), (b"l", 900))
     )
-    inline = a_spec(source=Source(files={"main.py": inline_content(b"print()")}))
-    specs = [a_spec(data=large), a_spec(data=small), inline, a_spec(data=large, source=Source())]
+    inline = make_spec(source=Source(files={"main.py": inline_content(b"print()")}))
+    specs = [
+        make_spec(data=large),
+        make_spec(data=small),
+        inline,
+        make_spec(data=large, source=Source()),
+    ]
     assert [bytes_to_fetch(spec, ()) for spec in specs] == [900, 9, 0, 900]
     assert bytes_to_fetch(specs[0], {large.digest}) == 0
-    with_cases = a_spec(cases=(Case(stdin=small, expected=inline_content(b"1")), Case(stdin=large)))
+    with_cases = make_spec(
+        cases=(Case(stdin=small, expected=inline_content(b"1")), Case(stdin=large))
+    )
     assert bytes_to_fetch(with_cases, {small.digest}) == 900
-    tasks = [a_task(id=a_task_id(n), spec=spec) for n, spec in enumerate(specs)]
+    tasks = [make_task(id=make_task_id(n), spec=spec) for n, spec in enumerate(specs)]
     assert [t.id for t in pick_by_locality(tasks, 2, {large.digest})] == [
-        a_task_id(0),
-        a_task_id(2),
+        make_task_id(0),
+        make_task_id(2),
     ]
-    assert pick_by_locality(tasks, 9, ())[-1].id == TaskId(a_task_id(3))
+    assert pick_by_locality(tasks, 9, ())[-1].id == TaskId(make_task_id(3))

@@ -29,7 +29,7 @@ from accord.judicator.state.task_updater import MAX_DOCUMENT_BYTES, MAX_RESULT_M
 from accord.ports.store import Chunk
 from accord.stores.mongodb.tasks import MAX_TASK_BYTES as LIMIT
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 
 CORRECT_OUTPUT = b"you owe me 1\n"
 FORGED_OUTPUT = b"you owe me 1000\n"
@@ -42,7 +42,7 @@ def world(tmp_path: Path) -> JudicatorHarness:
 
 
 def with_output(stdout: Content) -> Result:
-    result = a_result()
+    result = make_result()
     assert result.execute
     return msgspec.structs.replace(
         result, execute=msgspec.structs.replace(result.execute, stdout=stdout)
@@ -61,7 +61,7 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
     honest = [world.machine("good1"), world.machine("good2")]
     liar = world.machine("liar")
     (task,) = world.judicator.add(
-        [a_task_request(redundancy=Redundancy(min_quorum=2, target_replicas=2))]
+        [make_task_request(redundancy=Redundancy(min_quorum=2, target_replicas=2))]
     )
     order = [liar, honest[0]] if liar_is_first else [honest[0], liar]
     for machine in order:
@@ -89,11 +89,11 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
     [
         with_output(Content(digest=digest(b"nobody sent it"), size=14)),
         with_output(Content(digest=digest(CORRECT_OUTPUT), size=3, inline=CORRECT_OUTPUT)),
-        a_result(output_files={"../../.bashrc": inline_content(b"")}),
-        a_result(output_files={"/etc/passwd": inline_content(b"")}),
-        a_result(dropped_output_files=("x" * 60_000,) * 40),
+        make_result(output_files={"../../.bashrc": inline_content(b"")}),
+        make_result(output_files={"/etc/passwd": inline_content(b"")}),
+        make_result(dropped_output_files=("x" * 60_000,) * 40),
         Result(verdict=Verdict.OK),
-        a_result(execute=StepResult(exit_code=1)),
+        make_result(execute=StepResult(exit_code=1)),
     ],
     ids=[
         "a blob that is not there",
@@ -125,14 +125,14 @@ def test_unrequested_output_files_are_dropped(world: JudicatorHarness) -> None:
         "out/a/b": inline_content(b"3"),
     }
     machine.finish(
-        sent, end=a_result(output_files={name: files[name] for name in ("out/a", "setup.exe")})
+        sent, end=make_result(output_files={name: files[name] for name in ("out/a", "setup.exe")})
     )
     (replica,) = world.judicator.get(task.id).task.replicas
     assert replica.result
     assert list(replica.result.output_files) == ["out/a"]
     other = world.add(outputs=("**",))
     (sent,) = machine.take()
-    machine.finish(sent, end=a_result(output_files=files))
+    machine.finish(sent, end=make_result(output_files=files))
     assert "is nested under a file" in world.judicator.get(other.id).task.replicas[0].message
 
 
@@ -158,12 +158,12 @@ def test_results_are_rejected_once_the_task_document_is_full(world: JudicatorHar
         max_total_replicas=100,
         distinct="none",
     )
-    (task,) = world.judicator.add([a_task_request(redundancy=many)])
+    (task,) = world.judicator.add([make_task_request(redundancy=many)])
     for number in range(9):
         world.pass_time(60, machine)
         for sent in machine.poll(vacant=1).assign:
             names = tuple(f"{number} {'x' * 60_000}" for _ in range(30))
-            machine.finish(sent, end=a_result(dropped_output_files=names))
+            machine.finish(sent, end=make_result(dropped_output_files=names))
     stored = world.judicator.get(task.id).task
     assert any("are too large" in replica.message for replica in stored.replicas)
     assert len(encode(stored)) < MAX_DOCUMENT_BYTES + MAX_RESULT_METADATA_BYTES + 100_000 < LIMIT
@@ -182,7 +182,7 @@ def test_long_failure_message_is_truncated(world: JudicatorHarness) -> None:
 def test_a_program_that_does_not_compile_makes_no_points(world: JudicatorHarness) -> None:
     liar, honest = world.machine("liar"), world.machine("good")
     task = world.add(
-        compile=a_step(),
+        compile=make_step(),
         cases=(Case(points=50.0), Case(points=50.0)),
         redundancy=Redundancy(min_quorum=2, target_replicas=2),
     )
@@ -202,7 +202,7 @@ def test_credit_is_for_no_more_time_than_has_passed(world: JudicatorHarness) -> 
     (sent,) = machine.take()
     world.clock.advance(0.5)
     long = StepResult(exit_code=0, wall_time=1e9, cpu_time=1e9)
-    machine.finish(sent, end=a_result(compile=long, execute=long))
+    machine.finish(sent, end=make_result(compile=long, execute=long))
     assert world.judicator.get(task.id).task.replicas[0].credit == 2.0
 
 
@@ -220,7 +220,7 @@ def count_assignable(machine: FakeExecutor) -> int:
 
 def test_nobody_gets_the_whole_queue(world: JudicatorHarness) -> None:
     for _ in range(20):
-        world.judicator.add([a_task_request() for _ in range(100)])
+        world.judicator.add([make_task_request() for _ in range(100)])
     assert count_assignable(world.machine("small", slots=2, memory=2**62)) == 2 * 66
     assert count_assignable(world.machine("new", slots=1000, memory=2**62)) == 256
     world.seed_reliability("worked", credit=1.0)

@@ -9,7 +9,7 @@ import pytest
 from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
 from accord.core.model.spec import Requirements
-from tests.support.builders import an_executor
+from tests.support.builders import make_executor
 from tests.support.shared_cluster import Cluster, Run
 
 GIB = 1024 * MIB
@@ -18,7 +18,7 @@ GIB = 1024 * MIB
 def executors(count: int = 1, **overrides: Any) -> list[Any]:
     """Executors of 4 cores, 4 slots and 8 GiB."""
     fields = {"slots": 4, "cores": 4, "memory": 8 * GIB, **overrides}
-    return [an_executor(f"e{n}", **fields) for n in range(count)]
+    return [make_executor(f"e{n}", **fields) for n in range(count)]
 
 
 def runs_of(runs: list[Run], user: str) -> list[Run]:

@@ -21,7 +21,7 @@ from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPol
 from accord.ports.reports import Assignment
 from tests.support.builders import spec_from_preset
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_result, a_task_request, task_names
+from tests.support.judicator_helpers import FakeExecutor, make_result, make_task_request, task_names
 from tests.support.memory.store import MemoryStore
 
 BROKEN = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="the disk is full")
@@ -36,7 +36,7 @@ def world(tmp_path: Path) -> JudicatorHarness:
 def store_task(world: JudicatorHarness, redundancy: Redundancy, **changes: Any) -> Task:
     """Store a task as admission would store it."""
     now = world.store.now()
-    new = a_task_request(redundancy=redundancy, **changes)
+    new = make_task_request(redundancy=redundancy, **changes)
     task = create_task(new, world.ids.new_task_id(now), now, world.policy)
     world.store.add([task])
     return task
@@ -49,7 +49,7 @@ def poll_names(machine: FakeExecutor, vacant: int = 2) -> list[str]:
 
 def result_with_cpu(seconds: float, stdout: bytes = b"hello\n") -> Any:
     """A result that took that much CPU time."""
-    result = a_result(stdout)
+    result = make_result(stdout)
     assert result.execute
     return msgspec.structs.replace(
         result, execute=msgspec.structs.replace(result.execute, cpu_time=seconds)
@@ -244,7 +244,7 @@ def test_caught_executor_is_suspended_and_restarts_probation(world: JudicatorHar
     world.seed_reliability("e1", confirmed_results=world.trust.probation)
     store_task(world, Redundancy(min_quorum=3, target_replicas=3, adaptive=True))
     for machine, stdout in ((liar, b"no"), (one, b"yes"), (other, b"yes")):
-        machine.finish(*machine.take(), end=a_result(stdout))
+        machine.finish(*machine.take(), end=make_result(stdout))
     world.add(name="next")
     assert poll_names(liar) == []
     (standing,) = world.executor().standings
@@ -260,7 +260,7 @@ def _contradict(
     """Each executor polls and reports its own entry of ``outputs``."""
     for machine, stdout in zip(machines, outputs, strict=True):
         for assignment in machine.poll(vacant=1).assign:
-            machine.finish(assignment, end=a_result(stdout))
+            machine.finish(assignment, end=make_result(stdout))
     world.work()
 
 
@@ -291,7 +291,7 @@ def test_what_programs_print_quarantines_nobody(world: JudicatorHarness) -> None
     task = world.add(redundancy=redundancy)
     sent = [assignment for _ in range(6) for assignment in machine.take()]
     for number, assignment in enumerate(sent):
-        machine.finish(assignment, end=a_result(b"no json %d" % number))
+        machine.finish(assignment, end=make_result(b"no json %d" % number))
     outcomes = {r.outcome for r in world.judicator.get(task.id).task.replicas}
     assert Outcome.VALIDATE_ERROR in outcomes
     (standing,) = world.executor().standings

@@ -21,13 +21,13 @@ from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import (
     UNKNOWN_TASK_ID,
     FakeExecutor,
-    a_result,
-    a_task_request,
+    make_result,
+    make_task_request,
     task_names,
 )
-from tests.support.suites.batch_suite import a_batch, a_sweep
+from tests.support.suites.batch_suite import make_batch, make_sweep
 
-RUNTIME_ERROR = a_result(verdict=Verdict.RUNTIME_ERROR)
+RUNTIME_ERROR = make_result(verdict=Verdict.RUNTIME_ERROR)
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_output_files_of_a_dependency_become_inputs(
     }
     world.add(name="2", source=Source(files={"own.txt": inline_content(b"ours")}), **after(first))
     world.add(name="3", **after(first, directory="in"))
-    assert run(world, machine, end=a_result(output_files=files)) == ["1"]
+    assert run(world, machine, end=make_result(output_files=files)) == ["1"]
     specs = {
         assignment.task.name: assignment.task.spec for assignment in machine.poll(vacant=100).assign
     }
@@ -119,7 +119,7 @@ def test_large_output_files_are_retained_as_blobs_for_dependents(
     next_ = world.add(name="2", **after(first, world.add(name="other")))
     (assignment, _) = machine.poll(vacant=100).assign
     files = {"a": inline_content(b"a" * 5000), "b": inline_content(b"b" * 5000)}
-    machine.finish(assignment, end=a_result(output_files=files))
+    machine.finish(assignment, end=make_result(output_files=files))
     world.work()
     world.judicator.purge(first.id)
     world.pass_time(86400 // 4000, machine)
@@ -134,7 +134,7 @@ def test_a_task_waits_for_a_batch_and_a_batch_for_a_task(
     world: JudicatorHarness, machine: FakeExecutor
 ) -> None:
     first = world.add(name="first")
-    sweep = a_sweep(3, template=a_task_request(name="{n}", **after(first)))
+    sweep = make_sweep(3, template=make_task_request(name="{n}", **after(first)))
     batch = world.judicator.create_batch(sweep)
     last = world.add(name="last", **after(batch))
     world.work()
@@ -194,18 +194,18 @@ def test_cancelling_a_blocked_task_fails_its_dependents(
 
 
 def test_dependency_must_exist_and_be_able_to_finish(world: JudicatorHarness) -> None:
-    bobs = world.judicator.add([a_task_request(user=UserName("bob"))])[0]
+    bobs = world.judicator.add([make_task_request(user=UserName("bob"))])[0]
     for id_ in (UNKNOWN_TASK_ID, bobs.id):
         with pytest.raises(NotFound, match="You have no task or batch"):
             world.add(after=(Dependency(id=id_),))
     assert not world.store.get([bobs.id])[bobs.id].has_dependents
-    batch = world.judicator.create_batch(a_batch(BatchSource.LIST))
+    batch = world.judicator.create_batch(make_batch(BatchSource.LIST))
     with pytest.raises(Invalid, match="Close it first"):  # a task of it could wait for itself
-        world.judicator.extend_batch(batch.id, 0, [a_task_request(**after(batch))], True)
-    world.judicator.extend_batch(batch.id, 0, [a_task_request(), a_task_request()], True)
+        world.judicator.extend_batch(batch.id, 0, [make_task_request(**after(batch))], True)
+    world.judicator.extend_batch(batch.id, 0, [make_task_request(), make_task_request()], True)
     world.judicator.cancel(first := world.store.batch_tasks(batch.id)[0].id)
     with pytest.raises(Invalid, match="its own batch"):
-        world.judicator.replace_tasks(batch.id, [a_task_request(retry_of=first, **after(batch))])
+        world.judicator.replace_tasks(batch.id, [make_task_request(retry_of=first, **after(batch))])
 
 
 def test_retried_task_depends_on_the_latest_attempt(
@@ -245,7 +245,7 @@ def test_task_with_zero_ttl_notifies_dependents_first(
 ) -> None:
     first = world.add(name="1", ttl=0.0)
     world.add(name="2", **after(first))
-    assert run(world, machine, end=a_result(output_files={"a": inline_content(b"a")})) == ["1"]
+    assert run(world, machine, end=make_result(output_files={"a": inline_content(b"a")})) == ["1"]
     assert world.store.get([first.id]) == {}
     (assigned,) = machine.poll(vacant=1).assign
     assert assigned.task.spec.source
@@ -258,8 +258,8 @@ def test_many_dependents_of_one_user_do_not_delay_another(
     monkeypatch.setattr(dependencies, "NOTIFY_PAGE_SIZE", 2)
     anns = [world.add(name="a") for _ in range(3)]
     others = [world.add(name="of ann", **after(*anns, on="end")).id for _ in range(5)]
-    bobs = world.judicator.add([a_task_request(user=UserName("bob"))])[0]
-    next_ = world.judicator.add([a_task_request(user=UserName("bob"), **after(bobs))])[0]
+    bobs = world.judicator.add([make_task_request(user=UserName("bob"))])[0]
+    next_ = world.judicator.add([make_task_request(user=UserName("bob"), **after(bobs))])[0]
     machine.finish(*machine.poll(vacant=100).assign)
     world.judicator.leader.elector.step()
     world.judicator.leader.batch_jobs.step()
@@ -280,7 +280,7 @@ def test_a_task_with_too_many_files_of_others_fails_and_can_still_be_sent(
     files = {f"{n:0120}": inline_content(b"") for n in range(1000)}
     assigned = machine.poll(vacant=100).assign
     for assignment in assigned:
-        machine.finish(assignment, end=a_result(output_files=files))
+        machine.finish(assignment, end=make_result(output_files=files))
         world.work()
     assert reason(world, last) is Reason.DEPENDENCY_FAILED
     assert "kept too many files" in world.judicator.explain(last.id)
@@ -303,5 +303,5 @@ def test_shared_dependencies_are_looked_up_once(
         return batches(ids)
 
     monkeypatch.setattr(world.store, "batches", record_lookup)
-    world.judicator.add([a_task_request(**after(*others)) for _ in range(50)])
+    world.judicator.add([make_task_request(**after(*others)) for _ in range(50)])
     assert len(lookups) <= 2 * len(others)

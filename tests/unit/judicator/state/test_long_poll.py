@@ -17,13 +17,13 @@ NOW = 0.0
 """The time of a clock that never advances, so a wait until then returns at once."""
 
 
-def a_session(name: str = "e1") -> ExecutorSession:
+def make_session(name: str = "e1") -> ExecutorSession:
     return ExecutorSession(ExecutorName(name), RegistrationId("s1"))
 
 
 def enter(polls: PollRegistry, name: str = "e1", vacant: int = 1, fits: str = "c") -> LongPoll:
     sizes = {class_: Resources(len(class_), 0) for class_ in fits.split()}
-    return polls.register(a_session(name), Resources(vacant, 0), sizes.get)
+    return polls.register(make_session(name), Resources(vacant, 0), sizes.get)
 
 
 @pytest.fixture
@@ -140,7 +140,7 @@ def test_finished_watch_leaves_no_entry() -> None:
 def test_idle_slots_get_work_before_prefetching_ones(polls: PollRegistry) -> None:
     busy = enter(polls, "busy", 9)
     idle = polls.register(
-        a_session("idle"), Resources(9, 0), {"c": Resources(1, 0)}.get, idle_slots=2
+        make_session("idle"), Resources(9, 0), {"c": Resources(1, 0)}.get, idle_slots=2
     )
     polls.offer("c", count=3)
     assert (len(idle.promised_queues), len(busy.promised_queues)) == (2, 1)

@@ -11,12 +11,12 @@ from accord.core.scheduling.activity import ACTIVITY_WINDOW_SECONDS, RunOutcome
 from accord.judicator.state.recent_runs import RecentRunTracker
 from tests.support.builders import (
     NOW,
-    a_result,
-    a_sent_replica,
-    a_step_result,
-    a_task,
-    a_task_id,
-    an_executor,
+    make_executor,
+    make_result,
+    make_sent_replica,
+    make_step_result,
+    make_task,
+    make_task_id,
 )
 
 replace = msgspec.structs.replace
@@ -26,13 +26,13 @@ def run(
     recent: RecentRunTracker, number: int, end: float, seconds: float, verdict: Verdict
 ) -> None:
     """Let a run be sent, and end at that time."""
-    sent_to = a_sent_replica(sent_time=end - seconds)
-    running = a_task(id=a_task_id(number), replicas=(sent_to,))
-    result = a_result(verdict=verdict, execute=a_step_result(wall_time=seconds))
+    sent_to = make_sent_replica(sent_time=end - seconds)
+    running = make_task(id=make_task_id(number), replicas=(sent_to,))
+    result = make_result(verdict=verdict, execute=make_step_result(wall_time=seconds))
     over = replace(
         sent_to, state=ReplicaState.OVER, outcome=Outcome.SUCCESS, result=result, over_time=end
     )
-    recent.observe_change(a_task(id=running.id), running, end - seconds)
+    recent.observe_change(make_task(id=running.id), running, end - seconds)
     recent.observe_change(running, replace(running, replicas=(over,)), end)
 
 
@@ -58,7 +58,7 @@ def test_short_runs_without_a_pause_count_only_for_a_minute() -> None:
 
 
 def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
-    executor = an_executor()
+    executor = make_executor()
     large = replace(executor, info=replace(executor.info, slots=40))
     recent = RecentRunTracker(lambda _: large, lambda *_: None)
     for number in range(1, 1501):

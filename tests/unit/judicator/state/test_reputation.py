@@ -24,7 +24,7 @@ from accord.core.scheduling.reputation import (
 from accord.judicator.state.executor_sessions import ExecutorCache
 from accord.judicator.state.reputation import ReputationTracker
 from tests.support.clock import FakeClock, FakeIds
-from tests.support.judicator_helpers import a_result, a_task_request
+from tests.support.judicator_helpers import make_result, make_task_request
 from tests.support.memory.store import MemoryStore
 from tests.support.samples import executor
 
@@ -86,7 +86,7 @@ class Bench:
         """A task that was sent to that executor."""
         now = self.store.now()
         task = state_machine.create_task(
-            a_task_request(**changes), self.ids.new_task_id(now), now, Policy()
+            make_task_request(**changes), self.ids.new_task_id(now), now, Policy()
         )
         event = Claimed(
             number=0, executor=ExecutorName(name), registration=RegistrationId("s1"), owner="lab"
@@ -98,7 +98,9 @@ class Bench:
         replica = task.replicas[0]
         assert replica.executor
         assert replica.registration
-        end = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no") if fails else a_result()
+        end = (
+            Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no") if fails else make_result()
+        )
         event = Reported(
             number=0, executor=replica.executor, registration=replica.registration, end=end
         )

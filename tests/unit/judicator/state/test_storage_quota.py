@@ -19,11 +19,11 @@ from accord.core.model.user import DiskSpace, User
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.handlers import environments
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import a_result, a_task_request
+from tests.support.judicator_helpers import make_result, make_task_request
 
 ADA, BOB = UserName("ada"), UserName("bob")
 KIB = 1 << 10
-LARGE = a_result(b"x" * 100 * KIB)
+LARGE = make_result(b"x" * 100 * KIB)
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def test_user_over_quota_is_rejected_with_advice(world: JudicatorHarness) -> Non
     with pytest.raises(StorageFull, match=r"You have stored 10\d.* of the 64 KiB .*accord purge"):
         world.add(user=ADA)
     with pytest.raises(StorageFull):
-        world.judicator.create_batch(a_template(ADA))
+        world.judicator.create_batch(make_template(ADA))
     assert world.add(user=BOB).user == BOB
 
 
@@ -69,7 +69,7 @@ def test_a_file_that_another_task_uses_outlasts_the_purge_of_one(world: Judicato
     machine = world.machine()
     for _ in range(2):
         world.add(user=ADA)
-        machine.finish(*machine.take(), end=a_result(b"x" * 20 * KIB))
+        machine.finish(*machine.take(), end=make_result(b"x" * 20 * KIB))
     first, second = world.store.search(TaskQuery(user=ADA)).items
     world.judicator.purge(first.id)
     world.pass_time(7)
@@ -100,7 +100,7 @@ def test_an_administrator_gives_a_user_another_limit(world: JudicatorHarness) ->
         64 * KIB,
     ]
     with pytest.raises(StorageFull):
-        world.judicator.add([a_task_request(user=ADA, data=inline_content(b"x" * 2 * KIB))])
+        world.judicator.add([make_task_request(user=ADA, data=inline_content(b"x" * 2 * KIB))])
 
 
 def test_by_default_a_user_has_a_quarter_of_the_disk(tmp_path: Path) -> None:
@@ -140,7 +140,7 @@ def test_a_nearly_full_disk_refuses_new_tasks_alone(tmp_path: Path) -> None:
 
 
 def test_sweep_resumes_when_space_is_freed(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(a_template(ADA))
+    batch = world.judicator.create_batch(make_template(ADA))
     world.store.put_user(User(name=ADA, storage=0))
     world.clock.advance(1)
     world.work()
@@ -184,10 +184,10 @@ def test_assignment_pauses_when_half_the_reserve_is_used(
     assert machine.take()[0].task.id == task.id
 
 
-def a_template(user: UserName) -> NewBatch:
+def make_template(user: UserName) -> NewBatch:
     axes = (RangeAxis(name="n", start=0, stop=5_000),)
     return NewBatch(
-        user=user, source=BatchSource.TEMPLATE, template=a_task_request(user=user), axes=axes
+        user=user, source=BatchSource.TEMPLATE, template=make_task_request(user=user), axes=axes
     )
 
 

@@ -36,7 +36,7 @@ from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Repor
 from accord.ports.store import Chunk
 from tests.support.builders import spec_from_preset
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import FakeExecutor, a_step, a_task_request
+from tests.support.judicator_helpers import FakeExecutor, make_step, make_task_request
 from tests.support.suites.judicator_suite import Reader
 
 COMPARATORS: dict[str, Comparator] = {
@@ -112,7 +112,7 @@ class Cluster:
     # -- users ---------------------------------------------------------------------------
 
     def do_submit(self, name: str, **options: str) -> Iterator[str]:
-        fields: dict[str, Any] = {"name": name, "execute": a_step()}
+        fields: dict[str, Any] = {"name": name, "execute": make_step()}
         if "language" in options:
             fields = {
                 "name": name,
@@ -127,9 +127,9 @@ class Cluster:
         if "delay_bound" in options:
             bound = float(options["delay_bound"])
             limits = msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=bound)
-            fields["execute"] = a_step(limits=limits)
+            fields["execute"] = make_step(limits=limits)
             fields["redundancy"] = Redundancy(delay_bound=bound)
-        self.tasks[name] = self.world.judicator.add([a_task_request(**fields)])[0].id
+        self.tasks[name] = self.world.judicator.add([make_task_request(**fields)])[0].id
         yield from ()
 
     def do_redundant(self, name: str, quorum: str, **options: str) -> Iterator[str]:
@@ -140,7 +140,7 @@ class Cluster:
         if "comparator" in options:
             policy["comparator"] = COMPARATORS[options["comparator"]]
         world = self.world
-        new = a_task_request(name=name, redundancy=Redundancy(**policy))
+        new = make_task_request(name=name, redundancy=Redundancy(**policy))
         now = world.store.now()
         task_id = world.ids.new_task_id(now)
         world.store.add([create_task(new, task_id, now, world.policy)])
@@ -194,9 +194,9 @@ class Cluster:
 
     def do_replicas(self, name: str) -> Iterator[str]:
         for r in self.world.judicator.get(self.tasks[name]).task.replicas:
-            what = f"{r.state}" if r.outcome is None else f"{r.state}, {r.outcome}"
-            where = f" on {r.executor} by {r.registration}" if r.executor else ""
-            yield f"{r.number}: {what}{where}"
+            label = f"{r.state}" if r.outcome is None else f"{r.state}, {r.outcome}"
+            location = f" on {r.executor} by {r.registration}" if r.executor else ""
+            yield f"{r.number}: {label}{location}"
 
     # -- executors -----------------------------------------------------------------------
 
@@ -302,13 +302,13 @@ class Cluster:
 
     def _orders(self, orders: ReportResponse) -> Iterator[str]:
         assigned = [(a.task.id, a.number) for a in orders.assign]
-        for what, keys in (
+        for label, keys in (
             ("stored", orders.acknowledged),
             ("assigned", assigned),
             ("to stop", orders.cancel),
         ):
             if keys:
-                yield f"{what}: {' '.join(self._labels(keys))}"
+                yield f"{label}: {' '.join(self._labels(keys))}"
 
     def _labels(self, keys: Sequence[tuple[TaskId, int]]) -> list[str]:
         names = {task_id: name for name, task_id in self.tasks.items()}
@@ -341,9 +341,9 @@ class Cluster:
         """Flush and list the stored credit."""
         self.world.work()
         credit = self.world.judicator.credit()
-        for what, sums in (("user", credit.users), ("owner", credit.owners)):
+        for label, sums in (("user", credit.users), ("owner", credit.owners)):
             for name, amount in sums.items():
-                yield f"{what} {name}: {amount:g}"
+                yield f"{label} {name}: {amount:g}"
 
     # -- the cluster ---------------------------------------------------------------------
 
@@ -363,9 +363,9 @@ class Cluster:
         self.world.pass_time(float(seconds), *(self.machine(name) for name in alive))
         yield from ()
 
-    def do_crash(self, what: str, away: str = "0") -> Iterator[str]:
+    def do_crash(self, label: str, away: str = "0") -> Iterator[str]:
         """The judicator's process dies and comes back, knowing only what the store knows."""
-        assert what == "judicator"
+        assert label == "judicator"
         self.world.clock.advance(float(away))
         judicator = self.world.new_judicator()
         for host in self.hosts.values():
