@@ -398,7 +398,7 @@ _MAX_PATH_DEPTH = 32
 _COMPRESSION_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
 _MALFORMED_ZIP_ERRORS = (
     zipfile.BadZipFile,
-    NotImplementedError,
+    NotImplementedError,  # how zipfile reports an unsupported version or feature
     ValueError,
     struct.error,
     EOFError,
