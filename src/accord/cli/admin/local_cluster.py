@@ -136,7 +136,7 @@ class LocalCluster:
         peers = [f"{n}={hosts[i]}:{ports[4 * i + 1]}" for i, n in enumerate(names)]
         for i, name in enumerate(names):
             self._create_judicator(name, ports[4 * i : 4 * i + 4], {"members": peers}, config)
-        for role in ("gateway", "executor"):  # gateways first, to reserve the website's port
+        for role in ("gateway", "executor"):  # gateways first, to reserve the gateway's port
             for n in range(counts[role]):
                 self._create_executor_or_gateway(role, f"{role}-{n + 1}", 0 if n else port, config)
 

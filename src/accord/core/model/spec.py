@@ -382,7 +382,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     min_quorum: ReplicaCount = 1
     """The number of results that are compared. More than half must agree."""
     target_replicas: ReplicaCount = 1
-    """The number of replicas that start at once. Defaults to min_quorum."""
+    """The number of replicas that start at once. Defaults to the size of the quorum."""
     max_error_replicas: ReplicaCount = 3
     """The task fails once more than this many replicas have failed."""
     max_total_replicas: ReplicaCount = 10
