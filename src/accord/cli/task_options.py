@@ -114,7 +114,9 @@ _FIELD_OPTIONS: Mapping[str, tuple[type[msgspec.Struct], str]] = {
 _PARENT_KEYS = {Limits: "limits", Redundancy: "redundancy"}
 """The submission key of each nested struct."""
 _UNIT_PARSERS: Mapping[str, tuple[Callable[[str], Any], str, str]] = {
-    **dict.fromkeys(("wall", "cpu"), (parse_duration, "TIME", " Examples: 10 (seconds), 500ms, 2m.")),
+    **dict.fromkeys(
+        ("wall", "cpu"), (parse_duration, "TIME", " Examples: 10 (seconds), 500ms, 2m.")
+    ),
     **dict.fromkeys(("memory", "max_output", "disk"), (parse_size, "SIZE", " Such as 256M.")),
 }
 """Parser, metavar and help suffix of each option that takes a unit."""
@@ -173,7 +175,10 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
     ],
     "retry": Annotated[
         list[str] | None,
-        Option(metavar="NAME=N", help="Retry N times after failure NAME, as in network_fail=2. Repeatable."),
+        Option(
+            metavar="NAME=N",
+            help="Retry N times after failure NAME, as in network_fail=2. Repeatable.",
+        ),
     ],
     "environment": Annotated[
         str | None,

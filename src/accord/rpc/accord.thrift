@@ -287,7 +287,7 @@ struct ExecutorInfo {
 }
 
 /** An executor's reputation for one task class. */
-struct Standing {
+struct Reputation {
   1: required string task_class
   2: optional i64 consecutive_valid
   3: optional i64 confirmed_results
@@ -322,7 +322,7 @@ struct Executor {
   4: optional double last_report
   /** Quarantined by an administrator. This survives a restart. */
   5: optional bool manually_quarantined
-  8: optional list<Standing> standings
+  8: optional list<Reputation> reputations
   /** It was drained and then stopped. Listings omit it. */
   10: optional bool departed
 }

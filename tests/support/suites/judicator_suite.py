@@ -1074,7 +1074,7 @@ class _Reputation:
         machine.finish(first, end=_make_result_with_cpu_time(1.5))
         machine.finish(second, end=Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no"))
         (executor,) = judicator.executors()
-        c, seti = executor.standings
+        c, seti = executor.reputations
         assert (c.task_class, c.failures, c.sent_today, c.credit) == ("c", 1, 1, 0.0)
         assert (seti.task_class, seti.failures, seti.credit) == ("seti", 0, 3.0)
         assert (executor.credit, executor.info.benchmark) == (3.0, 2.0)
@@ -1097,9 +1097,9 @@ class _Reputation:
             ]
         )
         assert task_names([a.task for a in machine.poll(vacant=2).assign]) == ["c"]
-        assert judicator.executors()[0].standings[0].note.startswith("quarantined for any until")
+        assert judicator.executors()[0].reputations[0].note.startswith("quarantined for any until")
         released = judicator.release_executor(machine.info.name)
-        assert [s.note for s in released.standings] == ["", ""]
+        assert [s.note for s in released.reputations] == ["", ""]
         assert task_names([a.task for a in machine.poll(vacant=1).assign]) == ["next"]
 
     def test_work_skips_the_long_poll_of_a_quarantined_executor(

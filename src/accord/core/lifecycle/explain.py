@@ -279,10 +279,10 @@ def _restricted_executors_note(task: Task, online: Sequence[Executor]) -> str:
     """Name the matching executors whose reputation currently restricts them for this task class."""
     class_ = task_class(task)
     notes = [
-        f"{executor.name} ({standing.note})"
+        f"{executor.name} ({reputation.note})"
         for executor in online
-        for standing in executor.standings
-        if standing.task_class == class_ and standing.note
+        for reputation in executor.reputations
+        if reputation.task_class == class_ and reputation.note
     ]
     if not notes:
         return ""

@@ -70,7 +70,7 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The relative speed of one core; a typical core is 1. Used to compute credit."""
 
 
-class Standing(msgspec.Struct, frozen=True, kw_only=True):
+class Reputation(msgspec.Struct, frozen=True, kw_only=True):
     """An executor's current reputation for one task class."""
 
     task_class: str
@@ -114,7 +114,7 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     """True if an operator quarantined it. This survives a new registration."""
     departed: bool = False
     """True if it was drained and then stopped. It is not listed until it returns."""
-    standings: tuple[Standing, ...] = ()
+    reputations: tuple[Reputation, ...] = ()
     """One per task class, filled in when executors are listed. The underlying records are stored
     separately.
     """
@@ -122,7 +122,7 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def credit(self) -> float:
         """The credit that its valid replicas earned."""
-        return sum(standing.credit for standing in self.standings)
+        return sum(reputation.credit for reputation in self.reputations)
 
     @property
     def name(self) -> ExecutorName:
@@ -207,9 +207,11 @@ def versions_of(languages: Mapping[str, str], language: str) -> list[str]:
 # -- reputation, for display -------------------------------------------------------------
 
 
-def standing_of(record: Reliability, policy: TrustPolicy, slots: int, now: float) -> Standing:
-    """Return the current standing that follows from a reliability record."""
-    return Standing(
+def compute_reputation(
+    record: Reliability, policy: TrustPolicy, slots: int, now: float
+) -> Reputation:
+    """Return the current reputation that follows from a reliability record."""
+    return Reputation(
         task_class=record.task_class,
         consecutive_valid=record.consecutive_valid,
         confirmed_results=record.confirmed_results,

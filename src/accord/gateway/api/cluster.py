@@ -115,8 +115,8 @@ def visible_executors() -> list[Executor]:
 
 def _without_labels(executor: Executor) -> Executor:
     public_classes = {ANY_TASK_CLASS, *PRESETS, *executor.info.languages}
-    standings = tuple(s for s in executor.standings if s.task_class in public_classes)
-    return msgspec.structs.replace(executor, standings=standings)
+    reputations = tuple(s for s in executor.reputations if s.task_class in public_classes)
+    return msgspec.structs.replace(executor, reputations=reputations)
 
 
 def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:

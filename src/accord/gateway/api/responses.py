@@ -46,7 +46,7 @@ from accord.core.model.serialization import to_builtins
 from accord.core.model.spec import SECRET_MASK, Case, CasePackRef, Secret, Spec
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.model.user import UserStorage
-from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Standing
+from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Reputation
 from accord.gateway.http.fairness import yield_to_others
 from accord.metrics.catalog import is_disk_low
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus, TaskView
@@ -463,7 +463,7 @@ class PageOut(ApiDocument):
 class ReputationOut(ApiDocument):
     """An executor's reputation for one task class: the 'app' label, otherwise the language, otherwise any."""
 
-    SOURCES = (Standing,)
+    SOURCES = (Reputation,)
 
     task_class: str
     consecutive_valid: int = Field(
@@ -1015,7 +1015,7 @@ def executor_out(executor: Executor) -> ExecutorOut:
         isolation=isolation.level,
         isolation_reason=isolation.reason,
         isolation_checks=isolation.checks,
-        reliability=executor.standings,
+        reliability=executor.reputations,
     )
 
 

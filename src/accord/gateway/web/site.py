@@ -358,7 +358,7 @@ def executors() -> PageResponse:
 def _available_actions(executor: Executor) -> tuple[str, ...]:
     actions = _ACTIONS_BY_EXECUTOR_STATE[executor.state]
     is_restricted = executor.state is ExecutorState.ONLINE and any(
-        s.note for s in executor.standings
+        s.note for s in executor.reputations
     )
     return ("release", *actions) if is_restricted else actions
 

@@ -43,7 +43,7 @@ class ExecutorAdminHandler(ExecutorAdminCalls):
         return _replace(
             executor,
             last_report=self._sessions.last_report(executor),
-            standings=self._reputation.standings(executor, now),
+            reputations=self._reputation.reputations(executor, now),
         )
 
     def credit(self) -> Credit:

@@ -18,7 +18,7 @@ from accord import logs
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling import reputation
-from accord.core.scheduling.executor import Credit, Executor, Standing, standing_of
+from accord.core.scheduling.executor import Credit, Executor, Reputation, compute_reputation
 from accord.core.scheduling.reputation import (
     ANY_TASK_CLASS,
     MAX_CLASSES_PER_EXECUTOR,
@@ -226,15 +226,15 @@ class ReputationTracker:
             )
             return any(record.credit or record.confirmed_results for record in records)
 
-    def standings(self, executor: Executor, now: float) -> tuple[Standing, ...]:
-        """Return the executor's standing for each task class that it has run, sorted by class name."""
+    def reputations(self, executor: Executor, now: float) -> tuple[Reputation, ...]:
+        """Return the executor's reputation for each task class that it has run, sorted by class name."""
         with self._lock:
             classes = sorted(self._classes_by_executor.get(executor.name, ()))
             records = [
                 self._current_record(self._records[executor.name, task_class])
                 for task_class in classes
             ]
-        return tuple(standing_of(r, self.policy, executor.info.slots, now) for r in records)
+        return tuple(compute_reputation(r, self.policy, executor.info.slots, now) for r in records)
 
     def _triage_invalid_result(
         self, cached: _CachedRecord, event: ReputationEvent, task: Task

@@ -22,7 +22,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import ExceptionInfo, Feedback, Verdict
 from accord.core.model.spec import Requirements
 from accord.core.model.task import ErrorMask, Task
-from accord.core.scheduling.executor import ExecutorState, Isolation, Standing
+from accord.core.scheduling.executor import ExecutorState, Isolation, Reputation
 from accord.core.scheduling.matching import requirement_class
 from tests.support.builders import (
     NOW,
@@ -73,8 +73,11 @@ def test_task_waiting_for_a_pool_does_not_ask_to_start_an_executor() -> None:
 
 
 def test_pending_task_lists_executors_blocked_for_its_class() -> None:
-    standings = [Standing(task_class="cpp", note="n"), Standing(task_class="any", note="other")]
-    executors = [make_executor(f"e{n}", standings=tuple(standings)) for n in range(5)]
+    reputations = [
+        Reputation(task_class="cpp", note="n"),
+        Reputation(task_class="any", note="other"),
+    ]
+    executors = [make_executor(f"e{n}", reputations=tuple(reputations)) for n in range(5)]
     task = make_task(spec=make_spec(language="cpp"))
     text = explanation(task, executors=(*executors, make_executor("e9")))
     assert text.endswith(" These executors do not get it now: e0 (n), e1 (n), e2 (n), and 2 more.")

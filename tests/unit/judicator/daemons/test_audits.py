@@ -115,12 +115,12 @@ def run_audit_round(
 def caught_and_checked(world: JudicatorHarness, name: str) -> tuple[int, int]:
     """How often the executor was caught, and how many checks it has passed since."""
     (entry,) = (e for e in world.judicator.executors() if e.name == name)
-    standing = _standing(entry)
-    return standing["caught"], standing["checked"]
+    reputation = _reputation(entry)
+    return reputation["caught"], reputation["checked"]
 
 
-def _standing(executor: Executor) -> dict[str, int]:
-    for entry in executor.standings:
+def _reputation(executor: Executor) -> dict[str, int]:
+    for entry in executor.reputations:
         return {"caught": entry.invalid_results, "checked": entry.confirmed_results}
     return {"caught": 0, "checked": 0}
 

@@ -136,8 +136,8 @@ def test_a_power_cut_is_one_failure(world: JudicatorHarness) -> None:
     machine.take(8)
     world.pass_time(16, other)
     machine.hello()
-    (standing,) = world.executor().standings
-    assert (standing.failures, standing.note) == (1, "")
+    (reputation,) = world.executor().reputations
+    assert (reputation.failures, reputation.note) == (1, "")
 
 
 def test_release_ends_a_quarantine(world: JudicatorHarness) -> None:
@@ -145,8 +145,8 @@ def test_release_ends_a_quarantine(world: JudicatorHarness) -> None:
     fail(world, machine, 5)
     world.add(name="a")
     assert poll_names(machine) == []
-    (standing,) = world.judicator.release_executor(machine.info.name).standings
-    assert standing.note == ""
+    (reputation,) = world.judicator.release_executor(machine.info.name).reputations
+    assert reputation.note == ""
     assert poll_names(machine) == ["a"]
     assert world.store.reliability()[0].failures == 0
 
@@ -176,7 +176,7 @@ def test_daily_quota_blocks_assignments_until_the_next_day(world: JudicatorHarne
     world.add(name="b")
     assert poll_names(machine, 2) == ["a"]
     assert poll_names(machine, 1) == []
-    assert "has reached its quota of 1 tasks of any a day" in world.executor().standings[0].note
+    assert "has reached its quota of 1 tasks of any a day" in world.executor().reputations[0].note
     world.pass_time(1)
     world.clock.advance(86400)
     machine.report(poll=False)
@@ -219,7 +219,7 @@ def test_untrusted_executor_needs_the_full_quorum(world: JudicatorHarness) -> No
 def test_trusted_executor_needs_no_quorum(world: JudicatorHarness) -> None:
     machine = world.machine()
     world.seed_reliability("e1", confirmed_results=50)
-    assert world.executor().standings[0].trusted
+    assert world.executor().reputations[0].trusted
     task = store_task(world, ADAPTIVE)
     machine.finish(*machine.take())
     assert world.status(task) is Status.SUCCESS
@@ -247,9 +247,9 @@ def test_caught_executor_is_suspended_and_restarts_probation(world: JudicatorHar
         machine.finish(*machine.take(), end=make_result(stdout))
     world.add(name="next")
     assert poll_names(liar) == []
-    (standing,) = world.executor().standings
-    assert (standing.invalid_results, standing.trusted) == (1, False)
-    assert standing.note.startswith("no tasks of any until")
+    (reputation,) = world.executor().reputations
+    assert (reputation.invalid_results, reputation.trusted) == (1, False)
+    assert reputation.note.startswith("no tasks of any until")
     world.pass_time(600, liar, one)
     assert poll_names(liar) == ["next"]
 
@@ -272,9 +272,9 @@ def test_nondeterministic_program_suspends_no_executor(world: JudicatorHarness) 
             _contradict(world, machines, outputs)
     mine = world.add(user="bob", name="mine", language="python")
     assert [poll_names(machine) for machine in machines] == [["mine"], [], []]
-    (standing,) = [s for s in world.executor().standings if s.task_class == "app:python"]
-    assert standing.invalid_results
-    assert not standing.note
+    (reputation,) = [s for s in world.executor().reputations if s.task_class == "app:python"]
+    assert reputation.invalid_results
+    assert not reputation.note
     assert mine.user == "bob"
 
 
@@ -294,8 +294,8 @@ def test_what_programs_print_quarantines_nobody(world: JudicatorHarness) -> None
         machine.finish(assignment, end=make_result(b"no json %d" % number))
     outcomes = {r.outcome for r in world.judicator.get(task.id).task.replicas}
     assert Outcome.VALIDATE_ERROR in outcomes
-    (standing,) = world.executor().standings
-    assert (standing.failures, standing.invalid_results, standing.note) == (0, 0, "")
+    (reputation,) = world.executor().reputations
+    assert (reputation.failures, reputation.invalid_results, reputation.note) == (0, 0, "")
 
 
 # -- retries ------------------------------------------------------
@@ -402,7 +402,7 @@ def test_duplicate_report_counts_once(world: JudicatorHarness) -> None:
     world.add()
     (sent,) = machine.take()
     _deliver_twice(machine, sent)
-    assert world.executor().standings[0].failures == 1
+    assert world.executor().reputations[0].failures == 1
 
 
 def _deliver_twice(machine: FakeExecutor, sent: Assignment) -> None:
@@ -431,8 +431,8 @@ def test_conflicted_write_does_not_affect_reputation(tmp_path: Path) -> None:
     (sent,) = machine.take()
     world.store.losing = 3
     machine.finish(sent, end=BROKEN)
-    (standing,) = world.executor().standings
-    assert (standing.failures, standing.sent_today) == (1, 1)
+    (reputation,) = world.executor().reputations
+    assert (reputation.failures, reputation.sent_today) == (1, 1)
 
 
 def test_forgetting_an_executor_clears_its_reputation(world: JudicatorHarness) -> None:
@@ -450,5 +450,5 @@ def test_reputation_is_loaded_on_start(world: JudicatorHarness) -> None:
     world.store.put_reliability([(record, None)])
     judicator = world.new_judicator()
     judicator.start()
-    assert world.executor().standings[0].confirmed_results == 7
+    assert world.executor().reputations[0].confirmed_results == 7
     judicator.stop()

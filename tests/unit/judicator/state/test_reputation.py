@@ -307,13 +307,13 @@ def test_standings_explain_a_quarantine(bench: Bench) -> None:
         bench.record_report(reputation, fails=True, labels={"app": "seti"})
     bench.record_report(reputation)
     stored_executor = next(iter(bench.store.executors()))
-    any_, seti = reputation.standings(stored_executor, bench.store.now())
+    any_, seti = reputation.reputations(stored_executor, bench.store.now())
     assert (any_.task_class, any_.note) == (ANY_TASK_CLASS, "")
     assert seti.note == (
         "quarantined for seti until 22:14 UTC after 5 failures in a row;"
         " then it gets one task as a test"
     )
-    _, seti = reputation.standings(stored_executor, bench.store.now() + 60)
+    _, seti = reputation.reputations(stored_executor, bench.store.now() + 60)
     assert seti.note == "gets one task of seti as a test, after 5 failures in a row"
 
 
@@ -324,6 +324,6 @@ def test_what_was_sent_counts_against_the_days_quota(bench: Bench) -> None:
     reputation = bench.reputation()
     reputation.record_sent(E1, ANY_TASK_CLASS, 1, bench.store.now())
     stored_executor = next(iter(bench.store.executors()))
-    (record,) = reputation.standings(stored_executor, bench.store.now())
+    (record,) = reputation.reputations(stored_executor, bench.store.now())
     assert (record.quota, record.sent_today) == (1, 1)
     assert record.note.startswith("has reached its quota of 1 tasks of any a day; ")

@@ -330,9 +330,9 @@ class Cluster:
         self.world.seed_reliability(name, **fields)
         yield from ()
 
-    def do_standing(self, name: str) -> Iterator[str]:
+    def do_reputation(self, name: str) -> Iterator[str]:
         executor = self.world.executor(name)
-        for s in executor.standings:
+        for s in executor.reputations:
             yield f"{s.task_class}: {s.failures} failures, {s.confirmed_results} checked, credit {s.credit:g}"
             if s.note:
                 yield f"{name}: {s.note}"
