@@ -9,6 +9,8 @@ from pathlib import Path
 
 import msgspec
 
+from accord import syscalls
+
 _STAT_STATE_INDEX, _STAT_START_TIME_INDEX = (
     0,
     19,
@@ -54,7 +56,7 @@ def send_signal(identity: ProcessIdentity, signum: signal.Signals) -> bool:
     if pidfd is None:
         return False
     try:
-        signal.pidfd_send_signal(pidfd, signum)
+        syscalls.pidfd_send_signal(pidfd, signum)
     except ProcessLookupError:
         return False
     finally:
@@ -77,7 +79,7 @@ def wait_for_exit(identity: ProcessIdentity, timeout: float) -> bool:
 
 def _open_pidfd(identity: ProcessIdentity) -> int | None:
     try:
-        pidfd = os.pidfd_open(identity.pid)
+        pidfd = syscalls.pidfd_open(identity.pid)
     except ProcessLookupError:
         return None
     # Check after opening: from now on the pidfd cannot refer to another process.

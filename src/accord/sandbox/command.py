@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+from accord import syscalls
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import Limits
 from accord.ports.clock import Clock
@@ -51,7 +52,6 @@ _PIPE_CAPACITY_BYTES = 256 << 10
 _INVALID_NUMBERS_MESSAGE = "The sandbox init reported invalid measurements."
 _MAX_NUMBER_DIGITS = 15
 """Limits the numbers that the init reports (microseconds, KiB or bytes)."""
-IMMUTABLE_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 FLUSH_SIGNAL = 63
 """Asks an interpreter to flush its buffered output and exit (see guest/runtime/usercustomize.py)."""
 _FLUSH_TIMEOUT_SECONDS = 0.2
@@ -285,7 +285,7 @@ class CommandRun:
 
     def _send_signal(self, signum: int = signal.SIGKILL) -> None:
         try:
-            signal.pidfd_send_signal(self._pidfd, signum)
+            syscalls.pidfd_send_signal(self._pidfd, signum)
         except ProcessLookupError:
             return
         except OSError as error:
@@ -512,7 +512,7 @@ class _Pipes:
         if command.pipes:
             os.close(stdout_write)  # stdout goes to the caller's pipe instead
             child_pipes = self.child_fds = [*map(os.dup, command.pipes), stderr_write]
-        elif source is not None and _is_sealed(source):
+        elif source is not None and syscalls.is_sealed(source):
             self.child_fds.insert(0, os.dup(source))
         elif source is not None:
             stdin_read, self.stdin = os.pipe()
@@ -551,14 +551,6 @@ class _Pipes:
         for stream in (*self.output_fds, self._record_fd):
             if stream >= 0:
                 os.close(stream)
-
-
-def _is_sealed(fd: int) -> bool:
-    """Return whether the descriptor refers to a memfd that can never be modified."""
-    try:
-        return fcntl.fcntl(fd, fcntl.F_GET_SEALS) & IMMUTABLE_SEALS == IMMUTABLE_SEALS
-    except OSError:  # not a memfd
-        return False
 
 
 class _StdinFeeder:

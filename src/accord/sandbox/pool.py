@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
-from accord import logs
+from accord import logs, syscalls
 from accord.core.model.errors import SandboxError
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Mount
@@ -122,7 +122,7 @@ class RunningSandbox:
     def kill(self) -> None:
         """Kill all processes without waiting. Must not be called after ``close``."""
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self.started.pidfd, signal.SIGKILL)
+            syscalls.pidfd_send_signal(self.started.pidfd, signal.SIGKILL)
 
     def kill_and_wait(self) -> None:
         """Kill all processes and wait for them to exit. Raises SandboxError on timeout."""

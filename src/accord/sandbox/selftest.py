@@ -20,6 +20,7 @@ from pathlib import Path
 
 import msgspec
 
+from accord import syscalls
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command, Sandbox
@@ -140,7 +141,7 @@ VICTIM_SOURCE = (
 
 def _kill_and_close(pidfd: int) -> None:
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        syscalls.pidfd_send_signal(pidfd, signal.SIGKILL)
     _wait_readable(pidfd)
     os.close(pidfd)
 

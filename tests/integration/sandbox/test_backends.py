@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from accord import syscalls
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
@@ -189,7 +190,7 @@ def test_sandboxes_die_with_a_killed_executor(scratch):
     try:
         assert executor.stdout is not None
         assert executor.stdout.read(2) == b"up"
-        pidfds = [os.pidfd_open(pid) for pid in descendants(executor.pid)]
+        pidfds = [syscalls.pidfd_open(pid) for pid in descendants(executor.pid)]
         assert len(pidfds) >= 5  # spawner, keeper, init, two that sleep
         assert len(list(scratch.iterdir())) == 1
     finally:

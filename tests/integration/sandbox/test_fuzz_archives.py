@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from accord import syscalls
 from accord.sandbox.guest import unzip
 from accord.sandbox.guest.safe_paths import SafeDirectory
 from accord.sandbox.guest.unzip import BadArchive, UnpackLimits
@@ -47,7 +48,7 @@ class UnpackTarget:
 
     def unpack(self, raw: bytes, caps: UnpackLimits = CAPS) -> str:
         """Return the reason for rejection, or an empty string on success."""
-        fd = os.memfd_create("archive")
+        fd = syscalls.memfd_create("archive")
         directory = os.open(self.into, os.O_RDONLY)
         try:
             os.write(fd, raw)

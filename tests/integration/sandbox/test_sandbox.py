@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from accord import syscalls
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
@@ -292,7 +293,7 @@ def test_killed_executor_leaves_no_process_or_cgroup():
     try:
         assert executor.stdout is not None
         assert executor.stdout.read(2) == b"up"
-        pidfds = [os.pidfd_open(pid) for pid in descendants(executor.pid)]
+        pidfds = [syscalls.pidfd_open(pid) for pid in descendants(executor.pid)]
         assert len(pidfds) >= 5  # spawner, bubblewrap, init, shell, two that sleep
         started = cgroup.process_start_time(executor.pid)
     finally:

@@ -20,6 +20,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from accord import syscalls
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
@@ -433,7 +434,7 @@ class FakeInit:
         self.connection = FrameSocket(_socket.socket(fileno=theirs.detach()))
         self.connection.socket.settimeout(5.0)
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        pidfd = os.pidfd_open(self.process.pid)
+        pidfd = syscalls.pidfd_open(self.process.pid)
         started = StartedSandbox(
             connection=FrameSocket(_socket.socket(fileno=ours.detach())),
             pidfd=pidfd,

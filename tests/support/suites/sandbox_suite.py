@@ -8,7 +8,6 @@ the sandbox, where ``$HOME`` is the work directory and ``$TMPDIR`` the temp dire
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import tempfile
 import threading
@@ -18,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
+from accord import syscalls
 from accord.clock import SystemClock
 from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
@@ -191,7 +191,7 @@ def _readable(data: bytes | None) -> Iterator[int | None]:
     if data is None:
         yield None
         return
-    fd = os.memfd_create("stdin")
+    fd = syscalls.memfd_create("stdin")
     try:
         os.write(fd, data)
         os.lseek(fd, 0, os.SEEK_SET)
@@ -430,10 +430,10 @@ for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
     except OSError:
         pass
 """
-    fd = os.memfd_create("stdin", os.MFD_ALLOW_SEALING)
+    fd = syscalls.memfd_create("stdin")
     try:
         os.write(fd, b"12")
-        fcntl.fcntl(fd, fcntl.F_ADD_SEALS, 0b1111)  # seal, shrink, grow, write
+        syscalls.seal(fd)
         os.lseek(fd, 0, os.SEEK_SET)
         with open_sandbox(provider) as sandbox:
             argv = ("python3", "-c", program)

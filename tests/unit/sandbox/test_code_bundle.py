@@ -31,7 +31,7 @@ def test_a_bundle_has_each_module_after_all_that_it_imports(entry):
         assert {module for module in imports_of(source) if not is_standard(module)} <= set(loaded)
         loaded.append(name)
     assert loaded[-1] == entry
-    assert all(name.startswith(GUEST) for name in loaded[:-1])
+    assert all(name.startswith((GUEST, "accord.syscalls")) for name in loaded[:-1])
 
 
 def test_guest_code_imports_only_itself_and_the_standard_library():

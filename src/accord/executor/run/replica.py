@@ -8,7 +8,6 @@ verified to be empty before any of them is reported.
 from __future__ import annotations
 
 import errno
-import fcntl
 import functools
 import hashlib
 import itertools
@@ -20,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord import logs
+from accord import logs, syscalls
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import CheckerFailed, Corrupt, Invalid, NotFound, SandboxError
@@ -66,7 +65,6 @@ from accord.ports.sandbox import (
     Sandbox,
     SandboxProvider,
 )
-from accord.sandbox.command import IMMUTABLE_SEALS
 from accord.sandbox.guest.unzip import (
     MAX_TEXT_BYTES,
     looks_executable,
@@ -382,7 +380,7 @@ class ReplicaRun:
         """Write the chunks to a sealed memfd or an unlinked file, and return a read-only descriptor."""
         in_memory = size <= _MAX_MEMORY_STDIN_BYTES
         if in_memory:
-            fd = os.memfd_create(STDIN_MEMFD_NAME, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+            fd = syscalls.memfd_create(STDIN_MEMFD_NAME)
         else:
             fd, path = tempfile.mkstemp(prefix="stdin-", dir=self._spool_dir.parent)
             Path(path).unlink()
@@ -390,7 +388,7 @@ class ReplicaRun:
             for chunk in chunks:
                 write_all(fd, chunk)
             if in_memory:
-                fcntl.fcntl(fd, fcntl.F_ADD_SEALS, IMMUTABLE_SEALS)
+                syscalls.seal(fd)
             return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
         finally:
             os.close(fd)

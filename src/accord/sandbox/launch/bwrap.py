@@ -20,6 +20,7 @@ from pathlib import Path
 
 import msgspec
 
+from accord import syscalls
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import DiskMeter
@@ -410,11 +411,11 @@ def wait_for_init(
     connection.set_timeout(_HELLO_TIMEOUT_SECONDS)
     try:
         hello = _receive_hello(connection, uid)
-        pidfd = os.pidfd_open(hello.pid)
+        pidfd = syscalls.pidfd_open(hello.pid)
     except (ConnectionBroken, OSError) as error:
         connection.socket.close()
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(child.pidfd, signal.SIGKILL)
+            syscalls.pidfd_send_signal(child.pidfd, signal.SIGKILL)
         output = _read_stderr(stderr)
         os.close(stderr)
         os.close(child.pidfd)

@@ -7,7 +7,6 @@ that runs programs and wipes on the init's behalf, which saves a fork.
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import importlib.resources
 import marshal
@@ -20,7 +19,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from accord import logs
+from accord import logs, syscalls
 from accord.core.model.errors import SandboxError
 from accord.sandbox import guest
 
@@ -79,7 +78,7 @@ def compile_bundle(interpreter: str, entry: str) -> int:
     SandboxError.
     """
     modules = list(collect_sources(entry).items())
-    fd = os.memfd_create("code", os.MFD_CLOEXEC)
+    fd = syscalls.memfd_create("code")
     os.write(fd, _run_script(interpreter, _COMPILE_BUNDLE_SCRIPT, modules))
     return fd
 
@@ -116,7 +115,7 @@ def create_memfd(data: bytes) -> int:
     """Return a memfd that contains ``data``. Not a pipe, because a program can exhaust its user's pipe
     quota.
     """
-    fd = os.memfd_create("data", os.MFD_CLOEXEC)
+    fd = syscalls.memfd_create("data")
     with os.fdopen(os.dup(fd), "wb") as file:
         file.write(data)
         file.seek(0)
@@ -130,7 +129,6 @@ def reopen_readonly(fd: int) -> int:
 
 _CC_TIMEOUT_SECONDS = 60.0
 _CC_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-x", "c", "-")
-_IMMUTABLE_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
 
 _log = logs.get_logger("sandbox.native_init")
 
@@ -142,11 +140,11 @@ def open_native_library() -> int | None:
     library = _build_native_library(shutil.which("cc"))
     if library is None:
         return None
-    fd = os.memfd_create("native_init", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    fd = syscalls.memfd_create("native_init")
     with os.fdopen(os.dup(fd), "wb") as file:
         file.write(library)
     os.fchmod(fd, 0o555)
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, _IMMUTABLE_SEALS)
+    syscalls.seal(fd)
     return fd
 
 

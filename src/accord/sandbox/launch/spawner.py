@@ -19,6 +19,7 @@ import os
 import resource
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
+from accord.syscalls import pidfd_open
 
 _CLONE_NEWNS = 0x20000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
@@ -101,7 +102,7 @@ class _SpawnServer:
         pid = os.fork()
         if pid == 0:
             self._exec_child(frame, uid, gid, argv)
-        pidfd = os.pidfd_open(pid)
+        pidfd = pidfd_open(pid)
         self.connection.send(b"ok", b"%d" % pid, fds=[pidfd])
         os.close(pidfd)
 

@@ -1,0 +1,62 @@
+"""Linux system calls that some CPython builds lack.
+
+CPython includes a call only if the headers that it was compiled against declare it, and portable builds
+(conda-forge's, for example) use old headers. These functions always call the C library, so every build runs
+the same code. Each raises OSError as its counterpart in ``os`` does.
+
+The sandbox spawner bundles this module, so it imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+
+# From linux/memfd.h, linux/fcntl.h and asm-generic/unistd.h; the same on x86-64 and AArch64.
+_MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
+_IMMUTABLE_SEALS = 0b1111
+"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+_SYS_PIDFD_SEND_SIGNAL, _SYS_PIDFD_OPEN = 424, 434
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def memfd_create(name: str) -> int:
+    """Return a close-on-exec descriptor of a new in-memory file, which can be sealed."""
+    return _check(_libc.memfd_create(os.fsencode(name), _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
+
+
+def seal(memfd: int) -> None:
+    """Make a memfd's contents immutable."""
+    fcntl.fcntl(memfd, _F_ADD_SEALS, _IMMUTABLE_SEALS)
+
+
+def is_sealed(fd: int) -> bool:
+    """Return whether the descriptor refers to a memfd that can never be modified."""
+    try:
+        return fcntl.fcntl(fd, _F_GET_SEALS) & _IMMUTABLE_SEALS == _IMMUTABLE_SEALS
+    except OSError:  # not a memfd
+        return False
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a close-on-exec descriptor of the process, which becomes readable when it exits."""
+    return _syscall(_SYS_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, signum: int) -> None:
+    """Signal the process. Raises ProcessLookupError if it has been reaped."""
+    _syscall(_SYS_PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+
+
+def _syscall(*arguments: int) -> int:
+    return _check(_libc.syscall(*map(ctypes.c_long, arguments)))
+
+
+def _check(result: int) -> int:
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return result
