@@ -85,6 +85,7 @@ class MemberService:
         self._etcd = location.connect()
         self._established = False
         self._has_served_clients = False
+        self._is_forcing_new_cluster = False
         self._last_response_at = 0.0
         self._hang_timeout = 0.0
         self._failed_probes = 0
@@ -108,6 +109,7 @@ class MemberService:
         self._location.bind(self._location.client_port, "etcd.client_port").close()
         output = EtcdLogForwarder()
         self._established = self._has_served_clients = False
+        self._is_forcing_new_cluster = self._location.force_new_cluster_marker.exists()
         self._record_response()
         self._hang_timeout = STARTUP_TIMEOUT_SECONDS
         proxy = self._start_proxy_if_moved()
@@ -159,7 +161,7 @@ class MemberService:
             *tls_options(location.credentials),
             "--initial-cluster-token=accord",
             *(cluster_options or [f"--initial-cluster={location.name}={location.peer_url}"]),
-            *(["--force-new-cluster"] if location.force_new_cluster_marker.exists() else []),
+            *(["--force-new-cluster"] if self._is_forcing_new_cluster else []),
             "--pre-vote=true",  # a returning member does not depose the leader
             "--auto-compaction-mode=periodic",
             "--auto-compaction-retention=1h",
@@ -212,8 +214,10 @@ class MemberService:
             return False
         self._has_served_clients = True
         self._program.record_version()
-        # Otherwise a restart would evict new members.
-        self._location.force_new_cluster_marker.unlink(missing_ok=True)
+        if self._is_forcing_new_cluster:  # a marker created since is meant for the next process
+            self._is_forcing_new_cluster = False
+            # Otherwise a restart would evict new members.
+            self._location.force_new_cluster_marker.unlink(missing_ok=True)
         self._record_response()
         if status.learner:
             self._request_promotion(status)
