@@ -25,7 +25,7 @@ _EXCLUDED_PATTERNS = (
 
 
 async def _install(version: str, machine: str, directory: str) -> None:
-    import rattler as conda  # type: ignore[import-not-found]  # installed on demand
+    import rattler as conda
 
     virtual_packages = [
         conda.GenericVirtualPackage(
