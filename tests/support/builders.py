@@ -25,6 +25,7 @@ from accord.core.model.result import (
     Result,
     StepResult,
     Verdict,
+    encode_cases,
     inline_content,
 )
 from accord.core.model.spec import Redundancy, Source, Spec, Step
@@ -85,8 +86,9 @@ def make_step_result(stdout: bytes = b"hello\n", stderr: bytes = b"", **changes:
 
 
 def make_result(stdout: bytes = b"hello\n", **changes: Any) -> Result:
-    """A result with verdict ok and this output."""
+    """A result with verdict ok and this output. ``cases`` are encoded."""
     fields: dict[str, Any] = {"verdict": Verdict.OK, "execute": make_step_result(stdout)}
+    fields["encoded_cases"] = encode_cases(changes.pop("cases", ()))
     return Result(**fields | changes)
 
 

@@ -198,8 +198,8 @@ struct Result {
   5: optional list<string> dropped_output_files
   /** Why the verdict is WRONG_ANSWER or FORMAT_ERROR. */
   6: optional Feedback feedback
-  /** Per-case results: a msgpack list of CaseResult of accord.core. */
-  7: optional binary cases
+  /** Per-case results: a msgpack document of EncodedCases of accord.core. */
+  7: optional binary encoded_cases
   /** Seconds spent preparing the sandbox and fetching files before the first program started. */
   8: optional double fetch_time
   /** The score, if the test cases come from a case pack. */

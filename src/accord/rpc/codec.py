@@ -24,7 +24,7 @@ from accord.core.lifecycle.status import DeadLetterGroups, TaskPage, TaskQuery
 from accord.core.model import ids, serialization
 from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, errors_by_code
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
-from accord.core.model.result import CaseResult, ExceptionInfo, Failure, Result, SpilledCases
+from accord.core.model.result import EncodedCases, ExceptionInfo, Failure, Result, SpilledCases
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
@@ -125,7 +125,7 @@ _RESPONSE_DOCUMENTS = (
     *(Environments, DeadLetterGroups, TaskPage, Storage, Task),
 )
 """Limited only by the frame size."""
-_EMBEDDED_DOCUMENTS = (tuple[CaseResult, ...], SpilledCases, ExceptionInfo)
+_EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)
 """Sent as one document each, because their many fields would count against a report's element limit."""
 _THRIFT_FIELD_NAMES = {
     "exception": "exception_info",

@@ -9,7 +9,14 @@ import pytest
 
 from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import Invalid
-from accord.core.model.result import CaseResult, Result, StepResult, Verdict, inline_content
+from accord.core.model.result import (
+    CaseResult,
+    Result,
+    StepResult,
+    Verdict,
+    encode_cases,
+    inline_content,
+)
 from accord.core.model.user import Role
 from accord.gateway.app import make_app
 from tests.support.site import Site, open_site
@@ -109,7 +116,7 @@ def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(auth
         verdict=Verdict.OK,
         points=1.0,
         execute=StepResult(exit_code=0, stdout=inline_content(b"SECRET")),
-        cases=(CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6)),),
+        encoded_cases=encode_cases([CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 6))]),
     )
     auth_site.executor.finish(auth_site.executor.take(), result)
 

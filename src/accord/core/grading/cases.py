@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import itertools
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -14,16 +14,19 @@ from accord.core.model.limits import Limits
 from accord.core.model.result import (
     CaseResult,
     Content,
-    Feedback,
     Result,
     SpilledCases,
     StepResult,
     Verdict,
+    encode_cases,
+    limit_total_feedback,
+    sanitize_cases,
 )
-from accord.core.model.serialization import encode
+from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
     Case,
+    CasePackRef,
     CustomChecker,
     Interactor,
     Spec,
@@ -36,10 +39,9 @@ replace = msgspec.structs.replace
 # -- cases -------------------------------------------------------------------------------
 
 
-_MAX_INLINE_FEEDBACK_CHARS = 16 << 10
-"""The total feedback in a task's document. Test cases beyond it keep only their verdict."""
 _MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
-"""The same limit for results that are spilled to a blob."""
+"""The total feedback in results that are spilled to a blob."""
+_decode_spilled_cases = Decoder(tuple[CaseResult, ...])
 
 
 def spec_for_case(spec: Spec, case: Case) -> Spec:
@@ -77,13 +79,22 @@ def number_of_cases(spec: Spec) -> int:
 def limits_per_run(spec: Spec) -> tuple[Limits, ...]:
     """Return the limits of each run of the execute step. For a pack, these are upper bounds."""
     if spec.case_pack:
-        default, case_limits = spec.execute.limits, spec.case_pack.limits
-        return (
-            fieldwise_max((default, case_limits)) if case_limits else default,
-        ) * spec.case_pack.case_count
+        return (_max_pack_limits(spec, spec.case_pack),) * spec.case_pack.case_count
     if not spec.cases:
         return (spec.execute.limits,)
     return tuple(case.limits or spec.execute.limits for case in spec.cases)
+
+
+def count_runs_by_limits(spec: Spec) -> Mapping[Limits, int]:
+    """Return how often each value occurs in ``limits_per_run``. For a pack this takes constant time."""
+    if spec.case_pack:
+        return {_max_pack_limits(spec, spec.case_pack): spec.case_pack.case_count}
+    return Counter(limits_per_run(spec)) if spec.cases else {spec.execute.limits: 1}
+
+
+def _max_pack_limits(spec: Spec, pack: CasePackRef) -> Limits:
+    default = spec.execute.limits
+    return fieldwise_max((default, pack.limits)) if pack.limits else default
 
 
 def fieldwise_max(limits: Sequence[Limits]) -> Limits:
@@ -190,7 +201,7 @@ def combine_case_results(
         compile=compiled,
         execute=execute,
         feedback=cases[deciding].feedback,
-        cases=limit_total_feedback(cases),
+        encoded_cases=encode_cases(limit_total_feedback(cases)),
     )
 
 
@@ -212,6 +223,12 @@ def encode_case_results(cases: Sequence[CaseResult]) -> bytes:
     return encode(limit_total_feedback(cases, _MAX_SPILLED_FEEDBACK_CHARS))
 
 
+def decode_case_results(data: bytes, result: Result) -> tuple[CaseResult, ...]:
+    """Decode and sanitize the spilled test case results of ``result``. Raises Corrupt."""
+    cases = _decode_spilled_cases(data)[: count_cases(result)[0]]
+    return sanitize_cases(cases, result.execute or StepResult(), _MAX_SPILLED_FEEDBACK_CHARS)
+
+
 def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Content) -> Result:
     """Return a result that refers to ``file`` for its test cases, and keeps only some inline, failures
     first.
@@ -225,27 +242,6 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
         verdicts=Digest(verdicts.hexdigest()),
         file=file,
     )
-    return replace(result, cases=limit_total_feedback(inline), spilled_cases=spilled)
-
-
-def limit_total_feedback(
-    cases: Sequence[CaseResult], max_chars: int = _MAX_INLINE_FEEDBACK_CHARS
-) -> tuple[CaseResult, ...]:
-    """Drop the feedback of all test cases from the one at which the total exceeds ``max_chars``."""
-    sizes = itertools.accumulate(_feedback_chars(case.feedback) for case in cases)
-    return tuple(
-        case if size <= max_chars else replace(case, feedback=None)
-        for case, size in zip(cases, sizes, strict=True)
+    return replace(
+        result, encoded_cases=encode_cases(limit_total_feedback(inline)), spilled_cases=spilled
     )
-
-
-def drop_oversized_feedback(feedback: Feedback | None) -> Feedback | None:
-    """Return the feedback that an executor reported, or None if it is too long."""
-    return feedback if _feedback_chars(feedback) <= _MAX_INLINE_FEEDBACK_CHARS else None
-
-
-def _feedback_chars(feedback: Feedback | None) -> int:
-    if feedback is None:
-        return 0
-    texts = (feedback.message, feedback.location, feedback.expected, feedback.actual)
-    return sum(len(text) for text in texts if text)

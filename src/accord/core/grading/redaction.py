@@ -16,7 +16,14 @@ from accord.core.grading.checker_protocols import CHECKER_FAILED_CHECK
 from accord.core.model.ids import UserName
 from accord.core.model.limits import MIB
 from accord.core.model.replica import Replica
-from accord.core.model.result import EMPTY_CONTENT, CaseResult, Feedback, Result, StepResult
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    Feedback,
+    Result,
+    StepResult,
+    encode_cases,
+)
 from accord.core.model.spec import CasePackRef
 from accord.core.model.task import NewTask, Task
 
@@ -46,6 +53,28 @@ def redact_hidden_cases(task: Task) -> Task:
     )
 
 
+def redact_without_cases(task: Task) -> Task:
+    """Like ``redact_hidden_cases``, for callers that show nothing about single test cases.
+
+    The results of hidden test cases are dropped, and are not decoded unless the problem has samples.
+    """
+    case_pack = task.spec.case_pack
+    if case_pack is None or not case_pack.problem or case_pack.samples:
+        return redact_hidden_cases(task)
+    replicas = tuple(
+        replace(replica, result=replace(replica.result, encoded_cases=None))
+        if replica.result
+        else replica
+        for replica in task.replicas
+    )
+    return redact_hidden_cases(replace(task, replicas=replicas))
+
+
+def redact_measurements(step: StepResult) -> StepResult:
+    """Return the step that ran hidden test cases with nothing but its rounded times and memory."""
+    return _redact_step(step, (), decided_by_sample=False)
+
+
 def _redact_replica(replica: Replica, case_pack: CasePackRef) -> Replica:
     """Redact the result and drop the replica's message, because a checker's error may quote what it read."""
     result = replica.result and _redact_result(replica.result, case_pack)
@@ -72,7 +101,7 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         output_files={},
         dropped_output_files=(),
         feedback=_public_feedback(result.feedback) if show_feedback else None,
-        cases=(*samples, *hidden),
+        encoded_cases=encode_cases((*samples, *hidden)),
         spilled_cases=replace(result.spilled_cases, file=EMPTY_CONTENT)
         if result.spilled_cases and case_pack.show != SHOW_SCORE
         else None,

@@ -6,28 +6,25 @@ Credit, statistics and web pages all rely on the times that the executor reports
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from typing import TypeVar
+from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.grading.cases import (
-    drop_oversized_feedback,
-    limit_total_feedback,
-    limits_per_run,
-    number_of_cases,
-)
+from accord.core.grading.cases import count_runs_by_limits, number_of_cases
 from accord.core.model.failures import truncate_exception_info
 from accord.core.model.globs import compile_globs
 from accord.core.model.limits import Limits
 from accord.core.model.result import (
-    CaseResult,
+    EMPTY_CONTENT,
+    STDOUT_OFFSETS_FORMAT,
+    VERDICT_BY_CODE,
     Content,
-    Feedback,
+    EncodedCases,
     Result,
     SpilledCases,
     StepResult,
-    Verdict,
+    clamp,
+    sanitize_feedback,
 )
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
@@ -40,9 +37,11 @@ replace = msgspec.structs.replace
 # -- plausibility limits -------- --------------------------------------------------------
 
 
-TimedT = TypeVar("TimedT", StepResult, CaseResult, StepResult | None)
-
-_CHECK_VERDICTS = (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR)
+_MAX_CASE_DETAILS_BYTES = 128 << 10
+"""Enough for ``MAX_INLINE_CASES`` test cases with the maximum feedback."""
+_MAX_SPILLED_CASES_BYTES = 8 << 20
+"""Enough for ``MAX_CASES`` test cases with the maximum feedback."""
+_VERDICT_CODES = bytes(VERDICT_BY_CODE)
 
 WALL_SLACK_SECONDS = 10.0
 """A loaded machine may take this long to stop a run at its wall limit."""
@@ -55,62 +54,76 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
 
     Wall time is limited by the wall limit and by ``elapsed``, the time since the replica was sent. CPU
     time is limited by the CPU limit and by the wall time on all cores. Negative and NaN values become 0.
-    The same applies to each test case.
 
     Test cases, a compile step and files that the spec did not ask for are dropped, as are all test cases
-    if the program did not run. Feedback and the test cases' output offsets are limited too.
+    if the program did not run. Feedback is limited too. Test case results are only limited in size here;
+    ``Result.cases`` clamps them when they are read.
     """
-    runs = limits_per_run(spec)
+    runs = count_runs_by_limits(spec)
+    run_count = sum(runs.values())
     compiled = None
     if spec.compile and result.compile:
         # Cached times are from an earlier run.
         compile_elapsed = math.inf if result.compile.cached else elapsed
-        limits = (spec.compile.limits,)
+        limits = {spec.compile.limits: 1}
         compiled = _truncate_exception(_clamp_times(result.compile, limits, cores, compile_elapsed))
     # Test cases run in parallel, but their times add up.
-    concurrency = min(len(runs), max(1, cores))
+    concurrency = min(run_count, max(1, cores))
     cores_per_run = -(-cores // concurrency)  # rounded up
     executed = _truncate_exception(
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
     )
-    feedback = _sanitize_feedback(result)
+    feedback = sanitize_feedback(result.feedback, result.verdict)
     output_files = _requested_files(result.output_files, spec)
-    points = _clamp(result.points or 0.0, spec.case_pack.points) if spec.case_pack else None
-    spilled = _sanitize_spilled_cases(result.spilled_cases, len(runs))
+    points = clamp(result.points or 0.0, spec.case_pack.points) if spec.case_pack else None
+    spilled = _sanitize_spilled_cases(result.spilled_cases, run_count)
+    cases = _limit_cases(result.encoded_cases, number_of_cases(spec) if executed else 0)
     unchanged = (
         points == result.points
         and spilled is result.spilled_cases
+        and cases is result.encoded_cases
         and compiled is result.compile
         and executed is result.execute
         and feedback is result.feedback
         and output_files is result.output_files
     )
-    if unchanged and not result.cases:
+    if unchanged:
         return result
-    reported_cases = result.cases[:MAX_INLINE_CASES] if number_of_cases(spec) and executed else ()
-    cases_with_limits = zip(reported_cases, runs, strict=False)
-    cases = limit_total_feedback(
-        [
-            _sanitize_case(_clamp_times(case, (limits,), cores, elapsed), executed)
-            for case, limits in cases_with_limits
-        ]
-    )
     return replace(
         result,
         compile=compiled,
         execute=executed,
         feedback=feedback,
-        cases=cases,
+        encoded_cases=cases,
         output_files=output_files,
         points=points,
         spilled_cases=spilled,
     )
 
 
+def _limit_cases(cases: EncodedCases | None, case_count: int) -> EncodedCases | None:
+    """Keep at most ``case_count`` test cases. Drop all if a verdict is unknown or offsets are missing."""
+    if cases is None:
+        return None
+    verdicts = cases.verdicts[: min(case_count, MAX_INLINE_CASES)]
+    offset_bytes = len(verdicts) * STDOUT_OFFSETS_FORMAT.size
+    has_unknown_verdict = bool(verdicts.translate(None, delete=_VERDICT_CODES))
+    if not verdicts or has_unknown_verdict or len(cases.stdout_offsets) < offset_bytes:
+        return None
+    limited = EncodedCases(
+        verdicts=verdicts,
+        stdout_offsets=cases.stdout_offsets[:offset_bytes],
+        details=cases.details if len(cases.details) <= _MAX_CASE_DETAILS_BYTES else b"",
+    )
+    return cases if limited == cases else limited
+
+
 def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> SpilledCases | None:
     """Drop an unexpected summary, and count no test case as passed if its numbers are impossible."""
     if spilled is None or case_count <= MAX_INLINE_CASES:
         return None
+    if spilled.file.size > _MAX_SPILLED_CASES_BYTES:
+        spilled = replace(spilled, file=EMPTY_CONTENT)
     is_consistent = 0 <= spilled.passed <= spilled.ran <= case_count
     return spilled if is_consistent else replace(spilled, ran=case_count, passed=0)
 
@@ -129,72 +142,32 @@ def _requested_files(files: Mapping[str, Content], spec: Spec) -> Mapping[str, C
     return files if len(requested) == len(files) else requested
 
 
-def _sanitize_feedback(result: Result | CaseResult) -> Feedback | None:
-    """Keep feedback only for a failed check, a partial score, or a time limit, which an interactor
-    explains.
-    """
-    is_partial = isinstance(result, CaseResult) and result.share < 1
-    timed_out = result.verdict is Verdict.TIME_LIMIT
-    return (
-        drop_oversized_feedback(result.feedback)
-        if is_partial or timed_out or result.verdict in _CHECK_VERDICTS
-        else None
-    )
-
-
-def _sanitize_case(case: CaseResult, step: StepResult | None) -> CaseResult:
-    """Clamp a test case's output offsets, share and index, and sanitize its feedback."""
-    if step is None:
-        return case
-    stdout, stderr = (
-        _clamp_offsets(case.stdout, step.stdout),
-        _clamp_offsets(case.stderr, step.stderr),
-    )
-    share = case.share if 0 <= case.share <= 1 else 0.0  # also catches NaN
-    index = None if case.index is None else max(0, case.index)
-    return replace(
-        case,
-        stdout=stdout,
-        stderr=stderr,
-        feedback=_sanitize_feedback(case),
-        share=share,
-        index=index,
-    )
-
-
-def _clamp_offsets(offsets: tuple[int, int], stream: Content) -> tuple[int, int]:
-    start = min(max(offsets[0], 0), stream.size)
-    return start, min(max(offsets[1], start), stream.size)
-
-
 def _truncate_exception(step: StepResult | None) -> StepResult | None:
     if step is None or step.exception is None:
         return step
     return replace(step, exception=truncate_exception_info(step.exception))
 
 
-def _clamp_times(result: TimedT, runs: Sequence[Limits], cores: int, elapsed: float) -> TimedT:
-    """Clamp the wall and CPU time of a result that covers ``runs``, given as the limits of each."""
+def _clamp_times(
+    result: StepResult | None, runs: Mapping[Limits, int], cores: int, elapsed: float
+) -> StepResult | None:
+    """Clamp the wall and CPU time of a result that covers ``runs``, counted by their limits."""
     if result is None:
         return result
-    wall = _clamp(
-        result.wall_time, min(elapsed, sum(limits.wall + WALL_SLACK_SECONDS for limits in runs))
-    )
-    busy = min(elapsed, wall + CPU_SLACK_SECONDS * len(runs))
-    cpu = _clamp(result.cpu_time, _max_cpu_seconds(busy, runs, cores))
+    max_wall = sum(count * (limits.wall + WALL_SLACK_SECONDS) for limits, count in runs.items())
+    wall = clamp(result.wall_time, min(elapsed, max_wall))
+    busy = min(elapsed, wall + CPU_SLACK_SECONDS * sum(runs.values()))
+    cpu = clamp(result.cpu_time, _max_cpu_seconds(busy, runs, cores))
     if wall == result.wall_time and cpu == result.cpu_time:
         return result
     return replace(result, wall_time=wall, cpu_time=cpu)
 
 
-def _max_cpu_seconds(busy: float, runs: Sequence[Limits], cores: int) -> float:
+def _max_cpu_seconds(busy: float, runs: Mapping[Limits, int], cores: int) -> float:
     """Return the highest plausible CPU time. ``cores`` is self-reported, so the process limit caps it."""
     parallelism = [max(1, min(cores, limits.processes)) for limits in runs]
     allowed = sum(
-        limits.cpu + CPU_SLACK_SECONDS * n for limits, n in zip(runs, parallelism, strict=True)
+        count * (limits.cpu + CPU_SLACK_SECONDS * n)
+        for (limits, count), n in zip(runs.items(), parallelism, strict=True)
     )
     return min(busy * max(parallelism), allowed)
-
-
-def _clamp(value: float, maximum: float) -> float:
-    return min(value, maximum) if value > 0 else 0.0

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.grading.cases import points_per_case
-from accord.core.grading.redaction import redact_hidden_cases
+from accord.core.grading.redaction import redact_measurements, redact_without_cases
 from accord.core.model.dependencies import dependency_holders
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.failures import (
@@ -228,7 +228,7 @@ def result_of(task: Task) -> Result | None:
 
 def dependency_outcome_of(task: Task) -> DependencyOutcome:
     """Return what dependent tasks are told about a finished task."""
-    task = redact_hidden_cases(task)
+    task = redact_without_cases(task)
     status, result = status_of(task), result_of(task)
     failed = "" if status is Status.SUCCESS else status.replace("_", " ")
     return DependencyOutcome(id=task.id, failed=failed, files=result.output_files if result else {})
@@ -257,11 +257,12 @@ def displayed_step(result: Result) -> StepResult | None:
 
 
 def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSummary:
-    task = redact_hidden_cases(task)
     replica = displayed_replica(task)
     result = replica.result if replica and task.canonical is not None else None
     step = displayed_step(result) if result else None
     case_pack = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
+    if case_pack and result and result.execute:
+        step = redact_measurements(result.execute)
     return TaskSummary(
         id=task.id,
         user=task.user,
@@ -374,7 +375,7 @@ class DeadLetterGroups(msgspec.Struct, frozen=True, kw_only=True):
 
 def dead_letter_key(task: Task) -> tuple[str, str] | None:
     """Return a dead letter's group name and cause, or None if the task is not a dead letter."""
-    task = redact_hidden_cases(task)
+    task = redact_without_cases(task)
     if not is_done(task) or task.replayed_by or task.retried_by or task.user == AUDIT_USER:
         return None
     reason, replica = reason_of(task), displayed_replica(task)

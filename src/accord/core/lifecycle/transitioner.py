@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from accord.core.grading.cases import limits_per_run
+from accord.core.grading.cases import count_runs_by_limits
 from accord.core.grading.checks import check_seconds_per_run
 from accord.core.lifecycle.status import is_done
 from accord.core.model import failures
@@ -142,9 +142,10 @@ def delay_bound(task: Task, policy: Policy) -> float:
     if configured is not None:
         return configured
     compile_time = task.spec.compile.limits.wall if task.spec.compile else 0.0
-    run_limits = limits_per_run(task.spec)
-    run_time = sum(limits.wall for limits in run_limits) + len(run_limits) * check_seconds_per_run(
-        task.spec
+    check_time = check_seconds_per_run(task.spec)
+    run_time = sum(
+        count * (limits.wall + check_time)
+        for limits, count in count_runs_by_limits(task.spec).items()
     )
     return compile_time + run_time + policy.grace
 

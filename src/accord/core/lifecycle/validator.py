@@ -422,7 +422,11 @@ def _termination_key(result: Result) -> tuple[object, ...]:
     """
     step = result.execute
     spilled_verdicts = result.spilled_cases.verdicts if result.spilled_cases else None
-    cases = (result.points, spilled_verdicts, *(case.verdict for case in result.cases))
+    cases = (
+        result.points,
+        spilled_verdicts,
+        result.encoded_cases and result.encoded_cases.verdicts,
+    )
     if step is None:
         return (result.verdict, "compile", cases)
     if result.verdict in _LIMIT_VERDICTS:
@@ -450,7 +454,7 @@ def _outputs_key(result: Result) -> tuple[object, ...]:
 
 def _stdout_key(result: Result) -> tuple[object, ...]:
     """Return the digest of stdout, and how it is split among the test cases."""
-    return (_stdout_digest(result), *(case.stdout for case in result.cases))
+    return (_stdout_digest(result), result.encoded_cases and result.encoded_cases.stdout_offsets)
 
 
 # -- comparing outputs, by comparator ----------------------------------------------------

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import enum
+import functools
 import hashlib
-from collections.abc import Mapping
+import itertools
+import struct
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
+from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
+from accord.core.model.limits import Limits
+from accord.core.model.serialization import Decoder, encode
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,6 +145,22 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
 
 
+class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
+    """Test case results in the form in which they are sent and stored. ``Result.cases`` decodes them.
+
+    The judicator only limits and compares these byte strings, so its work does not grow with the number of
+    test cases. What replicas must agree on is separate from the rest, and is stored only once: an executor
+    cannot report one verdict for the comparison and another for display.
+    """
+
+    verdicts: bytes
+    """One byte per test case: a key of ``VERDICT_BY_CODE``."""
+    stdout_offsets: bytes
+    """Two 64-bit big-endian integers per test case: ``CaseResult.stdout``."""
+    details: bytes
+    """The other fields, as a msgpack list of ``_CaseDetails``."""
+
+
 class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
     """A summary of test case results that are too many for the task's document."""
 
@@ -152,7 +174,7 @@ class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
     """All results in their order, as a msgpack list of ``CaseResult``."""
 
 
-class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
+class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True, dict=True):
     """An executor's report of a replica that ran to a verdict."""
 
     verdict: Verdict
@@ -164,7 +186,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """Paths that matched ``outputs`` but were over the caps or not regular files."""
     feedback: Feedback | None = None
     """The reason for wrong_answer or format_error. With test cases, that of the first failure."""
-    cases: tuple[CaseResult, ...] = ()
+    encoded_cases: EncodedCases | None = None
     """The test cases that ran. The execute step has their concatenated output and total times."""
     spilled_cases: SpilledCases | None = None
     """Set if there are too many test cases for ``cases``, which then has only some, failures first."""
@@ -172,6 +194,14 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """The score, if the test cases are in a pack (``Spec.case_pack``)."""
     fetch_time: float = 0.0
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
+
+    @functools.cached_property
+    def cases(self) -> tuple[CaseResult, ...]:
+        """The test cases that ran, decoded and sanitized. Malformed details are left out."""
+        if self.encoded_cases is None:
+            return ()
+        cases = _decode_cases(self.encoded_cases)
+        return sanitize_cases(cases, self.execute or StepResult(), MAX_INLINE_FEEDBACK_CHARS)
 
     def contents(self) -> list[Content]:
         contents: list[Content] = []
@@ -190,3 +220,140 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """A human-readable description of what failed and what to do about it."""
     started: bool = False
     """True if a program of the task had begun to run."""
+
+
+# -- encoding test case results ----------------------------------------------------------
+
+
+VERDICT_BY_CODE = {
+    ord("A"): Verdict.OK,
+    ord("C"): Verdict.COMPILE_ERROR,
+    ord("R"): Verdict.RUNTIME_ERROR,
+    ord("W"): Verdict.WRONG_ANSWER,
+    ord("F"): Verdict.FORMAT_ERROR,
+    ord("T"): Verdict.TIME_LIMIT,
+    ord("M"): Verdict.MEMORY_LIMIT,
+    ord("O"): Verdict.OUTPUT_LIMIT,
+    ord("D"): Verdict.DISK_LIMIT,
+}
+"""The codes are stored, so they must never change."""
+_CODE_BY_VERDICT = {verdict: code for code, verdict in VERDICT_BY_CODE.items()}
+STDOUT_OFFSETS_FORMAT = struct.Struct(">qq")
+MAX_INLINE_FEEDBACK_CHARS = 16 << 10
+"""The total feedback in a task's document. Test cases beyond it keep only their verdict."""
+_VERDICTS_WITH_FEEDBACK = (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR, Verdict.TIME_LIMIT)
+
+
+class _CaseDetails(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of ``CaseResult`` that replicas need not agree on. Add new ones at the end."""
+
+    exit_code: int | None
+    signal: int | None
+    limit: str | None
+    wall_time: float
+    cpu_time: float
+    peak_memory: int
+    stderr: tuple[int, int]
+    feedback: Feedback | None
+    share: float
+    index: int | None
+
+
+_decode_details = Decoder(tuple[_CaseDetails, ...])
+
+
+def encode_cases(cases: Sequence[CaseResult]) -> EncodedCases | None:
+    """Return the value of ``Result.encoded_cases`` for these test case results."""
+    if not cases:
+        return None
+    fields = _CaseDetails.__struct_fields__
+    return EncodedCases(
+        verdicts=bytes(_CODE_BY_VERDICT[case.verdict] for case in cases),
+        stdout_offsets=b"".join(STDOUT_OFFSETS_FORMAT.pack(*case.stdout) for case in cases),
+        details=encode([[getattr(case, name) for name in fields] for case in cases]),
+    )
+
+
+def _decode_cases(encoded: EncodedCases) -> list[CaseResult]:
+    try:
+        details = _decode_details(encoded.details)
+    except Corrupt:  # the verdicts were validated and compared, so they can still be shown
+        details = ()
+    return [
+        CaseResult(
+            verdict=VERDICT_BY_CODE[code],
+            stdout=offsets,
+            **(msgspec.structs.asdict(details[n]) if n < len(details) else {}),
+        )
+        for n, (code, offsets) in enumerate(
+            zip(
+                encoded.verdicts,
+                STDOUT_OFFSETS_FORMAT.iter_unpack(encoded.stdout_offsets),
+                strict=True,
+            )
+        )
+    ]
+
+
+def sanitize_cases(
+    cases: Iterable[CaseResult], step: StepResult, max_feedback_chars: int
+) -> tuple[CaseResult, ...]:
+    """Clamp reported test case results to the execute step that ran them all, and limit their feedback.
+
+    The judicator has already clamped that step to what is plausible.
+    """
+    return limit_total_feedback([_sanitize_case(case, step) for case in cases], max_feedback_chars)
+
+
+def _sanitize_case(case: CaseResult, step: StepResult) -> CaseResult:
+    return msgspec.structs.replace(
+        case,
+        limit=case.limit if case.limit in Limits.__struct_fields__ else None,
+        wall_time=clamp(case.wall_time, step.wall_time),
+        cpu_time=clamp(case.cpu_time, step.cpu_time),
+        peak_memory=max(0, case.peak_memory),
+        stdout=_clamp_offsets(case.stdout, step.stdout),
+        stderr=_clamp_offsets(case.stderr, step.stderr),
+        feedback=sanitize_feedback(case.feedback, case.verdict, is_partial=case.share < 1),
+        share=case.share if 0 <= case.share <= 1 else 0.0,  # also catches NaN
+        index=None if case.index is None else max(0, case.index),
+    )
+
+
+def _clamp_offsets(offsets: tuple[int, int], stream: Content) -> tuple[int, int]:
+    start = min(max(offsets[0], 0), stream.size)
+    return start, min(max(offsets[1], start), stream.size)
+
+
+def clamp(value: float, maximum: float) -> float:
+    """Limit a value to the range from 0 to ``maximum``. NaN becomes 0."""
+    return min(value, maximum) if value > 0 else 0.0
+
+
+def sanitize_feedback(
+    feedback: Feedback | None, verdict: Verdict, *, is_partial: bool = False
+) -> Feedback | None:
+    """Keep feedback only for a failed check, a partial score, or a time limit, which an interactor
+    explains. Drop it if it is too long.
+    """
+    is_expected = is_partial or verdict in _VERDICTS_WITH_FEEDBACK
+    fits = _feedback_chars(feedback) <= MAX_INLINE_FEEDBACK_CHARS
+    return feedback if is_expected and fits else None
+
+
+def limit_total_feedback(
+    cases: Sequence[CaseResult], max_chars: int = MAX_INLINE_FEEDBACK_CHARS
+) -> tuple[CaseResult, ...]:
+    """Drop the feedback of all test cases from the one at which the total exceeds ``max_chars``."""
+    sizes = itertools.accumulate(_feedback_chars(case.feedback) for case in cases)
+    return tuple(
+        case if size <= max_chars else msgspec.structs.replace(case, feedback=None)
+        for case, size in zip(cases, sizes, strict=True)
+    )
+
+
+def _feedback_chars(feedback: Feedback | None) -> int:
+    if feedback is None:
+        return 0
+    texts = (feedback.message, feedback.location, feedback.expected, feedback.actual)
+    return sum(len(text) for text in texts if text)

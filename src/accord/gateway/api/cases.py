@@ -7,10 +7,9 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
-from accord.core.grading.cases import spec_index_of
+from accord.core.grading.cases import decode_case_results, spec_index_of
 from accord.core.lifecycle.status import result_of
 from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, Verdict
-from accord.core.model.serialization import Decoder
 from accord.gateway.api.responses import API_PREFIX, CaseOut, cases_out, json_response, read_content
 from accord.gateway.api.tasks import TaskPath, get_task
 from accord.gateway.http.auth import current_services
@@ -26,8 +25,6 @@ api = APIBlueprint(
     abp_tags=[Tag(name="Tasks")],
     abp_responses=ERROR_RESPONSES,
 )
-
-_decode_case_results = Decoder(tuple[CaseResult, ...])
 
 
 class CasesQuery(QueryModel):
@@ -75,4 +72,4 @@ def case_results(result: Result | None) -> tuple[CaseResult, ...]:
     file, data = result.spilled_cases.file, bytearray()
     while len(data) < file.size:
         data += read_content(current_services().judicator, file, len(data), file.size)
-    return _decode_case_results(bytes(data))
+    return decode_case_results(bytes(data), result)

@@ -10,7 +10,7 @@ from typing import IO, Any
 import msgspec
 
 from accord.core.grading.cases import score_of
-from accord.core.grading.redaction import redact_hidden_cases
+from accord.core.grading.redaction import redact_without_cases
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
     MAX_CAUSE_CHARS,
@@ -48,7 +48,7 @@ def result_record(
 
     ``archive_paths`` maps the paths of output files to their paths in the archive, if there is one.
     """
-    task = redact_hidden_cases(task)
+    task = redact_without_cases(task)
     replica, result = displayed_replica(task), result_of(task)
     step = displayed_step(result) if result else None
     stdout, is_truncated = _read_stdout(result, blobs)
@@ -175,7 +175,7 @@ class ResultsArchive:
     def _iter_tasks(self) -> Iterator[Task]:
         cursor: TaskId | None = None
         while page := self._store.batch_tasks(self._batch.id, (), cursor, TASK_PAGE_SIZE):
-            yield from map(redact_hidden_cases, page)
+            yield from map(redact_without_cases, page)
             cursor = page[-1].id
 
     def _select_files(self, task: Task) -> dict[str, str]:

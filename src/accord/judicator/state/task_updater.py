@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord import logs
-from accord.core.grading.redaction import redact_hidden_cases
+from accord.core.grading.redaction import redact_without_cases
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
 from accord.core.model.errors import InvalidTransition, NotFound, Unavailable
@@ -153,7 +153,10 @@ class TaskUpdater:
 
     def _grant_result_blobs(self, before: Task, after: Task) -> None:
         """Give the task's user access to the blobs of new results, except those of hidden test cases."""
-        for replica in redact_hidden_cases(after).replicas:
+        contents = (c for r in after.replicas if r.result for c in r.result.contents())
+        if all(content.inline is not None for content in contents):
+            return
+        for replica in redact_without_cases(after).replicas:
             if replica.result and not (
                 (previous := before.replica(replica.number)) and previous.result
             ):

@@ -30,6 +30,7 @@ from accord.core.model.result import (
     StackFrame,
     StepResult,
     Verdict,
+    encode_cases,
     inline_content,
 )
 from accord.core.model.user import Role
@@ -75,7 +76,7 @@ def leaky_result(text: str) -> Result:
         output_files={f"2/{text}": inline_content(text.encode()), f"2/large-{text}": LARGE},
         dropped_output_files=(text,),
         feedback=feedback,
-        cases=tuple(cases),
+        encoded_cases=encode_cases(cases),
         points=1.0,
     )
 

@@ -14,7 +14,14 @@ from accord.core.lifecycle.validator import replicas_agree
 from accord.core.model.limits import Limits
 from accord.core.model.parameters import fill_template
 from accord.core.model.policy import Policy
-from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, Verdict, inline_content
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    Result,
+    Verdict,
+    encode_cases,
+    inline_content,
+)
 from accord.core.model.spec import (
     Case,
     CsvFormat,
@@ -74,7 +81,9 @@ def test_runs_that_failed_different_cases_disagree():
 def test_same_output_split_differently_across_cases_disagrees(comparator):
     def split(at):
         cases = (CaseResult(verdict=OK, stdout=(0, at)), CaseResult(verdict=OK, stdout=(at, 3)))
-        return msgspec.structs.replace(merged_result(OK, OK, printed=b"123"), cases=cases)
+        return msgspec.structs.replace(
+            merged_result(OK, OK, printed=b"123"), encoded_cases=encode_cases(cases)
+        )
 
     assert replicas_agree(comparator, split(1), split(1))
     assert not replicas_agree(comparator, split(1), split(2))
@@ -82,7 +91,7 @@ def test_same_output_split_differently_across_cases_disagrees(comparator):
 
 def test_case_results_for_a_compile_error_never_agree():
     honest = Result(verdict=Verdict.COMPILE_ERROR, compile=make_step_result(exit_code=1))
-    liar = msgspec.structs.replace(honest, cases=(CaseResult(verdict=OK),))
+    liar = msgspec.structs.replace(honest, encoded_cases=encode_cases([CaseResult(verdict=OK)]))
     assert not replicas_agree(DefaultComparator(), honest, liar)
     assert not replicas_agree(
         DefaultComparator(), merged_result(OK, WRONG), merged_result(OK, WRONG, printed=b"x")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 
+import msgspec
 import pytest
 
 from accord.core.grading.sanitize import sanitize_result
-from accord.core.model.result import CaseResult, Feedback, Result, Verdict
+from accord.core.model.result import CaseResult, Feedback, Result, Verdict, encode_cases
 from accord.core.model.spec import Case
 from tests.support.builders import make_compile_step, make_result, make_spec, make_step_result
 
@@ -87,7 +88,9 @@ def test_case_results_are_dropped_after_a_compile_error() -> None:
     spec = make_spec(compile=make_compile_step(), cases=(Case(),))
     cases = (CaseResult(verdict=Verdict.OK),)
     reported = Result(
-        verdict=Verdict.COMPILE_ERROR, compile=make_step_result(exit_code=1), cases=cases
+        verdict=Verdict.COMPILE_ERROR,
+        compile=make_step_result(exit_code=1),
+        encoded_cases=encode_cases(cases),
     )
     assert sanitize_result(reported, spec, 1, 9.0).cases == ()
 
@@ -118,3 +121,46 @@ def test_feedback_is_kept_only_for_wrong_output(verdict: Verdict, has_feedback: 
         has_feedback,
         has_feedback,
     )
+
+
+def sanitize_encoded_cases(**changes: bytes) -> tuple[CaseResult, ...]:
+    """Return what readers see of two test cases whose encoding an executor has tampered with."""
+    encoded = encode_cases([CaseResult(verdict=Verdict.OK, exit_code=0, stdout=(0, 2))] * 2)
+    assert encoded
+    reported = make_result(encoded_cases=msgspec.structs.replace(encoded, **changes))
+    return sanitize_result(reported, make_spec(cases=(Case(),) * 2), 1, 9.0).cases
+
+
+def test_every_verdict_of_a_case_survives_encoding() -> None:
+    result = make_result(cases=[CaseResult(verdict=verdict) for verdict in Verdict])
+    assert [case.verdict for case in result.cases] == list(Verdict)
+
+
+@pytest.mark.parametrize("changes", [{"verdicts": b"A?"}, {"stdout_offsets": bytes(31)}])
+def test_cases_with_malformed_verdicts_or_offsets_are_dropped(changes: dict[str, bytes]) -> None:
+    assert sanitize_encoded_cases(**changes) == ()
+
+
+def test_cases_that_the_task_does_not_have_are_dropped() -> None:
+    assert len(sanitize_encoded_cases(verdicts=b"A" * 999, stdout_offsets=bytes(99_999))) == 2
+
+
+OVERSIZED_DETAILS = msgspec.msgpack.encode(
+    [[0, None, None, 0, 0, 0, [0, 0], None, 1, None]] * 20_000
+)
+
+
+@pytest.mark.parametrize(
+    "details", [b"\xc1", b"\x91\x01", b"\x91" * 9999, OVERSIZED_DETAILS], ids=range(4)
+)
+def test_malformed_or_oversized_details_leave_only_the_verdicts(details: bytes) -> None:
+    expected = CaseResult(verdict=Verdict.OK, stdout=(0, 2))
+    assert sanitize_encoded_cases(details=details) == (expected, expected)
+
+
+def test_a_case_takes_no_longer_than_all_cases_together() -> None:
+    case = CaseResult(
+        verdict=Verdict.OK, wall_time=1e300, cpu_time=math.nan, share=7.0, limit="<script>"
+    )
+    result = sanitize_result(make_result(cases=(case,)), make_spec(cases=(Case(),)), 1, 0.25)
+    assert result.cases == (CaseResult(verdict=Verdict.OK, wall_time=0.25, share=0.0),)

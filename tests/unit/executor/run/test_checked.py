@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from accord.core.grading import case_pack, checks
-from accord.core.grading.cases import limit_total_feedback
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
@@ -23,6 +22,7 @@ from accord.core.model.result import (
     Feedback,
     Verdict,
     inline_content,
+    limit_total_feedback,
 )
 from accord.core.model.spec import (
     MAX_INLINE_CASES,

@@ -21,6 +21,7 @@ from accord.core.model.result import (
     Result,
     StepResult,
     Verdict,
+    encode_cases,
     inline_content,
 )
 from accord.core.model.serialization import encode
@@ -187,7 +188,9 @@ def test_a_program_that_does_not_compile_makes_no_points(world: JudicatorHarness
         redundancy=Redundancy(min_quorum=2, target_replicas=2),
     )
     end = Result(verdict=Verdict.COMPILE_ERROR, compile=StepResult(exit_code=1))
-    lie = msgspec.structs.replace(end, cases=(CaseResult(verdict=Verdict.OK),) * 2)
+    lie = msgspec.structs.replace(
+        end, encoded_cases=encode_cases([CaseResult(verdict=Verdict.OK)] * 2)
+    )
     (one,), (other,) = liar.take(), honest.take()
     liar.finish(one, end=lie)
     honest.finish(other, end=end)
