@@ -49,7 +49,7 @@ ALLOW, EPERM, EINVAL, ENOSYS, EAFNOSUPPORT, KILL = (
     0x50061,
     0x80000000,
 )
-USER_NOTIFY = 0x7FC00000
+USER_NOTIFY, SKIP = 0x7FC00000, 0x50000
 
 
 def run_filter(program, audit, number, *args):
@@ -64,6 +64,8 @@ def run_filter(program, audit, number, *args):
         at += 1
         if operation == 0x20:
             (accumulator,) = struct.unpack_from("<I", data, value)
+        elif operation == 0x54:
+            accumulator &= value
         elif operation == 0x06:
             return value
         else:
@@ -80,15 +82,27 @@ def machine(request):
     return seccomp.ARCHITECTURES[request.param]
 
 
-def test_ordinary_syscalls_pass_the_filter(machine):
+def test_only_listed_syscalls_pass_the_filter(machine):
     program = seccomp.build_filter(machine)
-    special = {machine.clone, machine.socket, machine.socketpair, machine.prlimit64, machine.ioctl}
-    refused = {*machine.denied_calls, *machine.inotify_calls, *special, 435}
-    for number in range(460):
-        action = run_filter(program, machine.audit_arch, number)
-        assert (action == ALLOW) == (
-            number not in refused - {machine.clone, machine.prlimit64, machine.ioctl}
-        ), number
+    expected = dict.fromkeys(machine.allowed_calls, ALLOW)
+    assert not expected.keys() & set(machine.denied_calls)
+    expected |= dict.fromkeys(machine.denied_calls, EPERM) | {machine.fadvise64: SKIP}
+    expected |= dict.fromkeys((machine.socket, machine.socketpair), EAFNOSUPPORT)
+    for number in (*range(1100), 0x3FFF_FFFF):
+        assert run_filter(program, machine.audit_arch, number) == expected.get(number, ENOSYS), (
+            number
+        )
+
+
+def test_requeue_pi_and_unknown_futex_operations_are_refused(machine):
+    program = seccomp.build_filter(machine)
+    for operation in range(32):
+        expected = ENOSYS if operation in (2, 11, 12) or operation > 13 else ALLOW
+        for flags in (0, 128, 256, 384, 1 << 32):  # the kernel ignores the high word
+            action = run_filter(program, machine.audit_arch, machine.futex, 0, operation | flags)
+            assert action == expected, (operation, flags)
+    for futex2_call in (449, 454, 455, 456):
+        assert run_filter(program, machine.audit_arch, futex2_call) == ENOSYS
 
 
 def test_filter_checks_syscall_arguments(machine):

@@ -1,4 +1,4 @@
-"""Builds the seccomp BPF filter that denies dangerous system calls in a sandbox.
+"""Builds the seccomp BPF filter of a sandbox: an allowlist of system calls.
 
 Namespaces do not reduce the kernel's attack surface: keyrings, io_uring, vsock and others stay reachable.
 """
@@ -6,12 +6,16 @@ Namespaces do not reduce the kernel's attack surface: keyrings, io_uring, vsock 
 from __future__ import annotations
 
 import errno
+import functools
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from accord.sandbox.launch.syscalls import ALLOWED_CALLS
+
 _BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
+_BPF_AND = 0x54
 _OFFSET_NR, _OFFSET_ARCH, _OFFSET_ARG0, _OFFSET_ARG1 = 0, 4, 16, 24
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
 _RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
@@ -38,6 +42,14 @@ _DENIED_FCNTLS = (1024, 1026, 1036, 1040)
 """F_SETLEASE and F_SETDELEG delay everyone who opens the file. F_NOTIFY reveals accesses to a directory.
 F_SET_RW_HINT stores a value that the next test case could read.
 """
+_LOCK_FCNTLS = (6, 7, 37, 38)
+"""F_SETLK, F_SETLKW, F_OFD_SETLK and F_OFD_SETLKW."""
+_FUTEX_FLAGS = 128 | 256
+"""FUTEX_PRIVATE_FLAG and FUTEX_CLOCK_REALTIME."""
+_FUTEX_OPERATIONS = (0, 1, 9, 10, 3, 4, 5, 6, 7, 8, 13)
+"""The most frequent first. FUTEX_WAIT_REQUEUE_PI and FUTEX_CMP_REQUEUE_PI (11 and 12) are left out: glibc
+does not use them, and they are the path of CVE-2026-43499.
+"""
 
 
 class Architecture(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,9 +64,12 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     socketpair: int
     ioctl: int
     fcntl: int
+    flock: int
+    futex: int
+    fadvise64: int
+    allowed_calls: tuple[int, ...]
     denied_calls: tuple[int, ...]
-    inotify_calls: tuple[int, ...]
-    """Sandboxes share the files in /usr, so a watch there would reveal what others run."""
+    """These fail with EPERM instead of ENOSYS, as programs expect if they lack a privilege."""
     unmapped_memory_calls: tuple[int, ...]
     """memfd_create, shmget and msgget allocate memory that belongs to no process."""
     ipc_calls: tuple[int, ...]
@@ -71,7 +86,6 @@ _COMMON_DENIED_CALLS = (
     *(438, 440, 443, 447),  # pidfd_getfd, process_madvise, quotactl_fd, memfd_secret
     469,  # file_setattr
 )
-_SYS_CLONE3 = 435
 
 X86_64 = Architecture(
     audit_arch=0xC000_003E,
@@ -83,6 +97,10 @@ X86_64 = Architecture(
     socketpair=53,
     ioctl=16,
     fcntl=72,
+    flock=73,
+    futex=202,
+    fadvise64=221,
+    allowed_calls=tuple(number for number, _ in ALLOWED_CALLS.values()),
     denied_calls=(
         *_COMMON_DENIED_CALLS,
         *(248, 249, 250),  # add_key, request_key, keyctl
@@ -104,7 +122,6 @@ X86_64 = Architecture(
         *(172, 173, 154, 153, 134, 136, 139, 156, 180),  # iopl … nfsservctl
         *(170, 171),  # sethostname, setdomainname
     ),
-    inotify_calls=(253, 294, 254),
     unmapped_memory_calls=(319, 29, 68),
     ipc_calls=(
         *(29, 30, 31, 64, 65, 66, 220, 68, 69, 70, 71),  # shm…, sem…, msg…
@@ -127,6 +144,10 @@ AARCH64 = Architecture(
     socketpair=199,
     ioctl=29,
     fcntl=25,
+    flock=32,
+    futex=98,
+    fadvise64=223,
+    allowed_calls=tuple(number for _, number in ALLOWED_CALLS.values() if number is not None),
     denied_calls=(
         *_COMMON_DENIED_CALLS,
         *(217, 218, 219),  # add_key, request_key, keyctl
@@ -142,7 +163,6 @@ AARCH64 = Architecture(
         *(170, 112, 171, 266),  # settimeofday, clock_settime, adjtimex, clock_adjtime
         *(58, 42, 161, 162),  # vhangup, nfsservctl, sethostname, setdomainname
     ),
-    inotify_calls=(26, 27),
     unmapped_memory_calls=(279, 194, 186),
     ipc_calls=(
         *(194, 196, 195, 190, 193, 191, 192, 186, 189, 188, 187),  # shm…, sem…, msg…
@@ -156,12 +176,14 @@ ARCHITECTURES = {"x86_64": X86_64, "aarch64": AARCH64}
 """By the name that ``uname -m`` prints."""
 
 
+@functools.cache
 def build_filter(
     arch: Architecture,
     *,
     allow_unmapped_memory: bool = True,
     has_namespaces: bool = True,
     network: bool = False,
+    confidential: bool = False,
 ) -> bytes:
     """Return the filter in the format of bubblewrap's ``--seccomp``.
 
@@ -170,6 +192,9 @@ def build_filter(
 
     Without ``allow_unmapped_memory``, memfd_create, shmget and msgget fail with ENOSYS, because only a
     cgroup can measure their memory. Programs fall back to files.
+
+    With ``confidential``, file locks are granted but not taken. All sandboxes share the files in /usr, so
+    any of them could read data from the offsets of locks there.
     """
     asm = _Assembler()
     # Other ABIs use other call numbers, and would bypass the rules below.
@@ -178,32 +203,39 @@ def build_filter(
     asm.load(_OFFSET_NR)
     if arch.has_x32_abi:
         asm.jump(_BPF_JGE, _X32_SYSCALL_BIT, "kill")
-    for number in arch.denied_calls:
-        asm.jump_if_equal(number, "eperm")
+    asm.jump_if_equal(arch.futex, "futex")  # first, because threads call it often
+    labels = dict.fromkeys(arch.allowed_calls, "allow") | dict.fromkeys(arch.denied_calls, "eperm")
+    labels |= {
+        arch.clone: "clone",
+        arch.prlimit64: "prlimit",
+        arch.sched_setscheduler: "scheduler",
+        arch.socket: "socket",
+        arch.socketpair: "socket" if has_namespaces else "socketpair",
+        arch.ioctl: "ioctl",
+        arch.fcntl: "fcntl_without_locks" if confidential else "fcntl",
+        arch.flock: "skip" if confidential else "allow",
+        # Only advice. By evicting pages of /usr, a program could leave a message for a later one.
+        arch.fadvise64: "skip",
+    }
     if not has_namespaces:
-        for number in arch.ipc_calls:
-            asm.jump_if_equal(number, "enosys")
-        for number in arch.metadata_calls:
-            asm.jump_if_equal(number, "eperm")
-        asm.jump_if_equal(arch.fsetxattr, "einval")
-    # On ENOSYS, glibc falls back from clone3 to clone, whose flags can be checked.
-    unavailable = (_SYS_CLONE3, *arch.inotify_calls)  # BPF cannot read clone3's flags
-    for number in (
-        unavailable if allow_unmapped_memory else (*unavailable, *arch.unmapped_memory_calls)
-    ):
-        asm.jump_if_equal(number, "enosys")
-    asm.jump_if_equal(arch.clone, "clone")
-    asm.jump_if_equal(arch.prlimit64, "prlimit")
-    asm.jump_if_equal(arch.sched_setscheduler, "scheduler")
-    asm.jump_if_equal(arch.socket, "socket")
-    asm.jump_if_equal(arch.socketpair, "socket" if has_namespaces else "socketpair")
-    asm.jump_if_equal(arch.ioctl, "ioctl")
-    asm.jump_if_equal(arch.fcntl, "fcntl")
-    asm.ret(_RET_ALLOW)
+        labels |= dict.fromkeys(arch.ipc_calls, "enosys")
+        labels |= dict.fromkeys(arch.metadata_calls, "eperm") | {arch.fsetxattr: "einval"}
+    if not allow_unmapped_memory:
+        labels |= dict.fromkeys(arch.unmapped_memory_calls, "enosys")
+    _emit_dispatch(asm, labels)
     _emit_argument_checks(
         asm, _allowed_socket_families(has_namespaces=has_namespaces, network=network)
     )
     return asm.assemble()
+
+
+def _emit_dispatch(asm: _Assembler, labels: Mapping[int, str]) -> None:
+    """Jump to the label of the call's number, with one comparison per range. Others fail with ENOSYS."""
+    for number in range(max(labels) + 1):
+        label = labels.get(number, "enosys")
+        if label != labels.get(number + 1, "enosys"):
+            asm.jump_if_below(number + 1, label)
+    asm.ret(_RET_ERRNO | errno.ENOSYS)
 
 
 def _allowed_socket_families(*, has_namespaces: bool, network: bool) -> tuple[int, ...]:
@@ -243,12 +275,24 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS):
         asm.jump_if_equal(request, "eperm")
     asm.ret(_RET_ALLOW)
+    asm.label("futex")
+    asm.load(_OFFSET_ARG1)
+    asm.clear_bits(_FUTEX_FLAGS)
+    for operation in _FUTEX_OPERATIONS:
+        asm.jump_if_equal(operation, "allow")
+    asm.ret(_RET_ERRNO | errno.ENOSYS)
+    asm.label("fcntl_without_locks")
+    asm.load(_OFFSET_ARG1)
+    for command in _LOCK_FCNTLS:
+        asm.jump_if_equal(command, "skip")
     asm.label("fcntl")
     asm.load(_OFFSET_ARG1)
     for command in _DENIED_FCNTLS:
         asm.jump_if_equal(command, "einval")
     asm.label("allow")
     asm.ret(_RET_ALLOW)
+    asm.label("skip")  # returns 0 without running the call
+    asm.ret(_RET_ERRNO)
     asm.label("eperm")
     asm.ret(_RET_ERRNO | errno.EPERM)
     asm.label("einval")  # as if the file system or kernel lacked the feature
@@ -284,6 +328,9 @@ class _Assembler:
     def load(self, offset: int) -> None:
         self._instructions.append((_BPF_LOAD, offset, "", ""))
 
+    def clear_bits(self, bits: int) -> None:
+        self._instructions.append((_BPF_AND, ~bits & 0xFFFF_FFFF, "", ""))
+
     def ret(self, value: int) -> None:
         self._instructions.append((_BPF_RET, value, "", ""))
 
@@ -295,6 +342,9 @@ class _Assembler:
 
     def jump_unless_equal(self, value: int, target: str) -> None:
         self._instructions.append((_BPF_JEQ, value, "", target))
+
+    def jump_if_below(self, value: int, target: str) -> None:
+        self._instructions.append((_BPF_JGE, value, "", target))
 
     def label(self, name: str) -> None:
         self._labels[name] = len(self._instructions)
