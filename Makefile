@@ -38,7 +38,7 @@ $(RUN): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
-	@$(INSTALL) -e .
+	@$(INSTALL) -e '.[server]'
 	@$(PY) -m compileall -q src
 	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will use a plain text area instead of the editor.'
 	@touch $@

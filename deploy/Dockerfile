@@ -11,16 +11,23 @@
 ARG MONGODB=6.0
 FROM docker.io/library/mongo:${MONGODB} AS mongodb
 
+FROM docker.io/library/debian:bookworm-slim AS editor
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends ca-certificates npm
+COPY editor/editor.js editor/package.json editor/package-lock.json /src/editor/
+RUN cd /src/editor && npm ci --no-audit --no-fund && npm run build
+
 FROM docker.io/library/debian:bookworm-slim AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends python3 python3-venv
 # Listed explicitly, so that a stray key file never ends up in a layer or the build cache.
 COPY constraints.txt LICENSE pyproject.toml README.md /src/
 COPY src /src/src
+COPY --from=editor /src/src /src/src
 # Tools that judicators need to start and stop executors. Without Kubernetes, the image is 130 MB smaller.
 ARG SCALERS="kubernetes,swarm"
 RUN python3 -m venv /opt/accord \
- && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[${SCALERS}]"
+ && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[server${SCALERS:+,$SCALERS}]"
 
 FROM docker.io/library/debian:bookworm-slim AS system
 # A named volume mounted at /var/lib/accord inherits this owner.

@@ -288,7 +288,8 @@ def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
     copied = re.findall(r"^COPY (?!--from)(.+) \S+$", DOCKERFILE, re.M)
     assert set(" ".join(copied).split()) == sent, "what else lies there may be a key"
     project = (root / "pyproject.toml").read_text(encoding="utf-8")
-    assert {"pyproject.toml", "src", "constraints.txt", "README.md", "LICENSE"} == sent
+    editor = {"editor/editor.js", "editor/package.json", "editor/package-lock.json"}
+    assert {"pyproject.toml", "src", "constraints.txt", "README.md", "LICENSE", *editor} == sent
     assert 'readme = "README.md"' in project
     assert f"--uid {UID} --home-dir {DATA}" in DOCKERFILE
     assert f"USER {UID}:{UID}" in DOCKERFILE
