@@ -198,6 +198,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
     """Wait until the replica set accepts writes, then open the backends. Return None if stopped first."""
     from accord.stores.health import ServerHealth
     from accord.stores.mongodb.blobs import GridFsBlobStore
+    from accord.stores.mongodb.client import load_shared_key
     from accord.stores.mongodb.store import MongoStore
 
     while not stop.is_set():
@@ -208,6 +209,9 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 store = MongoStore(client, SystemClock())
                 cleanup.callback(store.close)
                 blobs = GridFsBlobStore(client, SystemClock())
+                etcd = etcd_client(settings)
+                cleanup.callback(etcd.close)
+                health = ServerHealth(etcd, client, load_shared_key(etcd, settings.mongodb.key))
                 tls = _start_cluster_tls(settings, client)
             except Unavailable as error:
                 extra = {"action": "waiting_for_store", "reason": error.message}
@@ -220,7 +224,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                     open_registry(settings),
                     format_address(settings.node.host, settings.judicator.port),
                     partial(_call_peer, settings),
-                    ServerHealth(etcd_client(settings), client).servers,
+                    health.servers,
                     partial(_is_restoring, client),
                     tls,
                 )

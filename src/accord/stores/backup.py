@@ -46,7 +46,8 @@ from accord.stores.common import chunk_by_size
 
 RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
-TASKS_PER_INSERT = 500
+TASKS_PER_INSERT = 100
+"""Small enough for a slow MongoDB to commit them before the transaction expires."""
 _GZIP_LEVEL = 1
 """Higher levels take several times as long and save little."""
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20

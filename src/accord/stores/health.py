@@ -19,7 +19,8 @@ class ServerHealth:
     omitted.
     """
 
-    def __init__(self, etcd: EtcdClient, client: Client) -> None:
+    def __init__(self, etcd: EtcdClient, client: Client, mongodb_key: str) -> None:
+        self._mongodb_key = mongodb_key
         self._etcd = etcd
         self._client = client
 
@@ -30,7 +31,7 @@ class ServerHealth:
 
     def _mongodb_servers(self) -> list[ServerStatus]:
         try:
-            members = member_statuses(self._client, self._etcd.credentials)
+            members = member_statuses(self._client, self._mongodb_key, self._etcd.credentials)
             return [_describe_mongodb_member(member) for member in members]
         except Unavailable:
             return []

@@ -212,6 +212,18 @@ def test_broken_connections_lose_and_duplicate_nothing(stores, replica_set, comm
     assert store.counts() == {Status.RUNNING: 1, Status.PENDING: 1}
 
 
+@pytest.mark.parametrize("command", ["insert", "update", "commitTransaction"])
+def test_an_expired_transaction_is_retried_and_applied_once(stores, replica_set, command):
+    store, *_ = stores
+    with fail_commands(replica_set, 3, failCommands=[command], errorCode=290):
+        assert store.add([task(1)]) == [task(1)]
+    expired = {"writeConcernError": {"code": 290, "errmsg": "expired after it was committed"}}
+    with fail_commands(replica_set, 2, failCommands=["commitTransaction"], **expired):
+        store.add_credit(Credit(users={"alice": 1.5}))
+    assert store.counts() == {Status.PENDING: 1}
+    assert store.credit() == Credit(users={"alice": 1.5})
+
+
 def test_search_timeout_gives_advice(stores, replica_set):
     late = fail_commands(replica_set, 1, failCommands=["find"], errorCode=50)
     with late, pytest.raises(Unavailable, match="Filter by user"):

@@ -140,8 +140,9 @@ class MongodbNodes:
         """Return the members; empty if they do not respond."""
         try:
             if self._cached_client is None:
+                self._cached_key = load_shared_key(self.etcd, "")
                 self._cached_client = self.client()
-            return member_statuses(self._cached_client)
+            return member_statuses(self._cached_client, self._cached_key)
         except ConfigurationError:  # nobody is registered yet
             return []
         except AccordError:

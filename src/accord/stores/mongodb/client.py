@@ -184,9 +184,12 @@ def _read_key(file: str) -> str:
 
 
 def member_statuses(
-    client: Client, credentials: Credentials | None = None
+    client: Client, key: str, credentials: Credentials | None = None
 ) -> Sequence[MongoMember]:
-    """Return the status of every replica set member. Raises Unavailable if none responds."""
+    """Return the status of every replica set member. Raises Unavailable if none responds.
+
+    ``key`` is as for ``connect``. Since MongoDB 8.1, a member reports its version only after a login.
+    """
     try:
         admin, preference = client.admin, ReadPreference.PRIMARY_PREFERRED
         config = admin.command("replSetGetConfig", read_preference=preference)["config"]
@@ -197,7 +200,7 @@ def member_statuses(
     configured = config["members"]
     primaries = [m["host"] for m in configured if states.get(m["host"], {}).get("state") == 1]
     # Probe the primary first, so that writes during the probes do not count as lag.
-    probe = partial(_probe_member, credentials)
+    probe = partial(_probe_member, key, credentials)
     primary_last_write = probe(primaries[0]).get("written") if primaries else None
     reachable = [m["host"] for m in configured if states.get(m["host"], {}).get("health") == 1]
     with ThreadPoolExecutor(max_workers=len(configured)) as pool:
@@ -213,9 +216,9 @@ def member_statuses(
     ]
 
 
-def _probe_member(credentials: Credentials | None, address: str) -> Mapping[str, Any]:
+def _probe_member(key: str, credentials: Credentials | None, address: str) -> Mapping[str, Any]:
     """Return a member's version and last write time, or an empty mapping if it does not respond."""
-    with connect_to_member(address, credentials, timeout=_STATUS_TIMEOUT_SECONDS) as client:
+    with connect_to_member(address, credentials, key, timeout=_STATUS_TIMEOUT_SECONDS) as client:
         try:
             hello = client.admin.command("hello")
             version = client.admin.command("buildInfo")["version"]

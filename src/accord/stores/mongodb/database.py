@@ -52,6 +52,12 @@ _WRITE_CONFLICT_CODE = 112
 _DUPLICATE_KEY_CODE = 11000
 _FAILOVER_CODES = frozenset({91, 189, 246, 11600, 11602})
 """Errors caused by a change of primary. Not all of them carry a retryable label."""
+_TRANSACTION_EXPIRED_CODE = 290
+"""The transaction was aborted after ``TRANSACTION_TIMEOUT_SECONDS``. This error has no retryable label."""
+_OVERLOAD_CODES = frozenset({24, 262, _TRANSACTION_EXPIRED_CODE, 365})
+"""The server gave up because it was slow or busy: LockTimeout, ExceededTimeLimit, an expired transaction
+and TemporarilyUnavailable (MongoDB's ``error_codes.yml``).
+"""
 _TRANSIENT_LABEL = "TransientTransactionError"
 _UNKNOWN_COMMIT_LABEL = "UnknownTransactionCommitResult"
 
@@ -100,8 +106,8 @@ class Database:
         return self._client.start_session(snapshot=True)
 
     def read(self, operation: Callable[[], T], timeout: float = FAILOVER_TIMEOUT_SECONDS) -> T:
-        """Return the result of ``operation``, retrying it if a failover interrupts it."""
-        return _retry_and_translate(operation, _is_failover, timeout)
+        """Return the result of ``operation``, retrying it if a failover or overload interrupts it."""
+        return _retry_and_translate(operation, _is_interruption, timeout)
 
     def read_snapshot(self, operation: Callable[[ClientSession], T]) -> T:
         """Like ``read``, but passes a snapshot session to ``operation``."""
@@ -110,7 +116,7 @@ class Database:
             with self.snapshot() as session:
                 return operation(session)
 
-        return _retry_and_translate(attempt, _is_failover)
+        return _retry_and_translate(attempt, _is_interruption)
 
     write = read
     """Same as ``read``. Only for single, idempotent writes."""
@@ -203,29 +209,40 @@ def _is_conflict(error: PyMongoError) -> bool:
     return isinstance(error, OperationFailure) and error.code == _WRITE_CONFLICT_CODE
 
 
-def _is_failover(error: PyMongoError) -> bool:
+def _error_codes(error: PyMongoError) -> set[int | None]:
+    """Return the server's error codes. A bulk write has one for each operation that failed."""
+    if isinstance(error, BulkWriteError):
+        return {entry["code"] for entry in error.details["writeErrors"]}
+    return {error.code} if isinstance(error, OperationFailure) else set()
+
+
+def _is_interruption(error: PyMongoError) -> bool:
+    """Return whether a failover or an overloaded server caused the error."""
     if isinstance(error, OperationFailure):
-        return error.code in _FAILOVER_CODES or error.has_error_label("RetryableWriteError")
+        has_code = not _error_codes(error).isdisjoint(_FAILOVER_CODES | _OVERLOAD_CODES)
+        return has_code or error.has_error_label("RetryableWriteError")
     return isinstance(error, (ConnectionFailure, WaitQueueTimeoutError))
 
 
 def _is_transient(error: PyMongoError) -> bool:
     if error.has_error_label(_UNKNOWN_COMMIT_LABEL):
         return False
-    return error.has_error_label(_TRANSIENT_LABEL) or _is_failover(error) or _is_duplicate(error)
+    return (
+        error.has_error_label(_TRANSIENT_LABEL) or _is_interruption(error) or _is_duplicate(error)
+    )
 
 
 def _is_duplicate(error: PyMongoError) -> bool:
     """Return whether this is a duplicate key error, as when two upserts race to create a document."""
-    if isinstance(error, BulkWriteError):
-        return any(e["code"] == _DUPLICATE_KEY_CODE for e in error.details["writeErrors"])
-    return isinstance(error, OperationFailure) and error.code == _DUPLICATE_KEY_CODE
+    return _DUPLICATE_KEY_CODE in _error_codes(error)
 
 
 def _is_commit_unknown(error: PyMongoError) -> bool:
-    return error.has_error_label(_UNKNOWN_COMMIT_LABEL) and not error.has_error_label(
-        _TRANSIENT_LABEL
-    )
+    if error.has_error_label(_TRANSIENT_LABEL):
+        return False
+    # A timeout may interrupt a commit that has already taken effect. Only committing again can tell.
+    is_overload = not _error_codes(error).isdisjoint(_OVERLOAD_CODES)
+    return is_overload or error.has_error_label(_UNKNOWN_COMMIT_LABEL)
 
 
 def _translate_error(error: PyMongoError) -> AccordError:
