@@ -22,16 +22,16 @@ PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
-.PHONY: help setup setup-dev run test-unit test test-system coverage soak lint format editor bench deps-system clean
+.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor bench deps-system clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | awk -F '\t' '{ printf "  %-12s %s\n", $$1, $$2 }'
 
-setup: $(RUN) ## Create .venv with the runtime dependencies only
+setup: $(RUN) bwrap ## Create .venv with the runtime dependencies only
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-setup-dev: $(DEV) ## Add what make test needs: linters, a browser driver, etcd, MongoDB
+setup-dev: $(DEV) programs ## Add what make test needs: linters, a browser driver, etcd, MongoDB
 
 $(RUN): pyproject.toml constraints.txt
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
@@ -57,22 +57,29 @@ $(VENV)/.clients: $(GROUP)system
 	@! command -v npm >/dev/null || npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) piston-client@1.0.2
 	@touch $@
 
-run: $(RUN) ## Start a server on this machine and run the examples on it
+# These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.
+bwrap: $(RUN)
+	@$(PY) -m accord install bwrap >/dev/null || true
+
+programs: $(RUN)
+	@$(PY) -m accord install || echo 'Tests that need the missing program will be skipped.'
+
+run: $(RUN) bwrap ## Start a server on this machine and run the examples on it
 	@$(PY) examples/run.py
 
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
 	$(PYTEST) tests/unit
 
-test: lint ## Run lint and the unit, integration and e2e tests
+test: lint programs ## Run lint and the unit, integration and e2e tests
 	$(PYTEST) tests/unit tests/integration tests/e2e
 
-test-system: $(DEV) $(VENV)/.clients ## Run the cluster, fault, container and third-party client tests
+test-system: $(DEV) $(VENV)/.clients programs ## Run the cluster, fault, container and third-party client tests
 	$(PYTEST) tests/system
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
 	$(PYTEST) tests/unit --cov --timeout 600
 
-soak: $(DEV) $(VENV)/.clients ## Run the long-running variants of the tests
+soak: $(DEV) $(VENV)/.clients programs ## Run the long-running variants of the tests
 	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0
 
 lint: $(DEV) ## Check style, types and import layering
@@ -90,15 +97,15 @@ editor: $(EDITOR) ## Build the website's code editor (needs Node and npm)
 $(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
 	cd editor && npm ci --silent --no-audit --no-fund && npm run --silent build -- --log-level=warning
 
-bench: $(DEV) ## Run the benchmarks, each against a control from the same run
+bench: $(DEV) programs ## Run the benchmarks, each against a control from the same run
 	$(PY) -m benchmarks
 
-# Tools for the full test suite: a browser, the Apache Thrift compiler, etcd, networking, Docker, and every
-# preset language except Kotlin, which needs 350 MB.
+# Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, and
+# every preset language except Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
-  etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
+  /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.

@@ -7,10 +7,6 @@
 #
 # The image contains mongod, which has its own license, the Server Side Public License.
 
-# The release series that Accord is tested with. Binaries copied from this image must run on Debian 12; 7.0 does.
-ARG MONGODB=6.0
-FROM docker.io/library/mongo:${MONGODB} AS mongodb
-
 FROM docker.io/library/debian:bookworm-slim AS editor
 RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates npm
@@ -19,7 +15,7 @@ RUN cd /src/editor && npm ci --no-audit --no-fund && npm run build
 
 FROM docker.io/library/debian:bookworm-slim AS build
 RUN apt-get update \
- && apt-get install -y --no-install-recommends python3 python3-venv
+ && apt-get install -y --no-install-recommends ca-certificates python3 python3-venv
 # Listed explicitly, so that a stray key file never ends up in a layer or the build cache.
 COPY constraints.txt LICENSE pyproject.toml README.md /src/
 COPY src /src/src
@@ -28,17 +24,22 @@ COPY --from=editor /src/src /src/src
 ARG SCALERS="kubernetes,swarm"
 RUN python3 -m venv /opt/accord \
  && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[server${SCALERS:+,$SCALERS}]"
+# Debian has no MongoDB, and MongoDB's own image is built for a newer C library. This one is conda-forge's.
+# Neither its sharding router nor the installer is needed later, and they take 230 MB.
+RUN /opt/accord/bin/accord install mongod \
+ && rm /usr/local/lib/accord/mongod-*/bin/mongos \
+ && /opt/accord/bin/pip uninstall --yes py-rattler
 
 FROM docker.io/library/debian:bookworm-slim AS system
 # A named volume mounted at /var/lib/accord inherits this owner.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends \
-    ca-certificates etcd-server libcurl4 python3 tini \
+    ca-certificates etcd-server python3 tini \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --home-dir /var/lib/accord --create-home accord \
  && chmod 0700 /var/lib/accord \
  && install --directory --owner accord --group accord --mode 0700 /srv/authority /srv/tokens /srv/executor
-COPY --from=mongodb /usr/bin/mongod /usr/bin/mongod
+COPY --from=build /usr/local/lib/accord /usr/local/lib/accord
 ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accord
 # website and API, judicator, debug service; etcd client and peer ports; MongoDB
 EXPOSE 7000 7001 7002 2379 2380 27017
@@ -58,7 +59,7 @@ FROM system
 # default-jdk-headless golang-go rustc
 ARG TOOLCHAINS="gcc g++ make python3"
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ${TOOLCHAINS} \
+ && apt-get install -y --no-install-recommends bubblewrap ${TOOLCHAINS} \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=build /opt/accord /opt/accord
 USER 10001:10001

@@ -161,7 +161,7 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     user.
     """
     bwrap: str = ""
-    """The path of bubblewrap. Empty: search PATH, then use the bundled copy."""
+    """The path of bubblewrap. Empty: search PATH, then the directory of ``accord install``."""
     scratch: str = ""
     """The directory for ``landlock`` and ``unsafe-none`` sandboxes. It must be writable by all users.
     Empty: the system's temporary directory.
@@ -289,7 +289,7 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     program: str = ""
-    """The path of etcd. Empty: search PATH, then use the extra ``cluster-test``."""
+    """The path of etcd. Empty: search PATH, then the directory of ``accord install``."""
     client_port: int = 2379
     """The client port. On gateways, it accepts local connections only."""
     peer_port: int = 2380
@@ -311,7 +311,7 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the mongod on a judicator node."""
 
     program: str = ""
-    """The path of mongod. Empty: search PATH, then use the extra ``cluster-test``."""
+    """The path of mongod. Empty: search PATH, then the directory of ``accord install``."""
     port: int = 27017
     """The port that MongoDB listens on."""
     cache: float = 0.25

@@ -6,10 +6,11 @@ import os
 import signal
 from pathlib import Path
 
-from accord.boot.child_server import ETCD, ServerProcess, find_program
+from accord.boot.child_server import ServerProcess
 from accord.boot.etcd.service import tls_options
 from accord.cli.admin.launcher import find_free_ports
 from accord.core.model.errors import Unavailable
+from accord.programs.locate import ETCD, find_program, read_version
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials
 from tests.support.missing_dependency import skip_missing_dependency
@@ -41,7 +42,7 @@ class EtcdServer:
             *("--listen-peer-urls", f"{scheme}://127.0.0.1:{peer}"),
             *("--initial-advertise-peer-urls", f"{scheme}://127.0.0.1:{peer}"),
             *("--initial-cluster", f"test={scheme}://127.0.0.1:{peer}", "--logger", "zap"),
-            *tls_options(credentials),
+            *tls_options(credentials, read_version(find_etcd())),
         )
         self.start()
 

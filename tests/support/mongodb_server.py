@@ -18,10 +18,10 @@ import pymongo
 from pymongo.errors import PyMongoError
 from pymongo.write_concern import WriteConcern
 
-from accord.boot.child_server import MONGOD, find_program
 from accord.boot.mongodb.mongod import ELECTION_SETTINGS, OPLOG_TIMEOUT_PARAMETER
 from accord.cli.admin.launcher import find_free_ports
 from accord.core.model.errors import Unavailable
+from accord.programs.locate import MONGOD, find_program
 from accord.stores.mongodb.client import REPLICA_SET_NAME, Client, connect
 from accord.stores.mongodb.schema import COLLECTIONS
 from tests.support.missing_dependency import skip_missing_dependency

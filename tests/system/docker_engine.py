@@ -1,5 +1,5 @@
 """A real Docker engine for tests, with its own directory, network and socket. Nothing is pulled: the base
-images of ``deploy/Dockerfile`` are built from Debian's packages and the tests' mongod.
+image of ``deploy/Dockerfile`` is built from Debian's packages.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from accord.apps.chaos import network
-from accord.boot.child_server import MONGOD, find_program
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
@@ -102,7 +101,6 @@ class Engine:
         # builds use the machine's network, and need none of the engine's
         self._start("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
         self._make_debian()
-        self._make_mongodb()
         self.build("--tag=accord")
         self.stop()
 
@@ -183,13 +181,6 @@ class Engine:
         self._run(argv, BUILD_TIMEOUT_SECONDS)
         self.docker("import", str(base), "debian:bookworm-slim")
         base.unlink()
-
-    def _make_mongodb(self) -> None:
-        archive = self.directory / "mongodb.tar"
-        with tarfile.open(archive, "w") as opened:
-            opened.add(find_program(MONGOD), "usr/bin/mongod")
-        self.docker("import", str(archive), "mongo:6.0")
-        archive.unlink()
 
 
 def unavailable_reason() -> str:

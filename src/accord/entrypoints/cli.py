@@ -51,6 +51,7 @@ KERNEL_COMMANDS = (
     Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
     Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
     Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor"),
+    Command(_SERVER, "install", "accord.cli.admin.install:install"),
     Command(_SERVER, "health", "accord.cli.admin.up:health"),
     Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),
     Command(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),

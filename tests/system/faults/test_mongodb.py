@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.boot.child_server import MONGOD, find_program
 from accord.boot.mongodb import decommission as mongodb
 from accord.boot.mongodb.mongod import ELECTION_SETTINGS
 from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.programs.locate import MONGOD, find_program
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.waiting import poll_until

@@ -12,7 +12,6 @@ from tests.support.paths import ROOT
 TIERS = ("unit", "integration", "e2e", "system")
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["dependency-groups"]
 OTHER_MODULES = {
-    "accord[cluster-test]": (),
     "accord[kubernetes,swarm]": ("kubernetes", "docker"),
     "scikit-learn": ("sklearn",),
 }

@@ -105,7 +105,7 @@ def chaos(
       accord chaos --programs 10000
     """
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
-    _require_servers()
+    _ensure_servers()
     plan = _build_plan(_parse_kinds(faults), counts, minutes, programs, seed)
     echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
     echo(f"Seed {plan.seed}. To repeat it: {plan.repeat_command}\n")
@@ -124,14 +124,15 @@ def chaos(
     raise Exit(EXIT_FAILURE if report.violations else EXIT_INTERRUPTED if report.interrupted else 0)
 
 
-def _require_servers() -> None:
-    """Raise Unavailable, with installation advice, if etcd or mongod is missing."""
-    from accord.boot.child_server import ETCD, MONGOD, find_program
+def _ensure_servers() -> None:
+    """Install etcd and mongod if they are missing. Raises Unavailable."""
+    from accord.cli.connection import print_progress
     from accord.config import load
+    from accord.programs.locate import ETCD, MONGOD, ensure_program
 
     settings = load(None, os.environ, {})
-    find_program(ETCD, settings.etcd.program)
-    find_program(MONGOD, settings.mongodb.program)
+    ensure_program(ETCD, settings.etcd.program, print_progress)
+    ensure_program(MONGOD, settings.mongodb.program, print_progress)
 
 
 def _parse_kinds(option: str | None) -> list[str]:

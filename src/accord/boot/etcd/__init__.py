@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from accord import logs
-from accord.boot.child_server import ETCD, ServerExecutable, find_program
+from accord.boot.child_server import ServerExecutable
 from accord.boot.etcd.discovery import (
     ESTABLISHED_KEY,
     PROBE_INTERVAL_SECONDS,
@@ -22,6 +22,7 @@ from accord.config import Settings
 from accord.core.cluster import etcd_bootstrap
 from accord.core.cluster.etcd_bootstrap import EtcdMember
 from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.programs.locate import ETCD, find_program
 from accord.stores.etcd.client import GRPC_UNAVAILABLE, EtcdClient, EtcdRefused
 
 _log = logs.get_logger("etcd")

@@ -31,6 +31,7 @@ from accord.core.cluster import etcd_bootstrap
 from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember, Join
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
+from accord.programs.locate import Version
 from accord.stores.etcd.client import EtcdRefused, EtcdStatus
 from accord.tls.credentials import Credentials
 
@@ -158,7 +159,7 @@ class MemberService:
             f"--listen-client-urls={location.url(location.listen_host, location.client_port)}",
             f"--initial-advertise-peer-urls={location.peer_url}",
             f"--advertise-client-urls={location.client_url}",
-            *tls_options(location.credentials),
+            *tls_options(location.credentials, self._program.version),
             "--initial-cluster-token=accord",
             *(cluster_options or [f"--initial-cluster={location.name}={location.peer_url}"]),
             *(["--force-new-cluster"] if self._is_forcing_new_cluster else []),
@@ -337,14 +338,16 @@ class MemberService:
                 self._learner_removals[peer] += 1
 
 
-def tls_options(credentials: Credentials | None) -> Sequence[str]:
-    """Return etcd's TLS options, for both peers and clients.
+def tls_options(credentials: Credentials | None, version: Version) -> Sequence[str]:
+    """Return the TLS options of this etcd version, for both peers and clients.
 
     Access depends only on a certificate's issuer. Its addresses are not checked, because they change and
     may be behind NAT.
     """
     if credentials is None:
         return ()
+    # etcd 3.6 renamed this option, and 3.7 refuses the old name.
+    prefix = "" if version >= (3, 6) else "experimental-"
     node, trusted = credentials.node_pem, credentials.nodes_ca_pem
     return (
         *(f"--cert-file={node}", f"--key-file={node}", f"--trusted-ca-file={trusted}"),
@@ -352,7 +355,7 @@ def tls_options(credentials: Credentials | None) -> Sequence[str]:
         *(f"--peer-cert-file={node}", f"--peer-key-file={node}"),
         *(f"--peer-trusted-ca-file={trusted}", "--peer-client-cert-auth=true"),
         f"--peer-crl-file={credentials.crl_pem}",
-        "--experimental-peer-skip-client-san-verification=true",
+        f"--{prefix}peer-skip-client-san-verification=true",
     )
 
 

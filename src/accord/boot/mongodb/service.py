@@ -10,7 +10,7 @@ from pathlib import Path
 from pymongo.errors import PyMongoError
 
 from accord import logs
-from accord.boot.child_server import MONGOD, MongodLogForwarder, ServerExecutable, ServerProcess
+from accord.boot.child_server import MongodLogForwarder, ServerExecutable, ServerProcess
 from accord.boot.data_dir import move_aside
 from accord.boot.etcd import local_client
 from accord.boot.mongodb import MongodLocation
@@ -24,6 +24,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, is_loopback
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock, IdGenerator
+from accord.programs.locate import MONGOD
 from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_KEYFILE_KEY, REPLICA_SET_NAME, load_shared_key
 from accord.tls.credentials import Credentials
@@ -146,6 +147,7 @@ def _mongod_command(
         # mongod fails to start with this option if IPv6 is unavailable.
         *(["--ipv6"] if socket.has_dualstack_ipv6() else []),
         *(("--bind_ip", location.host.strip("[]")) if loopback_only else ("--bind_ip_all",)),
+        *("--networkMessageCompressors", "snappy,zstd"),  # without zlib, see CVE-2025-14847
         *("--wiredTigerCacheSizeGB", str(cache_gib), "--quiet"),
         *("--setParameter", f"shutdownTimeoutMillisForSignaledShutdown={_SHUTDOWN_QUIESCE_MS}"),
         *("--setParameter", OPLOG_TIMEOUT_PARAMETER),

@@ -124,7 +124,7 @@ def up(
     """Start a cluster in the background, and wait until it is ready.
 
     A new cluster has 3 judicators, 2 executors and 1 gateway by default. An existing cluster starts
-    with the nodes that it has.
+    with the nodes that it has. Missing programs are installed first, as by accord install.
 
     Examples:
       accord cluster up

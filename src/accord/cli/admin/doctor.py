@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 import typer
 
-from accord.boot.child_server import ETCD, MONGOD, ServerProgram, find_program
 from accord.boot.uwsgi import check_can_bind
 from accord.cli.connection import load_settings
 from accord.cli.options import Config, Data, Json
@@ -20,6 +19,16 @@ from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.core.model.errors import Unavailable
 from accord.core.model.units import format_size
+from accord.programs.locate import (
+    ETCD,
+    MONGOD,
+    SystemProgram,
+    describe_defect,
+    find_program,
+    format_version,
+    install_advice,
+    read_version,
+)
 
 if TYPE_CHECKING:
     from accord.config import Settings
@@ -77,12 +86,18 @@ def run_checks(config: Path | None, data: Path | None) -> Iterator[MachineCheck]
     yield from _check_sandbox(settings)
 
 
-def _check_program(program: ServerProgram, configured: str) -> MachineCheck:
+def _check_program(program: SystemProgram, configured: str) -> MachineCheck:
     try:
-        return MachineCheck(program.name, "ok", str(find_program(program, configured)))
+        path = find_program(program, configured)
     except Unavailable as error:
-        detail = f"not found; only judicators of a cluster need {program.name}"
-        return MachineCheck(program.name, "warning", detail, error.message.partition(". ")[2])
+        if configured:
+            return MachineCheck(program.name, "warning", error.message, "Change the setting.")
+        detail = f"not found; only a cluster needs {program.name}"
+        return MachineCheck(program.name, "warning", detail, install_advice(program))
+    version = read_version(path)
+    if defect := describe_defect(program, version):
+        return MachineCheck(program.name, "warning", f"{path}: {defect}", install_advice(program))
+    return MachineCheck(program.name, "ok", f"{format_version(version)} at {path}")
 
 
 def _check_python() -> MachineCheck:

@@ -33,11 +33,13 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, debug_service_settings, dump, load
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import AccordError, NotFound
+from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
 from accord.rpc.discovery import connect_local
 from accord.tls.authority import create_authority, load_authority
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
 """Generous, because each service has its own stop timeout."""
+_BWRAP_BACKENDS = ("auto", "bwrap", "bwrap-root")
 _POLL_INTERVAL_SECONDS = 0.1
 _JOIN_TOKEN_TTL_SECONDS = 3650 * 86400.0
 """Ten years, so that a node's first start can be arbitrarily late."""
@@ -262,6 +264,7 @@ class LocalCluster:
         last message.
         """
         stopped = [node for node in nodes if node.boot_process is None]
+        self._install_programs(stopped)
         started: dict[str, subprocess.Popen[bytes]] = {}
         try:
             for node in stopped:
@@ -270,6 +273,20 @@ class LocalCluster:
         except BaseException:
             self._terminate(list(started.values()))
             raise
+
+    def _install_programs(self, nodes: Sequence[LocalNode]) -> None:
+        """Install the programs that these nodes need and this machine lacks. Raises Unavailable."""
+        needed: dict[tuple[str, str], None] = {}
+        for node in nodes:
+            settings, names = node.settings, SERVICES_BY_ROLE[node.role]
+            if "etcd" in names:
+                needed[ETCD.name, settings.etcd.program] = None
+            if "mongodb" in names:
+                needed[MONGOD.name, settings.mongodb.program] = None
+            if "executor" in names and settings.sandbox.backend in _BWRAP_BACKENDS:
+                needed[BWRAP.name, settings.sandbox.bwrap] = None
+        for name, configured in needed:
+            ensure_program(PROGRAMS[name], configured, self._notify)
 
     def _wait_until_ready(
         self, nodes: Sequence[LocalNode], started: Mapping[str, subprocess.Popen[bytes]]

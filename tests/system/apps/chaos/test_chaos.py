@@ -14,8 +14,8 @@ from typing import Any
 import psutil
 import pytest
 
-from accord.boot.child_server import ETCD, MONGOD, find_program
 from accord.core.model.errors import Unavailable
+from accord.programs.locate import ETCD, MONGOD, find_program
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
