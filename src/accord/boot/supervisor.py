@@ -12,6 +12,7 @@ from pathlib import Path
 from accord import logs
 from accord.boot import pidfile
 from accord.boot.data_dir import DataLayout
+from accord.boot.errors import AlreadyRunning, StartFailed
 from accord.boot.pidfile import ProcessIdentity, identify_process
 from accord.boot.process import ServiceSpec
 from accord.boot.service_monitor import ServiceMonitor
@@ -66,18 +67,6 @@ def _session_processes(service: ProcessIdentity, layout: DataLayout) -> Iterator
 
 MAX_FAILED_STARTS = 3
 """Startup fails if a service exits this many times without becoming ready."""
-
-
-class BootError(Exception):
-    """The server cannot be started. The message says what to do."""
-
-
-class AlreadyRunning(BootError):
-    """Another Boot is using this data directory."""
-
-
-class StartFailed(BootError):
-    """A service failed to start."""
 
 
 class Supervisor:

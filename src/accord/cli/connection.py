@@ -8,16 +8,18 @@ import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from accord.boot.data_dir import DataLayout
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
 from accord.clock import poll_until
 from accord.config import Settings, load
-from accord.ports.store import Store
+
+if TYPE_CHECKING:
+    from accord.boot.data_dir import DataLayout
+    from accord.ports.store import Store
 
 _FULL_ID_CHARS = 26
 NODE_START_TIMEOUT_SECONDS = 240.0
@@ -94,6 +96,8 @@ def default_data_dir() -> Path:
 
 def data_dir_layout(data: Path | None) -> DataLayout:
     """Return the layout of ``data``, or of the default data directory."""
+    from accord.boot.data_dir import DataLayout  # Linux only
+
     return DataLayout((data or default_data_dir()).absolute())
 
 
@@ -103,7 +107,7 @@ def load_settings(config: Path | None, data: Path | None, overrides: Mapping[str
     Raises Corrupt if the directory is in the pre-release format.
     """
     settings = merge_settings(config, data, overrides)
-    DataLayout(Path(settings.data)).check_format()
+    data_dir_layout(Path(settings.data)).check_format()
     return settings
 
 
@@ -127,7 +131,7 @@ def load_server_settings(
     from accord.stores.factory import store_path
 
     settings = load_settings(config, data, {})
-    layout = DataLayout(Path(settings.data))
+    layout = data_dir_layout(Path(settings.data))
     if create and settings.node.join:
         raise CliError("This node is not a judicator. Run the command on a judicator node.")
     if create and settings.node.authority:

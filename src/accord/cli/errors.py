@@ -16,6 +16,8 @@ EXIT_USAGE = 2
 EXIT_UNAVAILABLE = 69
 """EX_UNAVAILABLE in sysexits.h."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
+EXIT_BROKEN_PIPE = 141
+"""128 + SIGPIPE, which Windows does not define."""
 
 
 class CliError(Exception):
@@ -37,14 +39,15 @@ def run_with_error_handling(command: Callable[[], int]) -> int:
     try:
         # Treat these signals like Ctrl-C, so that commands clean up and cancel their tasks.
         signal.signal(signal.SIGTERM, _raise_keyboard_interrupt)
-        signal.signal(signal.SIGHUP, _raise_keyboard_interrupt)
+        if sys.platform != "win32":
+            signal.signal(signal.SIGHUP, _raise_keyboard_interrupt)
         code = command()
         sys.stdout.flush()
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:  # the reader has exited, as in `accord list | head`
         _discard_stdout()
-        return 128 + signal.SIGPIPE
+        return EXIT_BROKEN_PIPE
     except Exception as error:  # noqa: BLE001  # top-level error handler
         return report_error(error)
     return code
@@ -75,7 +78,7 @@ def _discard_stdout() -> None:
 
 def report_error(error: Exception) -> int:
     """Print the error as one line on stderr and return the exit code."""
-    from accord.boot.supervisor import BootError
+    from accord.boot.errors import BootError
     from accord.client import AccordClientError, Unauthenticated, Unavailable, Unreachable
     from accord.core.model.errors import AccordError
 
@@ -103,12 +106,11 @@ def report_error(error: Exception) -> int:
 
 
 def _save_traceback(error: Exception) -> Path:
-    from accord.boot.data_dir import make_private_dir
-
     state_dir = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
     path = state_dir / "accord" / "cli.log"
     try:
-        make_private_dir(path.parent)  # the traceback may contain secrets
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.parent.chmod(0o700)  # the traceback may contain secrets
         path.write_text("".join(traceback.format_exception(error)), encoding="utf-8")
     except OSError:
         return Path("no file, because it cannot be written") / path.name

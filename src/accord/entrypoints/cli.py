@@ -13,8 +13,9 @@ from typing import Annotated, NamedTuple
 import typer
 
 from accord import __version__, logs
-from accord.cli.errors import EXIT_USAGE, print_error
+from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
+from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 
 
@@ -28,6 +29,13 @@ class Command(NamedTuple):
     """A function or a ``typer.Typer``, as ``module:attribute``."""
     context: dict[str, object] | None = None
     """Click's context settings."""
+
+    @property
+    def needs_server_extra(self) -> bool:
+        """False for the commands that use only HTTP, which work on every platform."""
+        module = self.target.partition(":")[0]
+        is_admin = module.startswith(("accord.cli.admin.", "accord.apps.chaos."))
+        return is_admin and module != "accord.cli.admin.executors"
 
 
 _PANELS = ("Programs", "Server", "Clusters", "Attestations")
@@ -100,6 +108,12 @@ def _root(
     pass
 
 
+def _require_server_extra(context: typer.Context) -> None:
+    """Needs the server extra, which is not installed."""
+    message = f"'{context.command_path}' needs the server extra. {server_extra_hint()}"
+    raise CliError(message, EXIT_UNAVAILABLE)
+
+
 def build_app(only: str | None = None) -> typer.Typer:
     """Build the Typer app with just the command ``only``, or with all commands if there is no such
     command.
@@ -115,7 +129,13 @@ def build_app(only: str | None = None) -> typer.Typer:
     commands = sorted(
         (*KERNEL_COMMANDS, *APP_COMMANDS), key=lambda command: _PANELS.index(command.panel)
     )
-    for panel, name, target, context in [c for c in commands if c.name == only] or commands:
+    for entry in [c for c in commands if c.name == only] or commands:
+        panel, name, target, context = entry
+        if entry.needs_server_extra and not has_server_extra():
+            app.command(name, rich_help_panel=panel, context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)(
+                _require_server_extra
+            )
+            continue
         command = pkgutil.resolve_name(target)
         if isinstance(command, typer.Typer):
             app.add_typer(command, name=name, rich_help_panel=panel)

@@ -16,6 +16,7 @@ import pytest
 
 from accord.boot import pidfile
 from accord.boot.data_dir import DataLayout
+from accord.boot.errors import AlreadyRunning, StartFailed
 from accord.boot.pidfile import identify_process
 from accord.boot.process import RotatingLog
 from accord.boot.service_monitor import (
@@ -24,7 +25,7 @@ from accord.boot.service_monitor import (
     MIN_READY_POLL_SECONDS,
     backoff_seconds,
 )
-from accord.boot.supervisor import AlreadyRunning, StartFailed, Supervisor, stop_orphans
+from accord.boot.supervisor import Supervisor, stop_orphans
 from accord.clock import SystemClock
 from tests.integration.boot.toys import pid, read_events, toy
 from tests.support.clock import FakeClock

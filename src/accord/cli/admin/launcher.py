@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any
 from accord import logs
 from accord.boot import decommission, services, uwsgi
 from accord.boot.data_dir import DataLayout
+from accord.boot.errors import StartFailed
 from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_services
 from accord.boot.signals import ShutdownSignalHandler
-from accord.boot.supervisor import StartFailed, Supervisor
+from accord.boot.supervisor import Supervisor
 from accord.boot.uwsgi import check_can_bind, is_port_free
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError

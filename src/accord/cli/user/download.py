@@ -99,7 +99,7 @@ def _download_files(
 ) -> list[Path]:
     saved = []
     for path in paths:
-        if Path(path).is_absolute() or ".." in Path(path).parts:  # the name is untrusted
+        if Path(path).anchor or ".." in Path(path).parts:  # the name is untrusted
             raise CliError(f"The file {path!r} would be outside of {directory}. It is not saved.")
         target = directory / path
         target.parent.mkdir(parents=True, exist_ok=True)

@@ -10,7 +10,6 @@ import collections
 import enum
 import os
 import re
-import select
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -35,7 +34,7 @@ from accord.cli.user.download import (
     check_download_options,
     save_output_files,
 )
-from accord.cli.user.run import describe_outcome
+from accord.cli.user.run import describe_outcome, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.model import UNFINISHED_STATUSES
@@ -345,7 +344,7 @@ class ArgumentReader:
 
     def _wait_for_argument(self, timeout: float) -> bool:
         while not self._buffered and not self._at_eof:
-            if not select.select([self._fd], [], [], timeout)[0]:
+            if not wait_for_input(self._fd, timeout):
                 return False
             self._read_chunk()
         return bool(self._buffered)
@@ -353,6 +352,8 @@ class ArgumentReader:
     def _read_chunk(self) -> None:
         data = os.read(self._fd, _READ_CHUNK_BYTES)
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        if sys.platform == "win32":
+            lines = [line.removesuffix(b"\r") for line in lines]
         self._buffered.extend(lines)
         if not data:
             self._at_eof = True

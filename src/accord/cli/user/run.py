@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import os
 import select
-import signal
 import stat
 import sys
 import zipfile
@@ -17,8 +16,9 @@ from typing import Annotated, Any
 from typer import Argument, Exit
 
 from accord.cli.connection import connect, is_reachable, resolve_dependency_ids
-from accord.cli.errors import EXIT_INTERRUPTED, CliError, print_error
+from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.options import Token, Url
+from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.download import (
     Force,
@@ -47,6 +47,11 @@ _LIMIT_EXIT_CODES: Mapping[str, int] = {
     "time_limit": EXIT_TIME_LIMIT,
     "memory_limit": EXIT_MEMORY_LIMIT,
 }
+_LINUX_SIGNALS = (
+    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP "
+    "TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
+)
+"""Signals 1 to 31, as in signal(7)."""
 _CHECKING_FIELDS = frozenset({"expected", "check", "cases", "interactor"})
 """Output that is checked is not streamed."""
 
@@ -131,10 +136,18 @@ def _has_piped_stdin() -> bool:
         return False
     if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode) or stat.S_ISSOCK(mode)):
         return False
-    if select.select([0], [], [], _STDIN_TIMEOUT_SECONDS)[0]:
+    if wait_for_input(0, _STDIN_TIMEOUT_SECONDS):
         return True
     print_error("no input came, so the program gets none. To wait for it, use: --stdin -")
     return False
+
+
+def wait_for_input(fd: int, timeout: float) -> bool:
+    """Wait up to ``timeout`` seconds until reading would not block, and return whether it would not.
+
+    On Windows only sockets can be polled, so the result is True and the read does the waiting.
+    """
+    return sys.platform == "win32" or bool(select.select([fd], [], [], timeout)[0])
 
 
 @contextmanager
@@ -146,6 +159,12 @@ def _connect_or_start(url: str | None, token: str | None) -> Iterator[Client]:
         with connect(url, token) as client:
             yield client
         return
+    if not has_server_extra():
+        raise CliError(
+            f"No server responds at {DEFAULT_URL}. Specify one with --url or ACCORD_URL. Running a program "
+            f"without a server needs the server extra. {server_extra_hint()}",
+            EXIT_UNAVAILABLE,
+        )
     from accord.cli.admin.launcher import temporary_server
 
     with temporary_server() as (temporary_url, secret), Client(temporary_url, secret) as client:
@@ -191,12 +210,13 @@ def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str
     """Return the submission fields with extra files for the working directory. Raises OSError."""
     directories = {path: _path_in_sandbox(path) for path in paths or () if path.is_dir()}
     files: dict[str, Any] = {
-        str(_path_in_sandbox(p)): p.read_bytes() for p in paths or () if p not in directories
+        _path_in_sandbox(p).as_posix(): p.read_bytes() for p in paths or () if p not in directories
     }
     updated = dict(fields)
     if directories and "archive" in updated:  # the program may be in a subdirectory
         files |= {
-            str(destination): file.read_bytes() for file, destination in _walk_files(directories)
+            destination.as_posix(): file.read_bytes()
+            for file, destination in _walk_files(directories)
         }
     elif directories:
         updated["archive"] = _zip_files(_walk_files(directories))
@@ -212,7 +232,7 @@ def _path_in_sandbox(path: Path) -> Path:
     >>> str(_path_in_sandbox(Path("./data/a.csv"))), str(_path_in_sandbox(Path("../other/b.csv")))
     ('data/a.csv', 'b.csv')
     """
-    is_outside_cwd = path.is_absolute() or ".." in path.parts
+    is_outside_cwd = path.anchor or ".." in path.parts
     return Path(path.resolve().name) if is_outside_cwd else path
 
 
@@ -420,7 +440,10 @@ def _describe_exceeded_limit(task: Task) -> str:
 
 
 def _signal_name(number: int) -> str:
-    try:
-        return signal.Signals(number).name
-    except ValueError:
-        return f"signal {number}"
+    """Return the name that a signal has on the executor, whatever this machine calls that number.
+
+    >>> _signal_name(7), _signal_name(31), _signal_name(40)
+    ('SIGBUS', 'SIGSYS', 'signal 40')
+    """
+    names = dict(enumerate(_LINUX_SIGNALS.split(), 1))
+    return f"SIG{names[number]}" if number in names else f"signal {number}"

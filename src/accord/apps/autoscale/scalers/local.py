@@ -20,9 +20,10 @@ import msgspec
 from accord import logs
 from accord.boot import pidfile, services
 from accord.boot.data_dir import DataLayout
+from accord.boot.errors import BootError
 from accord.boot.service_monitor import backoff_seconds
 from accord.boot.signals import ShutdownSignalHandler
-from accord.boot.supervisor import BootError, Supervisor
+from accord.boot.supervisor import Supervisor
 from accord.clock import SystemClock
 from accord.config import (
     PoolSettings,

@@ -1,0 +1,13 @@
+"""Boot's errors. The CLI reports them on every platform, so this module imports nothing."""
+
+
+class BootError(Exception):
+    """The server cannot be started. The message says what to do."""
+
+
+class AlreadyRunning(BootError):
+    """Another Boot is using this data directory."""
+
+
+class StartFailed(BootError):
+    """A service failed to start."""
