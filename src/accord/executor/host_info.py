@@ -22,11 +22,7 @@ from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.clock import IdGenerator
-
-_CGROUP_MEMORY_LIMIT_PATHS = (
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-)
+from accord.sandbox.accounting.hierarchy import read_memory_limits
 
 _BENCHMARK_RUNS = 5
 _REFERENCE_CPU_SECONDS = 0.014
@@ -102,13 +98,8 @@ def core_count() -> int:
 
 
 def memory_bytes() -> int:
-    """Return the host's memory or the cgroup's limit, whichever is lower."""
-    limits = [
-        int(text)
-        for path in _CGROUP_MEMORY_LIMIT_PATHS
-        if (text := _read_text_or_empty(path)).isdigit()
-    ]
-    return min([psutil.virtual_memory().total, *limits])
+    """Return the host's memory or the lowest limit of the executor's cgroups, whichever is lower."""
+    return min([psutil.virtual_memory().total, *read_memory_limits()])
 
 
 def executor_info(

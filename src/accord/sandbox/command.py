@@ -17,7 +17,6 @@ import signal
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 
 from accord import syscalls
 from accord.core.model.errors import SandboxError
@@ -86,7 +85,6 @@ class CommandRun:
         argv_and_env: Sequence[bytes],
         *,
         has_cgroup: bool,
-        needs_attach: bool,
         reuses_files: bool = False,
     ) -> None:
         self._sandbox = sandbox
@@ -100,7 +98,6 @@ class CommandRun:
         self._wall_limit_micros = math.ceil(command.limits.wall * 1e6)
         """The init measures wall time, because this process may be too busy to do it accurately."""
         self._has_cgroup = has_cgroup
-        self._needs_attach = needs_attach
         self._wipe_mode = command.is_last + (command.is_last and reuses_files)
         """What the init may wipe after the command. 0: nothing; 1: everything; 2: all but the work
         directory.
@@ -154,13 +151,11 @@ class CommandRun:
         return self._done_frame is not None and self._done_frame.fields[3] == b"1"
 
     def _start(self, pipes: _Pipes) -> None:
-        """Ask the init to start the process. If it must join a cgroup, it waits for ``go`` before it runs
-        the program.
-        """
+        """Ask the init to start the process."""
         command = self._command
         # Parsed by guest/init.py and guest/native_init.c; keep the three in sync.
-        header = b"%d %d %d %d %d %d %d" % (
-            *(len(command.argv), len(command.env), self._needs_attach, self._wipe_mode),
+        header = b"%d %d %d %d %d %d" % (
+            *(len(command.argv), len(command.env), self._wipe_mode),
             *(
                 command.record_crash,
                 self._wall_limit_micros,
@@ -177,15 +172,10 @@ class CommandRun:
         connection.send(verb, header, *self._argv_and_env, *rlimits, fds=pipes.child_fds)
         pipes.close_child_fds()
         self._register_handler(connection.socket.fileno(), self._receive_frame)
-        if self._needs_attach:
-            self._receive_frame(-1)
-            if self._pidfd >= 0:
-                self._meter.attach(_pid_from_pidfd(self._pidfd))
-                connection.send(b"go")
 
     def _wait_for_quick_exit(self) -> bool:
         """Wait briefly, and return whether the command has finished before it needed monitoring."""
-        if self._done_frame is None and self._poll.poll(_FAST_PATH_WAIT_MS[self._has_cgroup]):
+        if self._poll.poll(_FAST_PATH_WAIT_MS[self._has_cgroup]):
             self._receive_frame(-1)
         return self._done_frame is not None
 
@@ -383,7 +373,8 @@ class CommandRun:
         max_cpu = (wall + 1.0) * _CPU_COUNT
         cpu = total.cpu if total.cpu is not None else min(cpu_micros / 1e6, max_cpu)
         cpu = max(cpu, total.sampled_cpu)
-        peak_memory = total.peak_memory + self._preloaded_bytes
+        peak_memory = max(total.peak_memory, min(max_rss_kib * 1024, total.max_peak_memory))
+        peak_memory += self._preloaded_bytes
         if not self._has_cgroup or not peak_memory:  # a cgroup may miss a very short program
             peak_memory = max(peak_memory, max_rss_kib * 1024)
         return status, cpu, max(0, peak_memory)
@@ -451,14 +442,6 @@ def _encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # n
         processes = limits.processes + _INIT_PROCESSES
         rlimits[resource.RLIMIT_NPROC] = (processes, processes)
     return tuple(b"%d %d %d" % (number, soft, hard) for number, (soft, hard) in rlimits.items())
-
-
-def _pid_from_pidfd(pidfd: int) -> int:
-    """Return the pid of a pidfd in this process's pid namespace. Raises SandboxError if there is none."""
-    for line in Path(f"/proc/self/fdinfo/{pidfd}").read_text().splitlines():
-        if line.startswith("Pid:") and int(line[4:]) > 0:
-            return int(line[4:])
-    raise SandboxError("The sandbox did not start the program.")
 
 
 def _read_nonblocking(fd: int) -> bytes | None:

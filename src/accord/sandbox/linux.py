@@ -34,6 +34,7 @@ from accord.ports.sandbox import (
 )
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting.base import Accounting
+from accord.sandbox.accounting.hierarchy import CgroupUnavailable
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.command import CommandRun, InitExited
 from accord.sandbox.guest import frames
@@ -398,8 +399,7 @@ class LinuxSandbox:
     ) -> CommandResult:
         argv_and_env = _encode_argv_and_env(command)
         self._begin_use()
-        account = self._running.account
-        meter = account.create_meter(command.limits)
+        meter = self._running.account.create_meter(command.limits)
         started_at = self._clock.monotonic()
         run = CommandRun(
             self._started,
@@ -408,7 +408,6 @@ class LinuxSandbox:
             command,
             argv_and_env,
             has_cgroup=self._has_cgroup,
-            needs_attach=account.needs_attach,
             reuses_files=self._running.reused_files is not None,
         )
         cpus = self._cpu_allocator.acquire(
@@ -584,7 +583,7 @@ def choose_accounting(kind: str, clock: Clock) -> Accounting:
             continue
         try:
             return open_cgroups(clock)
-        except cgroup.CgroupUnavailable as error:
+        except CgroupUnavailable as error:
             reasons.append(str(error))
     if kind != "auto":
         reason = reasons[0] if reasons else "it must be auto, v2, v1 or poll"

@@ -40,7 +40,7 @@ HANG_TIMEOUT_SECONDS = 60.0
 """Anything slower has hung, however busy the machine is."""
 WORDS = (
     b"ok", b"bad", b"full", b"fail", b"file", b"end", b"done", b"ready", b"clean", b"dirty", b"hello",
-    b"write", b"unpack", b"run", b"list", b"open", b"wipe", b"data", b"go", b"",
+    b"write", b"unpack", b"run", b"list", b"open", b"wipe", b"data", b"",
     b"0", b"1", b"-1", b"9" * 18, b"9" * 5000, b"33188", b"1 0 0", b"1 0 1", b"99 99 0", b"1e9", b"\xff",
     b"a", b"../x", b"/etc/passwd", b"/proc/1/mem", b"a/b", b"PATH=/bin", b"/bin/true", b"x" * 70_000,
 )  # fmt: skip

@@ -16,7 +16,6 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
-from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
@@ -614,26 +613,6 @@ def test_failure_to_create_a_spare_does_not_fail_the_task(dedicated_provider, mo
 
 
 # -- how a program is started ----------------------------------------------------------------
-
-
-def test_program_waits_until_attached_to_its_meter(dedicated_provider, monkeypatch):
-    attached = []
-
-    def attach(meter, pid):
-        status = Path(f"/proc/{pid}/status").read_text()
-        attached.append(f"PPid:\t{meter._init_pid}\n" in status)
-
-    provider = make_provider("poll")
-    monkeypatch.setattr(procfs._ProcAccount, "needs_attach", True)
-    monkeypatch.setattr(procfs._ProcMeter, "attach", attach)
-    try:
-        for _ in range(2):
-            with open_sandbox(SingleUserProvider(provider)) as sandbox:
-                assert execute(sandbox, "echo", "runs").out == b"runs\n"
-    finally:
-        provider.close()
-    assert attached[-2:] == [True, True]
-    assert len(attached) == 3  # the self-test's is the first
 
 
 @pytest.mark.parametrize("compiler", [None, "/bin/false", "/no/such/cc"])

@@ -26,7 +26,7 @@ from accord.core.model.limits import MIB
 from accord.executor.network_guard import check_firewall
 from accord.ports.sandbox import Command, Mount
 from accord.programs import locate
-from accord.sandbox.accounting import cgroup
+from accord.sandbox.accounting import hierarchy
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.diagnose import diagnose
 from accord.sandbox.launch import bwrap
@@ -237,7 +237,7 @@ def leakable_resources(provider):
         "descriptors": sum(1 for _ in Path("/proc/self/fd").iterdir()),
         "threads": threading.active_count(),
         "groups": [
-            name for name in groups if name.startswith(f"accord-{cgroup.unique_process_name()}")
+            name for name in groups if name.startswith(f"accord-{hierarchy.unique_process_name()}")
         ],
         "mounts": mounts("self"),
         "spawner's mounts": mounts(provider._spawner._process.pid),
@@ -294,7 +294,7 @@ def test_killed_executor_leaves_no_process_or_cgroup():
         assert executor.stdout.read(2) == b"up"
         pidfds = [syscalls.pidfd_open(pid) for pid in descendants(executor.pid)]
         assert len(pidfds) >= 5  # spawner, bubblewrap, init, shell, two that sleep
-        started = cgroup.process_start_time(executor.pid)
+        started = hierarchy.process_start_time(executor.pid)
     finally:
         executor.kill()
         executor.communicate()

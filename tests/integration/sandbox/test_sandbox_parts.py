@@ -27,7 +27,6 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.globs import compile_globs
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command
-from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting import disk as disk_usage
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.guest import frames, safe_paths, unzip
@@ -368,66 +367,6 @@ def test_glob_patterns(glob, yes, no):
 
 
 # -- accounting ------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def version2(tmp_path, monkeypatch):
-    """A directory that mimics a delegated cgroup v2; the test writes the kernel's files."""
-    base = tmp_path / "user.slice"
-    base.mkdir()
-    (base / "cgroup.controllers").write_text("cpu memory pids\n")
-    (base / "cgroup.type").write_text("domain\n")
-    (base / "cgroup.procs").write_text("12\n34\n")
-    (base / "cgroup.subtree_control").write_text("")
-    monkeypatch.setattr(cgroup.CgroupManager, "_remove_dir", lambda _, path: None)
-    return base
-
-
-def test_cgroup_v2_is_set_up_and_read(version2):
-    groups = cgroup.CgroupV2(SystemClock(), version2)
-    assert (version2 / "cgroup.subtree_control").read_text() == "+memory +pids +cpu"
-    assert (version2 / "accord-main" / "cgroup.procs").read_text() in ("12", "34")
-    meter = groups.create_account("0", 1).create_meter(
-        Limits(memory=MIB, disk=2 * MIB, processes=5)
-    )
-    (group,) = version2.glob("accord-*-0-0")
-    expected = {"memory.max": str(67 * MIB), "memory.oom.group": "1", "pids.max": "5"}
-    assert {name: (group / name).read_text() for name in expected} == expected
-    meter.attach(99)
-    assert (group / "cgroup.procs").read_text() == "99"
-    files = {
-        "memory.stat": "anon 1000\nfile 70000\nshmem 500\n",
-        "cpu.stat": "usage_usec 1500000\nuser_usec 1\n",
-        "pids.current": "3\n",
-        "memory.events": "low 0\noom 1\noom_kill 0\n",
-        "memory.current": "70000\n",
-        "memory.peak": "90000\n",
-        "pids.peak": "4\n",
-        "pids.events": "max 2\n",
-    }
-    for name, text in files.items():
-        (group / name).write_text(text)
-    sample = meter.sample(400, 100)
-    assert (sample.cpu, sample.memory, sample.processes) == (1.5, 1100, 3)
-    assert not sample.out_of_memory
-    (group / "memory.events").write_text("oom_kill 2\n")
-    total = meter.finish()
-    assert (total.cpu, total.peak_memory, total.processes) == (1.5, 20000, 4)
-    assert (total.out_of_memory, total.hit_process_limit) == (True, True)
-
-
-def test_cgroup_v2_without_controllers_is_reported(version2):
-    (version2 / "cgroup.controllers").write_text("cpu\n")
-    with pytest.raises(cgroup.CgroupUnavailable, match="memory and pids"):
-        cgroup.CgroupV2(SystemClock(), version2)
-
-
-def test_parent_is_the_base_when_started_in_accords_own_cgroup(version2):
-    main = version2 / "accord-main"
-    main.mkdir()
-    (main / "cgroup.procs").write_text("")
-    cgroup.CgroupV2(SystemClock(), main)
-    assert (version2 / "cgroup.subtree_control").read_text() == "+memory +pids +cpu"
 
 
 def test_accounting_explains_its_fallback():

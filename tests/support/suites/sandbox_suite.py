@@ -787,6 +787,50 @@ def anonymous_memory_that_processes_share_is_memory_too(provider: SandboxProvide
     assert within.peak_memory > 10 * MIB, within
 
 
+_FULL_SOCKETS = """
+import os, socket, time
+os.fork(); os.fork()
+held = []
+for _ in range(100):
+    if FAMILY == "unix":
+        pair = socket.socketpair()
+    else:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            pair = socket.create_connection(server.getsockname()), server.accept()[0]
+    held.append(pair)
+    for end in pair:
+        end.setblocking(False)
+        try:
+            for _ in range(3): end.send(bytes(60000))
+        except BlockingIOError: pass
+time.sleep(5)
+"""
+
+
+@promise
+def socket_buffers_count_as_memory_with_cgroups(provider: SandboxProvider) -> None:
+    if not provider.isolation().level.startswith("bwrap+cg"):
+        return
+    for family in ("unix", "tcp"):
+        with open_sandbox(provider) as sandbox:
+            program = _FULL_SOCKETS.replace("FAMILY", repr(family))
+            # The kernel's hard limit includes the disk limit, so it is not reached.
+            result = python(sandbox, program, memory=64 * MIB, disk=256 * MIB).ran
+        assert result.limit == "memory", (family, result)
+
+
+@promise
+def peak_memory_is_that_of_each_command(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        large, small, medium = (
+            execute(sandbox, "dd", "if=/dev/zero", "of=/dev/null", "count=1", f"bs={size}M").ran
+            for size in (80, 1, 30)
+        )
+    assert small.peak_memory < 25 * MIB < medium.peak_memory < 60 * MIB < large.peak_memory, [
+        ran.peak_memory for ran in (small, medium, large)
+    ]
+
+
 @promise
 def files_do_not_count_as_memory(provider: SandboxProvider) -> None:
     script = "head -c 12000000 /dev/zero > a; rm a; head -c 12000000 /dev/zero > $HOME/b; sleep 0.1"

@@ -10,17 +10,14 @@ from pathlib import Path
 import pytest
 
 from accord.clock import SystemClock
-from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting import cgroup
-from accord.sandbox.guest import attacks
+from accord.sandbox.accounting import cgroup, hierarchy
 from accord.sandbox.launch import backends
-from accord.sandbox.linux import LinuxSandboxProvider
 from tests.integration.sandbox import test_backends
 from tests.integration.sandbox.test_backends import make_provider, needs_landlock, probe_isolation
 from tests.support import unprivileged
-from tests.support.suites.sandbox_suite import DISK_BYTES, bash, open_sandbox, python
+from tests.support.suites.sandbox_suite import DISK_BYTES, python
 from tests.support.uids import FIRST_UID
 
 no_user_namespaces = test_backends.no_user_namespaces
@@ -127,72 +124,10 @@ def test_missing_cpu_controller_is_reported():
     own = Path("/proc/self/cgroup").read_text()
     try:
         groups = cgroup.CgroupV1(SystemClock(), without, own)
-    except cgroup.CgroupUnavailable as error:
+    except hierarchy.CgroupUnavailable as error:
         pytest.skip(str(error))
     assert "different shares of the CPU" in groups.fallback_reason
     assert len(groups._bases) == 3
-
-
-@pytest.fixture
-def real_version2(monkeypatch):
-    """A real cgroup v2 whose controllers are mounted elsewhere. Groups, membership, CPU time and kill are
-    the kernel's; memory and process limits are skipped.
-    """
-    mount = cgroup._find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
-    if mount is None or not cgroup._can_create_cgroup(mount):
-        pytest.skip("no group of version 2 can be made here")
-    write, read = cgroup._Cgroup.write, cgroup._Cgroup._read
-
-    def write_if_present(group, name, value):
-        if name.startswith("cgroup.") or (group.path / name).exists():
-            write(group, name, value)
-
-    def read_or_default(group, name):
-        exists = name != "memory.stat" or (group.path / name).exists()
-        return read(group, name) if exists else b"anon 0\nshmem 0\n"
-
-    monkeypatch.delitem(attacks.ATTACKS, "exceed the process limit")
-    monkeypatch.setattr(cgroup, "_prepare_v2_base", lambda _: mount)
-    monkeypatch.setattr(cgroup._Cgroup, "write", write_if_present)
-    monkeypatch.setattr(cgroup._Cgroup, "_read", read_or_default)
-    return mount
-
-
-def test_command_runs_in_a_real_cgroup_v2(real_version2, monkeypatch):
-    accounting = cgroup.CgroupV2(SystemClock(), real_version2)
-    monkeypatch.setattr("accord.sandbox.linux.choose_accounting", lambda *_: accounting)
-    groups: set[str] = set()
-    provider = LinuxSandboxProvider(SandboxSettings(backend="bwrap"), SystemClock(), FIRST_UID)
-    attach = cgroup._V2Meter.attach
-
-    def attached(meter, pid):
-        attach(meter, pid)
-        groups.update(
-            line for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines() if "::" in line
-        )
-
-    monkeypatch.setattr(cgroup._V2Meter, "attach", attached)
-    try:
-        with open_sandbox(provider) as sandbox:
-            result = python(sandbox, "import os; os.fork()\nwhile True: pass", cpu=0.4).ran
-            assert bash(sandbox, "echo few", open_files=8).out == b"few\n"
-        assert (result.limit, provider.isolation().level) == ("cpu", "bwrap+cgv2")
-        assert 0.4 <= result.cpu_time < 4.0
-        assert len(groups) == 3  # the self-test's, and these two
-    finally:
-        provider.close()
-    assert list(real_version2.glob(f"accord-{cgroup.unique_process_name()}-*")) == []
-
-
-def test_cgroup_v2_leftovers_of_a_killed_executor_are_killed(real_version2):
-    namespace = cgroup.unique_process_name().split("-")[0]
-    stale = real_version2 / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
-    stale.mkdir()
-    process = subprocess.Popen(["sleep", "60"])
-    (stale / "cgroup.procs").write_text(str(process.pid))
-    cgroup.CgroupV2(SystemClock(), real_version2)
-    assert process.wait(10) == -9
-    assert not stale.exists()
 
 
 _NEIGHBOUR = """

@@ -11,7 +11,7 @@ import pytest
 
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting import cgroup
+from accord.sandbox.accounting import hierarchy
 from tests.integration.sandbox.test_sandbox import make_provider
 from tests.support.suites.sandbox_suite import (
     bash,
@@ -84,9 +84,9 @@ def test_cgroups_of_dead_executors_are_removed_and_live_ones_kept():
     if not bases:
         provider.close()
         pytest.skip(provider.isolation().reason)
-    namespace = cgroup.unique_process_name().split("-")[0]
+    namespace = hierarchy.unique_process_name().split("-")[0]
     dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
-    live = bases[0] / f"accord-{namespace}-1-{cgroup.process_start_time(1)}-0-0"
+    live = bases[0] / f"accord-{namespace}-1-{hierarchy.process_start_time(1)}-0-0"
     elsewhere = bases[0] / "accord-1-1-1-0-0"  # of another pid namespace: who knows
     try:
         for group in (dead, live, elsewhere):

@@ -14,12 +14,12 @@ class UsageSample(msgspec.Struct, frozen=True, kw_only=True):
     """A command's resource usage at one moment."""
 
     cpu: float
-    """CPU seconds of the whole process tree since it was attached."""
+    """CPU seconds of the whole process tree since the command started."""
     memory: int
     """Unreclaimable bytes, excluding the page cache and the sandbox's own files."""
     processes: int = 0
     out_of_memory: bool = False
-    """True if the kernel killed one of its processes at the memory limit."""
+    """True if the kernel killed one of its processes for lack of memory."""
 
 
 class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +31,8 @@ class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
     processes: int
     out_of_memory: bool
     hit_process_limit: bool
+    max_peak_memory: int = 0
+    """An upper bound in bytes if ``peak_memory`` comes from samples, which may miss the peak; else 0."""
     sampled_cpu: float = 0.0
     """A lower bound in CPU seconds that includes processes missing from the init's rusage."""
     written_bytes: int = 0
@@ -75,21 +77,18 @@ class WriteCounter:
 class Meter(Protocol):
     """Measures one command."""
 
-    def attach(self, pid: int) -> None:
-        """Start measuring this process and its future descendants. Raises SandboxError."""
-
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         """Return the current usage. ``file_bytes`` (tmpfs files) do not count as memory; ``shm_bytes`` do."""
 
     def finish(self) -> UsageTotal:
-        """Return the total usage and release the meter. Call it after all processes have exited."""
+        """Return the total usage and release the meter. Call it after all processes have exited.
+
+        Raises SandboxError if the kernel killed one of them because the executor ran out of memory.
+        """
 
 
 class Account(Protocol):
     """Measures one sandbox throughout its lifetime."""
-
-    needs_attach: bool
-    """True if a command must not start until its first process is attached to the meter."""
 
     def create_meter(self, limits: Limits) -> Meter:
         """Return a meter for the next command. The previous one must be finished. Raises SandboxError."""

@@ -1,13 +1,13 @@
 """Accounting with cgroups: the kernel counts the memory, processes and CPU time of a whole process tree.
 
-With v2, each command gets a new cgroup. With v1, moving a process can take 20 ms, so the init stays in the
-sandbox's cgroups and usage is the difference between counter readings. The hard memory limit includes the
-disk limit, because tmpfs files count as memory.
+Each sandbox has its own cgroup. Moving a process can take 20 ms, so only the init is moved, once, and a
+command's usage is the difference between counter readings. The hard memory limit includes the disk limit,
+because tmpfs files count as memory; samples enforce the exact limit. hierarchy.py finds the parent cgroup.
 """
 
 from __future__ import annotations
 
-import itertools
+import abc
 import os
 import threading
 from collections.abc import Iterator, Sequence
@@ -17,14 +17,24 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
+from accord.sandbox.accounting.hierarchy import (
+    CGROUP_PREFIX,
+    CgroupUnavailable,
+    acquire_v2_base,
+    find_v1_base,
+    pid_namespace,
+    process_start_time,
+    unique_process_name,
+)
 
-CGROUP_PREFIX = "accord-"
 _MEMORY_SLACK_BYTES = 64 * MIB
 """Headroom for files that exceed the disk limit before the next sample notices."""
 _UNLIMITED = 1 << 62
 _MAX_CONTROL_FILE_BYTES = 16 << 10
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_HUGE_PAGE_BYTES = _PAGE_BYTES // 8 * _PAGE_BYTES
 _INIT_PROCESSES = 1
-"""With v1, the init is in the cgroup and counts too."""
+"""The init is in the cgroup and counts too."""
 _IDLE_INIT_CPU_SECONDS = 0.0003
 """An init that used less CPU time than this between two commands still has the same memory usage."""
 _DEFAULT_CPU_SHARES, _DEFAULT_CPU_WEIGHT = "1024", "100"
@@ -36,10 +46,6 @@ _REMOVE_RETRY_SECONDS = 0.005
 _V1_CONTROLLERS = ("memory", "pids", "cpuacct")
 _CPU_CONTROLLER = "cpu"
 """Divides CPU time evenly between cgroups, however many processes each has."""
-
-
-class CgroupUnavailable(Exception):
-    """This cgroup version cannot be used on this machine. The message gives the reason."""
 
 
 class _Cgroup:
@@ -54,6 +60,7 @@ class _Cgroup:
         (self.path / name).write_text(value)
 
     def reset(self, name: str) -> None:
+        """Reset a peak counter. It must not have been read before the first reset."""
         os.pwrite(self._cached_fd(name, os.O_RDWR), b"0", 0)
 
     def write_if_exists(self, name: str, value: str) -> None:
@@ -110,10 +117,10 @@ class CgroupManager:
     fallback_reason = ""
     counts_all_memory = True
 
-    def __init__(self, clock: Clock, bases: Sequence[Path], owner: str) -> None:
+    def __init__(self, clock: Clock, bases: Sequence[Path]) -> None:
         self._clock = clock
         self._bases = bases
-        self._owner = owner
+        self._owner = unique_process_name()
         self._retry_condition = threading.Condition()
         for group in self._stale_groups():
             _kill_all(group)
@@ -121,7 +128,7 @@ class CgroupManager:
 
     def _stale_groups(self) -> Iterator[Path]:
         for base in self._bases:
-            for group in base.glob(f"{CGROUP_PREFIX}{_pid_namespace()}-*-*-*"):
+            for group in base.glob(f"{CGROUP_PREFIX}{pid_namespace()}-*-*-*"):
                 pid, started = group.name.split("-")[2:4]
                 # Comparing start times also detects a reused pid.
                 if process_start_time(int(pid) if pid.isdigit() else 0) != started:
@@ -168,82 +175,84 @@ class CgroupV1(CgroupManager):
 
     def __init__(self, clock: Clock, proc_mounts: str, proc_cgroup: str) -> None:
         bases = [
-            _find_v1_base(controller, proc_mounts, proc_cgroup) for controller in _V1_CONTROLLERS
+            find_v1_base(controller, proc_mounts, proc_cgroup) for controller in _V1_CONTROLLERS
         ]
         try:
-            cpu_base = _find_v1_base(_CPU_CONTROLLER, proc_mounts, proc_cgroup)
+            cpu_base = find_v1_base(_CPU_CONTROLLER, proc_mounts, proc_cgroup)
         except CgroupUnavailable as error:
             self.fallback_reason += f"; slots may get different shares of the CPU, because {error}"
         else:
             if not cpu_base.samefile(bases[-1]):  # usually co-mounted with cpuacct
                 bases.append(cpu_base)
-        super().__init__(clock, bases, unique_process_name())
+        super().__init__(clock, bases)
 
     def create_account(self, name: str, init_pid: int) -> Account:
         return _V1Account(self, self.create_groups(name), init_pid)
 
 
-class _V1Account:
-    """Also acts as each command's meter. The cgroups contain the init, and are reused between commands."""
+class CgroupV2(CgroupManager):
+    """cgroup v2: a single hierarchy, of which ``base`` is delegated to this process."""
 
-    needs_attach = False
+    level = "bwrap+cgv2"
+
+    def __init__(self, clock: Clock, base: Path) -> None:
+        if _CPU_CONTROLLER not in (base / "cgroup.subtree_control").read_text().split():
+            self.fallback_reason = "slots may get different shares of the CPU, because the cpu controller is not delegated"
+        super().__init__(clock, [base])
+
+    def create_account(self, name: str, init_pid: int) -> Account:
+        return _V2Account(self, self.create_groups(name), init_pid)
+
+
+class _CgroupAccount(abc.ABC):
+    """Also acts as each command's meter. The cgroups contain the init, and are reused between commands."""
 
     def __init__(self, manager: CgroupManager, groups: list[_Cgroup], init_pid: int) -> None:
         self._manager = manager
         self._groups = groups
-        self._memory, self._pids, self._cpu, *_ = groups
-        self._memory_limit = self._process_limit = _UNLIMITED
+        # With v2, all three are the same cgroup.
+        self._memory, self._pids, self._cpu = (groups * 3)[:3]
+        self._memory_limit = self._hard_memory_limit = self._process_limit = _UNLIMITED
         self._write_counter = WriteCounter(init_pid)
         self._peak_memory = self._peak_processes = 0
         """The highest values sampled during the current command."""
-        self._cpu_now = self._cpu_before = self._anon_before = 0
+        self._cpu_now = self._cpu_before = 0.0
+        self._memory_before = 0
         self._oom_kills_before = self._refused_forks_before = self._pids_peak_before = 0
         """The counters after the last command. They cannot change between commands: an init that is killed
         or cannot fork runs no more.
         """
         try:
-            self._memory.write_if_exists("memory.swappiness", "0")
-            groups[-1].write_if_exists("cpu.shares", _DEFAULT_CPU_SHARES)
-            _add_process(groups, init_pid)
-        except (OSError, SandboxError) as error:
-            self._write_counter.close()
-            manager.remove_groups(groups)
-            reason = error.message if isinstance(error, SandboxError) else error.strerror
-            raise SandboxError(f"Cannot set up a cgroup: {reason}.") from error
+            self._configure()
+            for group in groups:
+                group.write("cgroup.procs", str(init_pid))
+        except OSError as error:
+            self.close()
+            raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
 
     def create_meter(self, limits: Limits) -> Meter:
+        hard_limit = limits.memory + limits.disk + _MEMORY_SLACK_BYTES
         try:
-            self._set_memory_limit(limits.memory + limits.disk + _MEMORY_SLACK_BYTES)
+            if self._hard_memory_limit != hard_limit:
+                self._set_hard_memory_limit(hard_limit)
+                self._hard_memory_limit = hard_limit
             if self._process_limit != limits.processes:
                 self._pids.write("pids.max", str(limits.processes + _INIT_PROCESSES))
                 self._process_limit = limits.processes
-            self._memory.reset("memory.max_usage_in_bytes")
+            self._reset_peak_memory()
         except OSError as error:
             raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
         self._write_counter.reset()
+        self._memory_limit = limits.memory
         self._peak_memory, self._peak_processes = 0, _INIT_PROCESSES
         if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS:
-            self._anon_before = self._read_memory()[0]
+            self._memory_before = self._read_memory()[0]
             self._pids_peak_before = self._pids.read_int("pids.peak")
         self._cpu_before = self._cpu_now
         return self
 
-    def _set_memory_limit(self, limit: int) -> None:
-        if limit == self._memory_limit:
-            return
-        writes = [self._memory.write, self._memory.write_if_exists]
-        names = ["memory.limit_in_bytes", "memory.memsw.limit_in_bytes"]
-        steps = list(zip(writes, names, strict=True))
-        for write, name in steps if limit < self._memory_limit else reversed(steps):
-            write(name, str(limit))  # order matters: the limit must never exceed the memsw limit
-        self._memory_limit = limit
-
-    def attach(self, pid: int) -> None:
-        """Do nothing: the program inherits the init's cgroups."""
-
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
-        anonymous, shmem = self._read_memory()
-        memory = _billable_memory(max(0, anonymous - self._anon_before), shmem, file_bytes)
+        memory = self._read_billable_memory(file_bytes)
         self._peak_memory = max(self._peak_memory, memory)
         processes = self._pids.read_int("pids.current")
         self._peak_processes = max(self._peak_processes, processes)
@@ -255,8 +264,6 @@ class _V1Account:
         )
 
     def finish(self) -> UsageTotal:
-        residual = self._memory.read_int("memory.usage_in_bytes")
-        peak = self._memory.read_int("memory.max_usage_in_bytes")
         oom_kills, pids_peak, refused = (
             self._read_oom_kills(),
             self._pids.read_int("pids.peak"),
@@ -265,10 +272,11 @@ class _V1Account:
         # It reached the limit, or there is no pids.peak.
         if not 0 < pids_peak <= self._process_limit:
             refused = self._pids.read_field("pids.events", "max")
-        # Memory still charged after the exit (files, cache, the init) was not the program's.
+        peak_memory, max_peak_memory = self._read_peak_memory()
         total = UsageTotal(
             cpu=self._read_cpu_seconds(),
-            peak_memory=max(self._peak_memory, peak - residual),
+            peak_memory=max(self._peak_memory, peak_memory),
+            max_peak_memory=max_peak_memory,
             processes=max(
                 1,
                 (pids_peak if pids_peak > self._pids_peak_before else self._peak_processes)
@@ -284,127 +292,163 @@ class _V1Account:
             refused,
         )
         self._cpu_before = self._cpu_now
+        if total.out_of_memory and not (
+            self._reached_hard_memory_limit() or self._peak_memory > self._memory_limit
+        ):
+            raise SandboxError(
+                "The executor's machine or cgroup ran out of memory, and the kernel killed a program that "
+                "was within its limit. Give the executor more memory or fewer slots."
+            )
         return total
-
-    def _read_cpu_seconds(self) -> float:
-        self._cpu_now = self._cpu.read_int("cpuacct.usage")
-        return (self._cpu_now - self._cpu_before) / 1e9
-
-    def _read_memory(self) -> tuple[int, ...]:
-        """Return (anonymous bytes, tmpfs and shared memory bytes)."""
-        return self._memory.read_fields("memory.stat", "rss", "shmem")
-
-    def _read_oom_kills(self) -> int:
-        return self._memory.read_field("memory.oom_control", "oom_kill")
 
     def close(self) -> None:
         self._write_counter.close()
         groups, self._groups = self._groups, []
         self._manager.remove_groups(groups)
 
+    def _read_cpu_seconds(self) -> float:
+        self._cpu_now = self._read_total_cpu_seconds()
+        return self._cpu_now - self._cpu_before
 
-class CgroupV2(CgroupManager):
-    """cgroup v2: a single hierarchy, used as root or in a delegated subtree."""
+    def _read_billable_memory(self, file_bytes: int) -> int:
+        """Return the command's private and shared memory, excluding the sandbox's tmpfs files."""
+        private, shmem = self._read_memory()
+        return max(0, private - self._memory_before) + max(0, shmem - file_bytes)
 
-    level = "bwrap+cgv2"
+    @abc.abstractmethod
+    def _configure(self) -> None:
+        """Write the settings that are the same for every command."""
 
-    def __init__(self, clock: Clock, base: Path) -> None:
-        base = _prepare_v2_base(base)
-        super().__init__(clock, [base], unique_process_name())
+    @abc.abstractmethod
+    def _set_hard_memory_limit(self, limit: int) -> None: ...
 
-    def create_account(self, name: str, init_pid: int) -> Account:
-        return _V2Account(self, name, init_pid)
+    @abc.abstractmethod
+    def _reached_hard_memory_limit(self) -> bool:
+        """Return whether this cgroup's own limit caused the command's OOM kill. Called once per kill."""
+
+    @abc.abstractmethod
+    def _reset_peak_memory(self) -> None: ...
+
+    @abc.abstractmethod
+    def _read_peak_memory(self) -> tuple[int, int]:
+        """Return ``UsageTotal``'s (peak_memory, max_peak_memory), without the samples.
+
+        Memory still charged after the exit (files, cache, the init) was not the program's.
+        """
+
+    @abc.abstractmethod
+    def _read_memory(self) -> tuple[int, ...]:
+        """Return (private bytes that cannot be reclaimed, tmpfs and shared memory bytes)."""
+
+    @abc.abstractmethod
+    def _read_total_cpu_seconds(self) -> float: ...
+
+    @abc.abstractmethod
+    def _read_oom_kills(self) -> int: ...
 
 
-class _V2Account:
-    needs_attach = True
+class _V1Account(_CgroupAccount):
+    def _configure(self) -> None:
+        self._memory.write_if_exists("memory.swappiness", "0")
+        # TCP and UDP buffers are counted only once a limit is set.
+        self._memory.write_if_exists("memory.kmem.tcp.limit_in_bytes", "-1")
+        self._groups[-1].write_if_exists("cpu.shares", _DEFAULT_CPU_SHARES)
 
-    def __init__(self, manager: CgroupManager, name: str, init_pid: int) -> None:
-        self._manager = manager
-        self._name = name
-        self._command_ids = itertools.count()
-        self._write_counter = WriteCounter(init_pid)
+    def _set_hard_memory_limit(self, limit: int) -> None:
+        writes = [self._memory.write, self._memory.write_if_exists]
+        names = ["memory.limit_in_bytes", "memory.memsw.limit_in_bytes"]
+        steps = list(zip(writes, names, strict=True))
+        for write, name in steps if limit < self._hard_memory_limit else reversed(steps):
+            write(name, str(limit))  # order matters: the limit must never exceed the memsw limit
 
-    def create_meter(self, limits: Limits) -> Meter:
-        groups = self._manager.create_groups(f"{self._name}-{next(self._command_ids)}")
-        self._write_counter.reset()
-        return _V2Meter(self._manager, groups, limits, self._write_counter)
+    def _reached_hard_memory_limit(self) -> bool:
+        # The allocation that failed was not charged.
+        return self._memory.read_int("memory.max_usage_in_bytes") > self._hard_memory_limit - MIB
 
-    def close(self) -> None:
-        """Close the write counter. Each meter has already removed its cgroup."""
-        self._write_counter.close()
+    def _reset_peak_memory(self) -> None:
+        self._memory.reset("memory.max_usage_in_bytes")
+
+    def _read_peak_memory(self) -> tuple[int, int]:
+        residual = self._memory.read_int("memory.usage_in_bytes")
+        return self._memory.read_int("memory.max_usage_in_bytes") - residual, 0
+
+    def _read_memory(self) -> tuple[int, ...]:
+        return self._memory.read_fields("memory.stat", "rss", "shmem")
+
+    def _read_billable_memory(self, file_bytes: int) -> int:
+        """Add kernel memory if it decides the verdict. v1 counts the kernel's caches in it, so they are
+        dropped first.
+        """
+        memory = super()._read_billable_memory(file_bytes)
+        memory += self._memory.read_int("memory.kmem.tcp.usage_in_bytes")
+        if memory > self._memory_limit or memory + self._read_kernel_memory() <= self._memory_limit:
+            return memory
+        self._memory.write("memory.force_empty", "0")
+        return memory + self._read_kernel_memory()
+
+    def _read_kernel_memory(self) -> int:
+        return self._memory.read_int("memory.kmem.usage_in_bytes")
+
+    def _read_total_cpu_seconds(self) -> float:
+        return self._cpu.read_int("cpuacct.usage") / 1e9
+
+    def _read_oom_kills(self) -> int:
+        return self._memory.read_field("memory.oom_control", "oom_kill")
 
 
-class _V2Meter:
-    def __init__(
-        self,
-        manager: CgroupManager,
-        groups: list[_Cgroup],
-        limits: Limits,
-        write_counter: WriteCounter,
-    ) -> None:
-        self._manager = manager
-        self._write_counter = write_counter
-        self._groups = groups
-        self._group = groups[0]
-        self._peak_memory = 0
+class _V2Account(_CgroupAccount):
+    _can_reset_peak = True
+    _peak_before = _touched_before = _own_ooms_before = 0
+
+    def _configure(self) -> None:
+        self._memory.write_if_exists("memory.swap.max", "0")
+        self._cpu.write_if_exists("cpu.weight", _DEFAULT_CPU_WEIGHT)
         try:
-            self._group.write("memory.max", str(limits.memory + limits.disk + _MEMORY_SLACK_BYTES))
-            self._group.write_if_exists("memory.swap.max", "0")
-            self._group.write("memory.oom.group", "1")
-            self._group.write("pids.max", str(limits.processes))
-            self._group.write_if_exists("cpu.weight", _DEFAULT_CPU_WEIGHT)
-        except OSError as error:
-            manager.remove_groups(groups)
-            raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
+            self._memory.reset("memory.peak")
+        except OSError:  # read-only before Linux 6.12, and missing before 5.19
+            self._can_reset_peak = False
 
-    def attach(self, pid: int) -> None:
-        _add_process(self._groups, pid)
+    def _set_hard_memory_limit(self, limit: int) -> None:
+        self._memory.write("memory.max", str(limit))
 
-    def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
-        anonymous, shmem = self._group.read_fields("memory.stat", "anon", "shmem")
-        memory = _billable_memory(anonymous, shmem, file_bytes)
-        self._peak_memory = max(self._peak_memory, memory)
-        return UsageSample(
-            cpu=self._group.read_field("cpu.stat", "usage_usec") / 1e6,
-            memory=memory,
-            processes=self._group.read_int("pids.current"),
-            out_of_memory=self._was_oom_killed(),
+    def _reached_hard_memory_limit(self) -> bool:
+        # "oom" is counted in the cgroup whose limit was reached, "oom_kill" in the victim's.
+        before = self._own_ooms_before
+        self._own_ooms_before = self._memory.read_field("memory.events", "oom")
+        return self._own_ooms_before > before
+
+    def _reset_peak_memory(self) -> None:
+        if self._can_reset_peak:
+            self._memory.reset("memory.peak")
+        else:
+            self._peak_before = self._memory.read_int("memory.peak")
+            self._touched_before = self._read_touched_bytes()
+
+    def _read_peak_memory(self) -> tuple[int, int]:
+        peak = self._memory.read_int("memory.peak")
+        if peak > self._peak_before:
+            return peak - self._memory.read_int("memory.current"), 0
+        # An earlier command's peak hides this one's.
+        return 0, self._read_touched_bytes() - self._touched_before
+
+    def _read_touched_bytes(self) -> int:
+        """Return the size of all pages that have ever been faulted in."""
+        faults, huge_faults = self._memory.read_fields("memory.stat", "pgfault", "thp_fault_alloc")
+        return faults * _PAGE_BYTES + huge_faults * _HUGE_PAGE_BYTES
+
+    def _read_memory(self) -> tuple[int, ...]:
+        anon, file, shmem, sock, kernel, caches = self._memory.read_fields(
+            "memory.stat", "anon", "file", "shmem", "sock", "kernel", "slab_reclaimable"
         )
+        # Pipes and Unix sockets are in "kernel", which is missing before Linux 5.18.
+        kernel = kernel or self._memory.read_int("memory.current") - anon - file - sock
+        return anon + sock + max(0, kernel - caches), shmem
 
-    def _was_oom_killed(self) -> bool:
-        return self._group.read_field("memory.events", "oom_kill") > 0
+    def _read_total_cpu_seconds(self) -> float:
+        return self._cpu.read_field("cpu.stat", "usage_usec") / 1e6
 
-    def finish(self) -> UsageTotal:
-        residual = self._group.read_int("memory.current")
-        peak = self._group.read_int("memory.peak")
-        # Memory still charged after the exit (files, cache) was not the program's.
-        total = UsageTotal(
-            cpu=self._group.read_field("cpu.stat", "usage_usec") / 1e6,
-            peak_memory=max(self._peak_memory, peak - residual),
-            processes=self._group.read_int("pids.peak"),
-            out_of_memory=self._was_oom_killed(),
-            hit_process_limit=self._group.read_field("pids.events", "max") > 0,
-            written_bytes=self._write_counter.total(),
-        )
-        self._manager.remove_groups(self._groups)
-        return total
-
-
-def _billable_memory(anonymous: int, shmem: int, file_bytes: int) -> int:
-    """Return anonymous memory plus shared memory, excluding the sandbox's tmpfs files."""
-    return anonymous + max(0, shmem - file_bytes)
-
-
-def _add_process(groups: Sequence[_Cgroup], pid: int) -> None:
-    try:
-        for group in groups:
-            group.write("cgroup.procs", str(pid))
-    except OSError as error:
-        raise SandboxError(f"Cannot move a process into its cgroup: {error.strerror}.") from error
-
-
-# -- discovery -------------------------------------------------------------------------------
+    def _read_oom_kills(self) -> int:
+        return self._memory.read_field("memory.events", "oom_kill")
 
 
 def open_v1(clock: Clock) -> CgroupV1:
@@ -415,102 +459,8 @@ def open_v1(clock: Clock) -> CgroupV1:
 
 
 def open_v2(clock: Clock) -> CgroupV2:
-    """Set up cgroup v2 accounting. Raises CgroupUnavailable."""
-    mount = _find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
-    own_cgroup = _find_own_cgroup("", Path("/proc/self/cgroup").read_text())
-    if mount is None or own_cgroup is None:
-        raise CgroupUnavailable("cgroup v2 is not mounted")
-    return CgroupV2(clock, mount / own_cgroup.lstrip("/"))
-
-
-def _find_v1_base(controller: str, proc_mounts: str, proc_cgroup: str) -> Path:
-    """Return this process's cgroup for the controller if it is writable, otherwise the root cgroup."""
-    mount = _find_mount("cgroup", controller, proc_mounts)
-    if mount is None:
-        raise CgroupUnavailable(f"the cgroup v1 controller {controller} is not mounted")
-    for base in (mount / (_find_own_cgroup(controller, proc_cgroup) or "").lstrip("/"), mount):
-        if _can_create_cgroup(base):
-            return base
-    raise CgroupUnavailable(f"this user cannot create cgroups in {mount}")
-
-
-def _prepare_v2_base(own_cgroup: Path) -> Path:
-    """Return the parent for new cgroups, after enabling its controllers."""
-    base = own_cgroup.parent if own_cgroup.name == f"{CGROUP_PREFIX}main" else own_cgroup
-    try:
-        available = (base / "cgroup.controllers").read_text().split()
-        missing = {"memory", "pids"} - set(available)
-        if missing:
-            names = " and ".join(sorted(missing))
-            raise CgroupUnavailable(f"cgroup v2 has no {names} controller here")
-        if not _can_create_cgroup(base):
-            raise CgroupUnavailable(
-                f"this user cannot create cgroups in {base}; start with 'systemd-run --user --scope "
-                "-p Delegate=yes', or as root"
-            )
-        is_root = not (base / "cgroup.type").exists()
-        if not is_root:
-            # Except for the root, a cgroup with enabled controllers cannot contain processes.
-            _move_processes_to_leaf(base)
-        cpu_controller = f" +{_CPU_CONTROLLER}" if _CPU_CONTROLLER in available else ""
-        (base / "cgroup.subtree_control").write_text(f"+memory +pids{cpu_controller}")
-    except OSError as error:
-        raise CgroupUnavailable(f"the cgroup {base} cannot be used: {error.strerror}") from error
-    return base
-
-
-def _move_processes_to_leaf(base: Path) -> None:
-    leaf = base / f"{CGROUP_PREFIX}main"
-    leaf.mkdir(exist_ok=True)
-    for pid in (base / "cgroup.procs").read_text().split():
-        try:
-            (leaf / "cgroup.procs").write_text(pid)
-        except ProcessLookupError:
-            continue
-
-
-def _can_create_cgroup(base: Path) -> bool:
-    probe = base / f"{CGROUP_PREFIX}{unique_process_name()}-probe"
-    try:
-        probe.mkdir()
-        probe.rmdir()
-    except OSError:
-        return False
-    return True
-
-
-def _find_mount(fs_type: str, controller: str, proc_mounts: str) -> Path | None:
-    for line in proc_mounts.splitlines():
-        fields = line.split(" ")
-        if fields[2] == fs_type and (not controller or controller in fields[3].split(",")):
-            return Path(fields[1])
-    return None
-
-
-def _find_own_cgroup(controller: str, proc_cgroup: str) -> str | None:
-    for line in proc_cgroup.splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controller in controllers.split(","):
-            return path
-    return None
-
-
-def unique_process_name() -> str:
-    """Return ``namespace-pid-starttime``, which identifies this process even if its pid is reused."""
-    return f"{_pid_namespace()}-{os.getpid()}-{process_start_time(os.getpid())}"
-
-
-def _pid_namespace() -> int:
-    return Path("/proc/self/ns/pid").stat().st_ino
-
-
-def process_start_time(pid: int) -> str | None:
-    """Return a process's start time in ticks since boot, or None if it does not exist."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return None
-    return text.rpartition(")")[2].split()[19]
+    """Set up cgroup v2 accounting, which may move this process to a new scope. Raises CgroupUnavailable."""
+    return CgroupV2(clock, acquire_v2_base(clock))
 
 
 def _kill_all(group: Path) -> None:

@@ -44,8 +44,6 @@ class ProcAccounting:
 
 
 class _ProcAccount:
-    needs_attach = False
-
     def __init__(self, init_pid: int) -> None:
         self._init_pid = init_pid
         self._write_counter = WriteCounter(init_pid)
@@ -71,9 +69,6 @@ class _ProcMeter:
         """CPU seconds at the last sample, by (pid, start time)."""
         self._sampled_cpu = 0.0
         """Total CPU seconds observed by the samples."""
-
-    def attach(self, pid: int) -> None:
-        """Do nothing: every descendant of the init belongs to the command."""
 
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         cpu = self._reaped_cpu() - self._reaped_cpu_before

@@ -21,7 +21,6 @@ import time
 
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.init import (
-    SYS_PIDFD_OPEN,
     WRITABLE_DIRS,
     RunRequest,
     main,
@@ -96,10 +95,6 @@ def _become_program(connection: FrameSocket, syscall: int) -> None:
     """
     request = RunRequest(connection.recv())
     os.setsid()
-    if request.waits_for_go:
-        pidfd = _ctypes.call_function(syscall, (SYS_PIDFD_OPEN, os.getpid(), 0))
-        connection.send(b"ready", fds=[pidfd])
-        connection.recv()
     redirect_std_fds(request)
     if request.recorded:
         os.dup2(request.fds[-1], 3)

@@ -12,8 +12,7 @@ Requests and responses (see frames.py):
   or ``lacks`` with the files that the archive does contain
 - ``restore`` with a snapshot's descriptor → ``ok | bad | full | fail``
 - ``run`` with two to four descriptors → ``ready`` with the program's pidfd (unless it exits at
-  once), then ``done status cpu_micros rss wiped wall_micros``. If asked to, the program waits
-  for ``go`` before it starts.
+  once), then ``done status cpu_micros rss wiped wall_micros``.
 - ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py)
 - ``largest`` → ``size bytes`` of the largest file
 - ``list max_entries max_path_bytes`` → ``file``…, ``end``
@@ -57,7 +56,7 @@ _PR_GET_DUMPABLE = 3
 _MAX_ETXTBSY_ATTEMPTS = 50
 _FLUSH_SIGNAL, _FLUSH_TIMEOUT_SECONDS = 63, 0.2
 """Must match the host's values in command.py."""
-SYS_PIDFD_OPEN = 434
+_SYS_PIDFD_OPEN = 434
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
 """The work directory comes first."""
 _SYS_RT_SIGACTION = {"x86_64": 13, "aarch64": 134}
@@ -126,7 +125,7 @@ def serve(
             connection.send(
                 b"size", b"%d" % _largest_file_size((work_dir, SafeDirectory(root_fds[1])))
             )
-        elif handler is not None:  # ignore a "go" whose program has already died
+        elif handler is not None:
             handler(connection, work_dir, frame)
         frame.close()
         if prepare_fork_server:
@@ -293,9 +292,8 @@ class RunRequest:
     def __init__(self, frame: SandboxFrame) -> None:
         header, rest = frame.fields[0].split(b" "), frame.fields[1:]
         argc, envc = int(header[0]), int(header[1])
-        self.waits_for_go = header[2] == b"1"
-        self.recorded = header[4] == b"1"
-        self.wall_limit = int(header[5]) / 1e6
+        self.recorded = header[3] == b"1"
+        self.wall_limit = int(header[4]) / 1e6
         """In seconds."""
         self.argv = rest[:argc]
         self.env = dict(pair.split(b"=", 1) for pair in rest[argc : argc + envc])
@@ -317,13 +315,11 @@ class _ProgramRunner:
         start_time_read, start_time_write = os.pipe()
         pid = os.fork()
         if pid == 0:
-            _exec_child(
-                self._connection, request, self._work_dir, self._confinement, start_time_write
-            )
+            _exec_child(request, self._work_dir, self._confinement, start_time_write)
         os.close(start_time_write)
         frame.close()
         # Not in Python 3.8's os.
-        pidfd = _ctypes.call_function(self._syscall, (SYS_PIDFD_OPEN, pid, 0))
+        pidfd = _ctypes.call_function(self._syscall, (_SYS_PIDFD_OPEN, pid, 0))
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
         # The child reports when it execs, so that its setup does not count as wall time.
@@ -426,7 +422,6 @@ def _largest_file_size(roots: tuple[SafeDirectory, ...]) -> int:
 
 
 def _exec_child(
-    connection: FrameSocket,
     request: RunRequest,
     work_dir: SafeDirectory,
     confinement: Confinement,
@@ -448,8 +443,6 @@ def _exec_child(
             if current_hard != resource.RLIM_INFINITY:
                 soft, hard = min(soft, current_hard), min(hard, current_hard)
             resource.setrlimit(number, (soft, hard))
-        if request.waits_for_go:
-            connection.recv()
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())
         if request.recorded:  # last, because descriptor 3 may have been in use until now

@@ -192,7 +192,7 @@ static unsigned long stop_timer(void)
 /* -- starting a program --------------------------------------------------------------------- */
 
 struct request {
-    int waits_for_cgroup, last, has_record, fds[3], record;
+    int last, has_record, fds[3], record;
     char **argv, **env, **limits;
 };
 
@@ -200,7 +200,6 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
 {
     *argc = strtoul(word, &word, 10);
     *envc = strtoul(word, &word, 10);
-    request->waits_for_cgroup = strtoul(word, &word, 10) != 0;
     request->last = strtoul(word, &word, 10);
     request->has_record = strtoul(word, &word, 10) != 0;
     limit_micros = strtoul(word, &word, 10);
@@ -326,17 +325,8 @@ static void reset_signals(void)
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, none, NULL, 8);
 }
 
-/* Waits until the executor has moved this process into its cgroup and sent "go". */
-static int wait_for_cgroup(int connection)
-{
-    char go[10];
-    int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
-    send_frame(connection, self, "ready", NULL, 0);
-    return recv(connection, go, sizeof go, MSG_WAITALL) == sizeof go;
-}
-
 /* Runs in the vfork child, so it must not modify the init's state. Returns an exit code on failure. */
-static int exec_program(int connection, int directory, const struct request *request)
+static int exec_program(int directory, const struct request *request)
 {
     int error;
     for (int number = 0; number < 3; number++)
@@ -344,8 +334,6 @@ static int exec_program(int connection, int directory, const struct request *req
             return report_start_error("descriptors");
     umask(022);
     setsid();
-    if (request->waits_for_cgroup && !wait_for_cgroup(connection)) /* before RLIMIT_NOFILE applies */
-        return report_start_error("the executor");
     if (!apply_rlimits(request->limits))
         return report_start_error("limits");
     if (fchdir(directory) != 0)
@@ -361,14 +349,14 @@ static int exec_program(int connection, int directory, const struct request *req
 }
 
 /* Blocks signals around vfork: the init's handlers must not run in a child that shares its memory. */
-static pid_t spawn_program(int connection, int directory, const struct request *request)
+static pid_t spawn_program(int directory, const struct request *request)
 {
     unsigned long all = ~0UL, before;
     pid_t pid;
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, &all, &before, 8);
     pid = vfork();
     if (pid == 0)
-        _exit(exec_program(connection, directory, request));
+        _exit(exec_program(directory, request));
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, &before, NULL, 8);
     return pid;
 }
@@ -407,17 +395,15 @@ static void kill_remaining(struct exit_info *used)
     }
 }
 
-/* Waits for the program. Sends a pidfd if it does not exit quickly, unless the executor has one. */
-static void wait_for_exit(int connection, pid_t pid, int executor_has_pidfd, struct exit_info *used)
+/* Waits for the program. Sends a pidfd if it does not exit quickly. */
+static void wait_for_exit(int connection, pid_t pid, struct exit_info *used)
 {
     int status = 0;
     pid_t reaped;
-    if (!executor_has_pidfd) {
-        struct pollfd end = {.fd = (int)syscall(SYS_pidfd_open, pid, 0), .events = POLLIN};
-        if (poll(&end, 1, quick_exit_millis) <= 0) /* also if a signal interrupts the poll */
-            send_frame(connection, end.fd, "ready", NULL, 0);
-        close(end.fd);
-    }
+    struct pollfd end = {.fd = (int)syscall(SYS_pidfd_open, pid, 0), .events = POLLIN};
+    if (poll(&end, 1, quick_exit_millis) <= 0) /* also if a signal interrupts the poll */
+        send_frame(connection, end.fd, "ready", NULL, 0);
+    close(end.fd);
     do
         reaped = reap(0, &status, used);
     while (reaped != pid && (reaped > 0 || errno == EINTR));
@@ -503,7 +489,7 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
     struct exit_info used = {.status = 126 << 8};
     unsigned long numbers[5];
     if (pid > 0)
-        wait_for_exit(connection, pid, request->waits_for_cgroup, &used);
+        wait_for_exit(connection, pid, &used);
     numbers[0] = used.status;
     numbers[1] = used.micros;
     numbers[2] = used.rss;
@@ -527,7 +513,7 @@ static void run_program(int connection, const int *roots, size_t size)
     memcpy(request.fds + 1, fds + count - 2, 2 * sizeof(int));
     start_micros = now();
     flush_state = request.has_record;
-    pid = spawn_program(connection, roots[0], &request);
+    pid = spawn_program(roots[0], &request);
     if (pid > 0)
         start_timer(pid);
     else
