@@ -32,14 +32,15 @@ from accord.ports.sandbox import Mount
 _ADDRESS_PATTERN = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
 _ETCD_MEMBER_PATTERN = re.compile(r"[^\s=,]+=" + _ADDRESS_PATTERN.pattern)
 _ORIGIN_PATTERN = re.compile(r"https?://[^/\s]+")
+_URL_CREDENTIALS_PATTERN = re.compile(r"://\S*@")
 _POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
 _SCALER_TARGET_PATTERN = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
 _TOOLCHAIN_NAME_PATTERN = re.compile(r"[a-z]+@[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 
 
 def config_error(message: str) -> Invalid:
-    """Return the error to raise for invalid settings."""
-    return Invalid(message, field="configuration")
+    """Return the error to raise for invalid settings. Credentials in quoted URLs are left out."""
+    return Invalid(_URL_CREDENTIALS_PATTERN.sub("://***@", message), field="configuration")
 
 
 DEFAULT_POLICY = Policy(retry_jitter=0.2)
@@ -69,9 +70,9 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The name of the judicator in the cluster."""
     socket: str = ""
     """The path of the Unix socket of ``accord up``. Empty: ``run/judicator.socket`` in the data directory."""
-    host: str = "127.0.0.1"
-    """The address to listen on for the other nodes of a cluster. The default is all addresses, if
-    ``node.host`` is not a loopback address."""
+    host: str = ""
+    """The address to listen on for other machines. Empty: all addresses, or 127.0.0.1 on a node whose
+    ``node.host`` is a loopback address."""
     port: int = 7001
     """The port for the other nodes of a cluster, and for machines that join ``accord up``."""
     join: bool = False
@@ -417,6 +418,14 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     if unknown := set(settings.gateway.compat_apis) - set(COMPAT_APIS):
         choices = ", ".join(COMPAT_APIS)
         raise config_error(f"gateway.compat_apis: {min(unknown)!r} must be one of {choices}.")
+    if any(
+        "@" in prefix.partition("://")[2].split("/")[0] for prefix in settings.judicator.webhooks
+    ):
+        raise config_error(
+            "judicator.webhooks cannot have a user or password. Verify the webhook's signature instead."
+        )
+    if settings.gateway.key and not settings.gateway.certificate:
+        raise config_error("gateway.key needs gateway.certificate (--certificate FILE).")
     for origin in settings.gateway.origins:
         if not _ORIGIN_PATTERN.fullmatch(origin):
             raise config_error(
@@ -625,7 +634,7 @@ def local_judicator_address(settings: Settings) -> str:
     """
     judicator = settings.judicator
     if settings.node.role:
-        return format_address(local_connect_host(judicator.host), judicator.port)
+        return format_address(local_connect_host(judicator.host or "127.0.0.1"), judicator.port)
     return judicator.socket or str(Path(settings.data) / "run" / "judicator.socket")
 
 

@@ -346,10 +346,12 @@ def read_join_token(settings: Settings) -> str:
         return token_or_path
     try:
         return Path(token_or_path).read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError) as error:
+    except (OSError, UnicodeDecodeError):
         raise Invalid(
-            f"node.join must be a join token, or a file with a join token, not {token_or_path}."
-        ) from error
+            # Not quoted: it may be a mistyped token, or another secret.
+            "node.join must be a join token, or a file with a join token. It is not a token, and "
+            "there is no such readable file."
+        ) from None
 
 
 def _missing_token_message(settings: Settings, *, had_certificate: bool) -> str:

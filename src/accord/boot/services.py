@@ -13,11 +13,10 @@ from pathlib import Path
 import msgspec
 
 from accord.boot import uwsgi
-from accord.boot.data_dir import DataLayout
+from accord.boot.data_dir import LOOPBACK_HOST, DataLayout
 from accord.boot.process import ServiceSpec
 from accord.clock import SystemClock
 from accord.config import (
-    JudicatorSettings,
     Settings,
     check_single_machine,
     config_error,
@@ -223,15 +222,13 @@ def with_node_defaults(settings: Settings) -> Settings:
         raise config_error(f"node.role must be one of {roles}.")
     name, host = node.name or platform.node(), node.host or platform.node()
     judicator = settings.judicator
-    listen_on_all = judicator.host == JudicatorSettings().host and not is_loopback(host)
     # Do not bind to the host name: /etc/hosts often maps it to a loopback address.
     wildcard = "::" if ":" in host else "0.0.0.0"  # noqa: S104  # the other nodes must reach it
+    default_host = LOOPBACK_HOST if is_loopback(host) else wildcard
     return _replace(
         settings,
         node=_replace(node, name=name, host=host),
-        judicator=_replace(
-            judicator, name=name, host=wildcard if listen_on_all else judicator.host
-        ),
+        judicator=_replace(judicator, name=name, host=judicator.host or default_host),
         executor=_replace(settings.executor, name=settings.executor.name or name),
     )
 

@@ -14,6 +14,7 @@ import msgspec
 
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
+from accord.client.errors import hide_password
 from accord.clock import poll_until
 from accord.config import Settings, load
 
@@ -32,7 +33,8 @@ def connect(url: str | None, token: str | None) -> Iterator[Client]:
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
             hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
-            message = f"No server responds at {client.url}. {hint} with --url or ACCORD_URL."
+            shown_url = hide_password(client.url)
+            message = f"No server responds at {shown_url}. {hint} with --url or ACCORD_URL."
             raise CliError(message, EXIT_UNAVAILABLE)
         yield client
 

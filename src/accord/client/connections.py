@@ -15,7 +15,7 @@ from urllib.request import getproxies, proxy_bypass
 import urllib3
 from urllib3.util import Url, parse_url
 
-from accord.client.errors import AccordClientError, Unreachable
+from accord.client.errors import AccordClientError, Unreachable, hide_password
 
 MAX_CONNECTIONS = 90
 """Below the gateway's limit of 100 concurrent connections per user."""
@@ -34,7 +34,7 @@ class GatewayPool:
 
     @functools.cached_property
     def _gateway(self) -> Url:
-        return _parse_http_url(self._url, self._url)
+        return _parse_http_url(self._url, hide_password(self._url))
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
@@ -51,6 +51,10 @@ class GatewayPool:
         ``timeout`` is in seconds per socket operation. Network errors raise Unreachable, also while the
         body is read. An exception from iterating over ``body`` propagates unchanged.
         """
+        if (
+            self._gateway.auth and "Authorization" in headers
+        ):  # the URL's credentials need that header
+            headers = {**headers, "X-Auth-Token": headers["Authorization"].removeprefix("Bearer ")}
         headers = {"User-Agent": "accord", **headers, **_basic_auth("Authorization", self._gateway)}
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             raise AccordClientError("A token or key can have only printable ASCII characters.")
@@ -81,7 +85,8 @@ class GatewayPool:
             raise wrapper.error from wrapper.error.__cause__
         except urllib3.exceptions.HTTPError as error:
             route = f" through the proxy {pool.proxy.netloc}" if pool.proxy else ""
-            raise Unreachable(f"No response from {self._url}{route}: {_reason(error)}.") from error
+            url = hide_password(self._url)
+            raise Unreachable(f"No response from {url}{route}: {_reason(error)}.") from error
 
     def _current_pool(self) -> urllib3.HTTPConnectionPool:
         pool = self._pool

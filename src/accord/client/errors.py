@@ -6,6 +6,17 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 
+def hide_password(url: str) -> str:
+    """Return a URL, even a malformed one, without its credentials. For messages.
+
+    >>> hide_password("https://ann:p@ss/word@lab:7000/api"), hide_password("http://lab")
+    ('https://***@lab:7000/api', 'http://lab')
+    """
+    credentials, at, rest = url.rpartition("@")
+    scheme, separator, _ = credentials.partition("://")
+    return f"{scheme + separator if separator else ''}***@{rest}" if at else url
+
+
 class AccordClientError(Exception):
     """Base class of all errors that the client raises."""
 

@@ -19,7 +19,13 @@ from contextlib import AbstractContextManager
 from typing import IO, TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from accord.client.errors import AccordClientError, Unavailable, Unreachable, parse_error
+from accord.client.errors import (
+    AccordClientError,
+    Unavailable,
+    Unreachable,
+    hide_password,
+    parse_error,
+)
 from accord.client.model import Batch, Task
 
 if TYPE_CHECKING:
@@ -219,7 +225,9 @@ class Transport:
         try:
             return json.loads(response.content)
         except ValueError as error:
-            message = f"{self.url} is not an Accord server: its response is not JSON."
+            message = (
+                f"{hide_password(self.url)} is not an Accord server: its response is not JSON."
+            )
             raise AccordClientError(message, status=response.status) from error
 
     def resume_stream(

@@ -75,6 +75,7 @@ KERNEL_COMMANDS = (
     Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
     Command(_ATTESTATIONS, "attestation", "accord.cli.user.attestations:attestation"),
     Command(_ATTESTATIONS, "key", "accord.cli.user.attestations:key"),
+    Command(_ATTESTATIONS, "rotate-key", "accord.cli.admin.signing_key:rotate_key"),
     Command(_ATTESTATIONS, "verify", "accord.cli.user.attestations:verify"),
 )
 APP_COMMANDS: tuple[Command, ...] = (

@@ -37,6 +37,7 @@ def application() -> Any:
     from accord.gateway.http.auth import needs_tokens
     from accord.gateway.http.fairness import admission
     from accord.gateway.http.slow_clients import (
+        IS_DISCONNECTED_KEY,
         MARK_AUTHENTICATED_KEY,
         SlowClientReaper,
         accept_queue_length,
@@ -65,17 +66,16 @@ def application() -> Any:
     gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
 
-    multi_user = needs_tokens(settings.gateway)
+    multi_user, uses_proxy = needs_tokens(settings.gateway), settings.gateway.uses_proxy
     if multi_user:
         admission.accept_queue_length = partial(accept_queue_length, listening_sockets())
 
     def handle_request(environ: dict[str, Any], start_response: Any) -> Any:
         fd = uwsgi.connection_fd()
         credential = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
+        host = (uses_proxy and proxied_client_host(fd)) or environ.get("REMOTE_ADDR", "")
         if multi_user:
-            admission.wait_for_turn(
-                credential, environ.get("REMOTE_ADDR") or proxied_client_host(fd)
-            )
+            admission.wait_for_turn(credential, host)
             if is_disconnected(fd):  # the client disconnected while it was queued
                 return []
 
@@ -84,7 +84,12 @@ def application() -> Any:
             if multi_user:
                 admission.mark_valid(credential)
 
-        return app(environ | {MARK_AUTHENTICATED_KEY: on_authenticated}, start_response)
+        connection = {
+            "REMOTE_ADDR": host,
+            MARK_AUTHENTICATED_KEY: on_authenticated,
+            IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
+        }
+        return app(environ | connection, start_response)
 
     return handle_request
 

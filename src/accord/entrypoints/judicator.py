@@ -131,7 +131,9 @@ def run(settings: Settings, stop: threading.Event) -> None:
     if not settings.node.role:  # local services connect through the Unix socket
         servers.append(RpcServer(served, backends.address, clock))
     if settings.node.role or tls:
-        listen_address = format_address(judicator_settings.host, judicator_settings.port)
+        listen_address = format_address(
+            judicator_settings.host or "127.0.0.1", judicator_settings.port
+        )
         max_connections = (
             MAX_CONNECTIONS if settings.node.role else _MAX_STANDALONE_REMOTE_CONNECTIONS
         )

@@ -4,7 +4,8 @@ It terminates TLS, which the PyPI build of uWSGI cannot. Local clients may use p
 so that no command needs the certificate. Remote plain HTTP requests are redirected to ``https``.
 
 The proxy also outlives gateway restarts. Some clients count any failure as a wrong program, so it buffers
-their requests (``retried_paths``) and retries them until there is a result.
+their requests (``retried_paths``) and retries them until there is a result. It does so only for a client that
+the gateway has authenticated and that is still connected, and it shares its capacity between users.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ import os
 import re
 import resource
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from http import HTTPStatus
+from weakref import WeakValueDictionary
 
 import gevent
 from gevent import socket, ssl
@@ -27,7 +30,14 @@ from gevent.server import StreamServer
 from accord import logs
 from accord.clock import SystemClock
 from accord.config import Settings, is_loopback
-from accord.tls.credentials import GATEWAY_SOCKET_NAME, PROXY_PEER_PREFIX, website_files
+from accord.gateway.fair_slots import FairSlots
+from accord.tls.credentials import (
+    GATEWAY_SOCKET_NAME,
+    PROXY_LOAD_HEADER,
+    PROXY_PEER_PREFIX,
+    PROXY_USER_HEADER,
+    website_files,
+)
 
 _SETUP_TIMEOUT_SECONDS = 15.0
 """For a client to finish the TLS handshake and send its request; also for a gateway to start."""
@@ -48,7 +58,19 @@ _MAX_BUFFERED_BODY_BYTES = 4 << 20
 """The same as the gateway's limit for a JSON body."""
 
 _MAX_TOTAL_BUFFERED_BYTES = 1 << 30
-"""Further requests are passed on unread to the gateway, which checks the token first."""
+"""Further requests are passed on unread to the gateway, and are not retried."""
+_GUARANTEED_BUFFERED_BYTES, _GUARANTEED_REQUESTS = 16 << 20, 16
+"""What each user gets even if others have taken the whole capacity."""
+_HEALTH_REQUEST_PREFIX = b"GET /api/v1/health "
+_USER_PATTERN = re.compile(rb"\r\n%s: ([^\r]+)" % PROXY_USER_HEADER.encode())
+_BODY_HEADER_PATTERN = re.compile(rb"\r\n(Content-Length|Expect):[^\r]*", re.IGNORECASE)
+_IDENTIFY_TIMEOUT_SECONDS = 2.0
+"""For the gateway to authenticate a request before its body is read. It takes longer only in an outage."""
+_MAX_DROPPED_PROBES = 3
+"""The gateway closes the connection without a response if it is killed, or if the headers are malformed."""
+_BAD_REQUEST_RESPONSE = (
+    b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+)
 _SEND_TIMEOUT_SECONDS = 60.0
 """For a client to read its response."""
 
@@ -143,13 +165,17 @@ class Proxy:
         self._tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
         self._loaded_mtimes: list[int] = []
-        self._in_flight = BoundedSemaphore(max(1, settings.gateway.max_held_requests))
-        self._rate_tokens = BoundedSemaphore(_REQUESTS_PER_WINDOW * settings.gateway.processes)
+        self._in_flight = FairSlots(settings.gateway.max_held_requests, _GUARANTEED_REQUESTS)
+        self._rate_tokens = FairSlots(_REQUESTS_PER_WINDOW * settings.gateway.processes, 1)
         self._max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         self._slow_clients = SlowClientBudget(
             min(_SLOW_CLIENT_BUDGET_BYTES, self._max_open_files // 4 * _CONNECTION_OVERHEAD_BYTES)
         )
-        self._buffered_bytes = 0
+        self._buffered_bytes: Counter[str] = Counter()
+        self._buffered_requests: Counter[str] = Counter()
+        self._users: dict[bytes, str] = {}
+        """The authenticated user, by the SHA-256 of a request's headers."""
+        self._probe_locks: WeakValueDictionary[bytes, BoundedSemaphore] = WeakValueDictionary()
         self._timeout_counts: Counter[bytes] = Counter()
         """How many times each request got a 504, by its SHA-256."""
 
@@ -187,6 +213,8 @@ class Proxy:
                 received = _read_headers(stack.enter_context(connection))
             if self._settings.compat_apis and received.startswith(self._retried_prefixes):
                 received = self._serve_with_retries(connection, host, received)
+            elif received.startswith(_HEALTH_REQUEST_PREFIX):
+                received = self._add_load_header(received)
             if received:
                 self._forward(connection, host, received)
             if isinstance(connection, ssl.SSLSocket):
@@ -195,11 +223,7 @@ class Proxy:
 
     def _forward(self, client: socket.socket, host: str, received: bytes) -> None:
         """Send ``received`` to the gateway, then relay in both directions until the gateway closes."""
-        with socket.socket(socket.AF_UNIX) as upstream:
-            # The socket's name tells the gateway the client's address.
-            upstream.bind(
-                PROXY_PEER_PREFIX + f"{host}/{os.getpid()}/{next(_connection_numbers)}".encode()
-            )
+        with _open_upstream(host) as upstream:
             with self._slow_clients.wait_for_client(host, _SETUP_TIMEOUT_SECONDS):
                 _connect_to_gateway(upstream)
             upstream.sendall(received)
@@ -233,85 +257,195 @@ class Proxy:
         if length is None or int(length[1]) > _MAX_BUFFERED_BODY_BYTES:
             return received
         size = len(head) + 4 + int(length[1])
-        request = bytearray(received)  # appending does not copy
-        self._buffered_bytes += _CHUNK_BYTES + len(request)  # not Content-Length: it may lie
-        try:
-            with self._slow_clients.wait_for_client(host, _SETUP_TIMEOUT_SECONDS):
-                while len(request) < size and self._buffered_bytes <= _MAX_TOTAL_BUFFERED_BYTES:
+        user = None
+        with (
+            suppress(TimeoutError),
+            self._slow_clients.wait_for_client(host, _IDENTIFY_TIMEOUT_SECONDS),
+        ):
+            user = self._identify(head, host)
+        if user == "" or (user and not self._has_buffer_space(user, size)):
+            return received
+        with self._charge_buffer(user, size):
+            request = bytearray(received)  # appending does not copy
+            with self._slow_clients.wait_for_client(
+                host, _SETUP_TIMEOUT_SECONDS, 0 if user else size
+            ):
+                while len(request) < size:
                     if not (chunk := client.recv(_CHUNK_BYTES)):
                         return b""
                     request += chunk
-                    self._buffered_bytes += len(chunk)
-            if self._buffered_bytes > _MAX_TOTAL_BUFFERED_BYTES:
-                return bytes(request)
-            response = self.fetch_response(request, client_timeout(request), client.sendall)
-            with self._slow_clients.wait_for_client(host, _SEND_TIMEOUT_SECONDS, len(response)):
-                client.sendall(response)
-        finally:
-            self._buffered_bytes -= _CHUNK_BYTES + len(request)
+            response = self.fetch_response(request, client_timeout(request), client, host)
+        with self._slow_clients.wait_for_client(host, _SEND_TIMEOUT_SECONDS, len(response)):
+            client.sendall(response)
         return b""
 
+    def _has_buffer_space(self, user: str, size: int) -> bool:
+        has_bytes = (
+            self._buffered_bytes.total() + size <= _MAX_TOTAL_BUFFERED_BYTES
+            or self._buffered_bytes[user] + size <= _GUARANTEED_BUFFERED_BYTES
+        )
+        return has_bytes and (
+            self._buffered_requests.total() < self._max_open_files // 4
+            or self._buffered_requests[user] < _GUARANTEED_REQUESTS
+        )
+
+    @contextmanager
+    def _charge_buffer(self, user: str | None, size: int) -> Iterator[None]:
+        """Charge a request to its user. An unknown caller is charged to the slow-client budget instead."""
+        charged_bytes = Counter({user: size + _CHUNK_BYTES} if user else {})
+        charged_requests = Counter(charged_bytes.keys())
+        self._buffered_bytes += charged_bytes
+        self._buffered_requests += charged_requests
+        try:
+            yield
+        finally:
+            self._buffered_bytes -= charged_bytes
+            self._buffered_requests -= charged_requests
+
+    def _add_load_header(self, request: bytes) -> bytes:
+        """Tell the gateway's health check how many requests are running and pending, and the capacity."""
+        slots = self._in_flight
+        load = f"{slots.taken_count} {slots.waiting_count} {slots.capacity}"
+        return request.replace(b"\r\n", f"\r\n{PROXY_LOAD_HEADER}: {load}\r\n".encode(), 1)
+
+    def _identify(self, head: bytes | bytearray, host: str) -> str:
+        """Return the user of a request with these headers, or "" if the gateway rejects them.
+
+        Blocks while the gateway cannot tell. The result is remembered without a time limit: it grants
+        nothing, because the gateway authenticates every request again.
+        """
+        probe = _probe_for(head)
+        digest = hashlib.sha256(probe).digest()
+        lock = self._probe_locks.setdefault(digest, BoundedSemaphore())
+        with lock:  # a burst from one client needs one probe
+            user = self._users.get(digest) or _probe_user(self._add_load_header(probe), host)
+            if len(self._users) >= _MAX_TRACKED_REQUESTS:
+                self._users.clear()
+            if user:
+                self._users[digest] = user
+        return user
+
     def fetch_response(
-        self, request: bytes | bytearray, timeout: float, send_to_client: Callable[[bytes], object]
+        self, request: bytes | bytearray, timeout: float, client: socket.socket, host: str
     ) -> bytes:
         """Return the gateway's response, or a 504 shortly before the client would time out.
 
         A client does not retry after its final attempt, so that one is kept alive with "100 Continue"
-        instead.
+        instead. Raises ConnectionError as soon as the client disconnects.
         """
         digest = hashlib.sha256(request).digest()
         is_final = self._timeout_counts[digest] >= _CLIENT_ATTEMPTS - 1
         deadline = _clock.monotonic() + (_FINAL_ATTEMPT_TIMEOUT_SECONDS if is_final else timeout)
-        retrier = gevent.spawn(self._retry_until_result, request)
+        retrier = gevent.spawn(self._retry_until_result, request, host)
+        watcher = gevent.spawn(_wait_for_disconnect, client)
         try:
-            while (remaining := deadline - _clock.monotonic()) > 0:
-                retrier.join(min(remaining, _KEEPALIVE_INTERVAL_SECONDS) if is_final else remaining)
-                if retrier.ready():
+            while not retrier.ready() and (remaining := deadline - _clock.monotonic()) > 0:
+                seconds = min(remaining, _KEEPALIVE_INTERVAL_SECONDS) if is_final else remaining
+                gevent.wait([retrier, watcher], seconds, count=1)
+                if isinstance(retrier.value, bytes):  # not if the slow-client budget killed it
                     self._timeout_counts.pop(digest, None)
-                    return bytes(retrier.get())
+                    return retrier.value
+                if watcher.ready():
+                    raise ConnectionError("The client has disconnected.")
                 if is_final:
-                    send_to_client(_CONTINUE_RESPONSE)
+                    client.sendall(_CONTINUE_RESPONSE)
         finally:
-            retrier.kill()
+            gevent.killall([retrier, watcher])
         if len(self._timeout_counts) >= _MAX_TRACKED_REQUESTS:
             self._timeout_counts.clear()
         self._timeout_counts[digest] += 1
         return _TIMEOUT_RESPONSE
 
-    def _retry_until_result(self, request: bytes) -> bytes:
-        with self._in_flight:
-            self._throttle()
-            delay = _RETRY_DELAY_SECONDS
-            while not (response := _try_request(request)):
-                gevent.sleep(delay)
-                # Back off: the request itself may be what makes the gateway fail.
-                delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
+    def _retry_until_result(self, request: bytes, host: str) -> bytes:
+        head = request[: request.index(b"\r\n\r\n")]
+        user = self._users.get(hashlib.sha256(_probe_for(head)).digest())
+        if user is None:  # it arrived during an outage
+            with self._slow_clients.wait_for_client(host, None, len(request)):
+                user = self._identify(head, host)
+        if not user:
+            return _exchange(request, host) or _BAD_REQUEST_RESPONSE
+        self._in_flight.acquire(user)
+        try:
+            self._throttle(user)
+            delays = _retry_delays()
+            while not _is_result(response := _exchange(request, host) or b""):
+                gevent.sleep(next(delays))
+        finally:
+            self._in_flight.release(user)
+        if _status_of(response) == HTTPStatus.UNAUTHORIZED:  # the token was revoked
+            self._users.pop(hashlib.sha256(_probe_for(head)).digest(), None)
         return response
 
-    def _throttle(self) -> None:
+    def _throttle(self, user: str) -> None:
         """Wait for the rate limit, so that a burst does not delay other users' page loads."""
-        self._rate_tokens.acquire()
-        gevent.spawn_later(_RATE_WINDOW_SECONDS, self._rate_tokens.release)
+        self._rate_tokens.acquire(user)
+        gevent.spawn_later(_RATE_WINDOW_SECONDS, self._rate_tokens.release, user)
 
 
-def _try_request(request: bytes) -> bytes:
-    """Return the gateway's response, or b"" if it is incomplete or has a retryable status."""
-    received = bytearray()
-    with suppress(OSError), socket.socket(socket.AF_UNIX) as upstream:
+def _retry_delays() -> Iterator[float]:
+    """Yield growing delays in seconds: the request itself may be what makes the gateway fail."""
+    delay = _RETRY_DELAY_SECONDS
+    while True:
+        yield delay
+        delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
+
+
+def _probe_for(head: bytes | bytearray) -> bytes:
+    """Return a health check with a request's headers. The response names the user."""
+    headers = _BODY_HEADER_PATTERN.sub(b"", head).split(b" ", 2)[2]  # from the HTTP version on
+    return _HEALTH_REQUEST_PREFIX + headers + b"\r\n\r\n"
+
+
+def _probe_user(probe: bytes, host: str) -> str:
+    """Send the probe until the gateway decides. Return the user, or "" if there is none."""
+    dropped_count, delays = 0, _retry_delays()
+    while not _is_result((response := _exchange(probe, host)) or b""):
+        dropped_count = dropped_count + 1 if response == b"" else 0
+        if dropped_count >= _MAX_DROPPED_PROBES:
+            return ""
+        gevent.sleep(next(delays))
+    user = _USER_PATTERN.search((response or b"").partition(b"\r\n\r\n")[0])
+    return user[1].decode() if user else ""
+
+
+def _open_upstream(host: str) -> socket.socket:
+    """Return an unconnected socket whose name tells the gateway the client's address."""
+    upstream = socket.socket(socket.AF_UNIX)
+    upstream.bind(PROXY_PEER_PREFIX + f"{host}/{os.getpid()}/{next(_connection_numbers)}".encode())
+    return upstream
+
+
+def _exchange(request: bytes, host: str) -> bytes | None:
+    """Return what the gateway sends before it closes the connection, or None if it does not listen."""
+    received = None
+    with suppress(OSError), _open_upstream(host) as upstream:
         upstream.connect(GATEWAY_SOCKET_NAME)
+        received = bytearray()
         upstream.sendall(request)
         while chunk := upstream.recv(_CHUNK_BYTES):
             received += chunk
-    response = bytes(received)
+    return None if received is None else bytes(received)
+
+
+def _is_result(response: bytes) -> bool:
+    """Return whether a response is complete and its status is not retryable."""
     head, _, body = response.partition(b"\r\n\r\n")
     length = _CONTENT_LENGTH_PATTERN.search(head)
-    if (
-        length is None
-        or len(body) < int(length[1])
-        or int(head.split(maxsplit=2)[1]) in _RETRYABLE_STATUSES
-    ):
-        return b""
-    return response
+    return (
+        length is not None
+        and len(body) >= int(length[1])
+        and _status_of(head) not in _RETRYABLE_STATUSES
+    )
+
+
+def _status_of(response: bytes) -> int:
+    return int(response.split(maxsplit=2)[1])
+
+
+def _wait_for_disconnect(client: socket.socket) -> None:
+    with suppress(OSError):
+        while client.recv(_CHUNK_BYTES):
+            gevent.sleep(_RETRY_DELAY_SECONDS)  # bytes after the request are discarded, slowly
 
 
 def _read_headers(client: socket.socket) -> bytes:
@@ -333,7 +467,7 @@ def _https_redirect(request: bytes) -> bytes:
     host = _HOST_PATTERN.search(request)
     words = request.split(maxsplit=2)
     if host is None or len(words) < 3 or not words[1].startswith(b"/"):
-        return b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        return _BAD_REQUEST_RESPONSE
     return (
         b"HTTP/1.1 308 Permanent Redirect\r\nLocation: https://%s%s\r\n"
         b"Content-Length: 0\r\nConnection: close\r\n\r\n" % (host[1], words[1])

@@ -7,17 +7,17 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 
 from accord.core.model.errors import Corrupt, Invalid
+from accord.judicator.state.versioned import update_value
 from accord.ports.store import KeyValueStore
 
 SEED_STORE_KEY = "cluster-key"
 
 
 class StoreSigner:
-    """Signs with a key whose seed is in the store. All judicators use the first seed that was stored."""
+    """Signs with a key whose seed is in the store. It is read each time, because it may be rotated."""
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        self._key: Ed25519PrivateKey | None = None
 
     @property
     def public_key(self) -> bytes:
@@ -26,11 +26,20 @@ class StoreSigner:
     def sign(self, data: bytes) -> bytes:
         return self._load_or_create_key().sign(data)
 
+    def rotate(self) -> None:
+        """Replace the key for all judicators. Raises Unavailable."""
+        seed = _generate_seed()
+        update_value(self._store, SEED_STORE_KEY, lambda _: (seed, None), subject="key")
+
     def _load_or_create_key(self) -> Ed25519PrivateKey:
-        if self._key is None:
-            new_seed = Ed25519PrivateKey.generate().private_bytes_raw()
-            self._key = _key_from_seed(self._store.put_if_absent(SEED_STORE_KEY, new_seed))
-        return self._key
+        seed = self._store.get_value(SEED_STORE_KEY)
+        if seed is None:
+            seed = self._store.put_if_absent(SEED_STORE_KEY, _generate_seed())
+        return _key_from_seed(seed)
+
+
+def _generate_seed() -> bytes:
+    return Ed25519PrivateKey.generate().private_bytes_raw()
 
 
 def _key_from_seed(seed: bytes) -> Ed25519PrivateKey:

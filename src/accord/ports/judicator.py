@@ -369,7 +369,18 @@ class AccountCalls(Protocol):
 
     @rpc(callers=TRUSTED_NODES, retry=always, visibility=VISIBLE)
     def authenticate(self, token_hash: str) -> Token | None:
-        """Return the valid token with this SHA-256 (hexadecimal), or None."""
+        """Return the valid token whose secret, or one of whose logins, has this SHA-256 (hexadecimal)."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def start_login(self, token_hash: str, login_hash: str) -> bool:
+        """Let a second secret stand for a token. Return False if there is no such valid token.
+
+        Both arguments are SHA-256 hashes. A token has at most 32 logins; a further one ends the oldest.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def end_login(self, login_hash: str) -> None:
+        """End a login. Its token stays valid. Idempotent."""
 
     @rpc(callers=JUDICATORS, retry=always, visibility=HIDDEN)
     def put_token(self, token: Token) -> None:

@@ -151,6 +151,12 @@ class JudicatorStub(Judicator):
     def authenticate(self, token_hash: str) -> Token | None:
         return self._channel.call(AccountCalls.authenticate, token_hash)
 
+    def start_login(self, token_hash: str, login_hash: str) -> bool:
+        return self._channel.call(AccountCalls.start_login, token_hash, login_hash)
+
+    def end_login(self, login_hash: str) -> None:
+        self._channel.call(AccountCalls.end_login, login_hash)
+
     def put_token(self, token: Token) -> None:
         self._channel.call(AccountCalls.put_token, token)
 

@@ -554,6 +554,11 @@ service Judicator {
   /** The token with this hash, unless it has expired or been revoked. */
   MaybeToken authenticate(1: string token_hash) throws (1: Fault fault)
 
+  /** Lets a second secret stand for a token. False if there is no such valid token. */
+  bool start_login(1: string token_hash, 2: string login_hash) throws (1: Fault fault)
+
+  void end_login(1: string login_hash) throws (1: Fault fault)
+
   void put_token(1: Token token) throws (1: Fault fault)
 
   list<Token> tokens() throws (1: Fault fault)

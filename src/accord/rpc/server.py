@@ -22,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from accord import logs
-from accord.core.cluster.node_identity import Peer, peer_from_certificate
+from accord.core.cluster.node_identity import EXECUTOR, Peer, peer_from_certificate
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.calls import Channel
@@ -205,6 +205,7 @@ class RpcServer:
         self._methods = methods_by_name(service.calls)
         self._security = security
         self._observer = CallObserver(clock)
+        self._untrusted_observer = CallObserver(clock, with_tracebacks=False)
         self.address = address
         """The listening address. After ``start`` it has the actual port."""
         self._clock = clock
@@ -470,8 +471,12 @@ class RpcServer:
     def _dispatch(self, connection: _Connection, request: RpcRequest) -> bytes:
         """Return the encoded response, or empty bytes if the call is parked."""
         assert connection.channel is not None  # noqa: S101  # see _read_requests
+        # Tracebacks are for the debug service, not for volunteers or clients without a certificate.
+        node = connection.node
+        is_trusted = self._security is None or (node is not None and node.role != EXECUTOR)
+        observer = self._observer if is_trusted else self._untrusted_observer
         try:
-            response = dispatch.handle_request(connection.channel, request, self._observer)
+            response = dispatch.handle_request(connection.channel, request, observer)
         except PollParked as parked:
             self._workers.schedule(connection.sock.fileno(), parked.seconds)
             connection.parked_request = request

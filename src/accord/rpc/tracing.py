@@ -31,10 +31,11 @@ _RESULT_CODEC = codec.record_codec(
 
 
 class CallObserver:
-    """Measures calls on the server."""
+    """Measures calls on the server. Reports tracebacks only if ``with_tracebacks`` is true."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, *, with_tracebacks: bool = True) -> None:
         self._clock = clock
+        self._with_tracebacks = with_tracebacks
 
     def observe(
         self, header: MessageHeader, handle: Callable[[Callable[[BaseException], None]], bytes]
@@ -46,7 +47,8 @@ class CallObserver:
         start = self._clock.monotonic()
         response = handle(errors.append)
         seconds = self._clock.monotonic() - start
-        trace = "".join(traceback.format_exception(errors[0])) if errors else ""
+        has_trace = errors and self._with_tracebacks
+        trace = "".join(traceback.format_exception(errors[0])) if has_trace else ""
         observation = (response, seconds, trace.encode(errors="replace") or None)
         try:
             return check_frame_size(

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -239,7 +239,7 @@ def request_public_key(request: bytes) -> ec.EllipticCurvePublicKey:
         csr = x509.load_pem_x509_csr(request)
         public_key = csr.public_key()
         is_valid = csr.is_signature_valid and isinstance(public_key, ec.EllipticCurvePublicKey)
-    except (ValueError, InvalidSignature):
+    except (ValueError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
         is_valid = False
     if not is_valid or not isinstance(public_key, ec.EllipticCurvePublicKey):
         raise Invalid("This is not a valid request for a certificate.", field="csr")

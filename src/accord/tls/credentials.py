@@ -20,6 +20,8 @@ GATEWAY_SOCKET_NAME = "gateway.socket"
 """Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
 PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
+PROXY_LOAD_HEADER, PROXY_USER_HEADER = "Accord-Proxy-Load", "Accord-User"
+"""The proxy adds the first to a health check. The gateway's response then names the caller in the second."""
 _PEM_CERTIFICATE_END = b"-----END CERTIFICATE-----\n"
 
 

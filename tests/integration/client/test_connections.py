@@ -262,3 +262,12 @@ def test_forked_child_does_not_reuse_its_parents_connection(server, monkeypatch)
         monkeypatch.setattr(os, "getpid", lambda: 0)
         client.health()
     assert server.connections == 2
+
+
+@pytest.mark.parametrize(
+    "url", ["http://ann:hunter2@127.0.0.1:1", "ftp://ann:hunter2@lab", "ann:hunter2/@["]
+)
+def test_errors_leave_out_the_password(url):
+    with Client(url) as client, pytest.raises(AccordClientError) as raised:
+        client.health()
+    assert "hunter2" not in str(raised.value)

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-import socket
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import gevent
 import pytest
+from gevent import socket
 from gevent.event import Event
+from gevent.queue import Queue
 
 from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
 from accord.gateway import proxy
+from accord.gateway.fair_slots import FairSlots
 from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
 REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"
+AUTHENTICATED = b"HTTP/1.1 200 OK\r\nAccord-User: ann\r\nContent-Length: 0\r\n\r\n"
+Ends = tuple[socket.socket, socket.socket]
 
 
 def make_response(status: int, body: bytes = b"{}") -> bytes:
@@ -24,29 +27,39 @@ def make_response(status: int, body: bytes = b"{}") -> bytes:
 
 
 class Gateway:
-    """Sends one scripted response per connection."""
+    """Sends one scripted response per connection, after the response to the proxy's probe."""
 
     def __init__(self) -> None:
         self.requests: list[bytes] = []
+        self.responses: Queue[bytes] = Queue()
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(GATEWAY_SOCKET_NAME)
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._responses: list[bytes] = []
+        self._server = gevent.Greenlet(self._run)
 
-    def respond_with(self, *responses: bytes) -> None:
-        self._responses = list(responses)
+    def respond_with(self, *responses: bytes, probe: bytes = AUTHENTICATED) -> None:
+        for response in (probe, *responses):
+            self.responses.put(response)
         self._listener.listen()
-        self._thread.start()
+        self._server.start()
 
     def _run(self) -> None:
-        for response in self._responses:
+        while True:
             connection, _ = self._listener.accept()
             with connection:
                 self.requests.append(connection.recv(1000))
-                connection.sendall(response)
+                connection.sendall(self.responses.get())
 
     def close(self) -> None:
+        self._server.kill()
         self._listener.close()
+
+
+@pytest.fixture
+def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
+    """The proxy's end and the client's end of a connection."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        yield ours, theirs
 
 
 @pytest.fixture
@@ -66,45 +79,91 @@ def compat_proxy() -> proxy.Proxy:
 
 
 def test_proxy_retries_until_it_gets_a_complete_result(
-    gateway: Gateway, compat_proxy: proxy.Proxy
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
     result = make_response(200, b'{"status": "Success"}')
     gateway.respond_with(b"", make_response(503), make_response(429), result[:-5], result)
-    assert compat_proxy.fetch_response(REQUEST, 60.0, print) == result
-    assert gateway.requests == [REQUEST] * 5
+    assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == result
+    assert gateway.requests[1:] == [REQUEST] * 5
 
 
 def test_client_error_is_returned_without_retry(
-    gateway: Gateway, compat_proxy: proxy.Proxy
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
     gateway.respond_with(make_response(422))
-    assert compat_proxy.fetch_response(REQUEST, 60.0, print) == make_response(422)
+    assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == make_response(422)
 
 
 def test_last_client_attempt_is_held_until_it_succeeds(
-    gateway: Gateway, compat_proxy: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
     for _ in range(2):
-        assert compat_proxy.fetch_response(REQUEST, 0.01, print).startswith(b"HTTP/1.1 504 ")
-    heartbeats: list[bytes] = []
-
-    def send_heartbeat(heartbeat: bytes) -> None:
-        if not heartbeats:
-            gateway.respond_with(make_response(200))
-        heartbeats.append(heartbeat)
-
-    assert compat_proxy.fetch_response(REQUEST, 0.01, send_heartbeat) == make_response(200)
-    assert set(heartbeats) == {b"HTTP/1.1 100 Continue\r\n\r\n"}
+        assert compat_proxy.fetch_response(REQUEST, 0.01, ends[0], "lab").startswith(
+            b"HTTP/1.1 504 "
+        )
+    last = gevent.spawn(compat_proxy.fetch_response, REQUEST, 0.01, ends[0], "lab")
+    assert ends[1].recv(1000).startswith(b"HTTP/1.1 100 Continue\r\n\r\n")
+    gateway.respond_with(make_response(200))
+    assert last.get(timeout=30) == make_response(200)
 
 
-def test_buffering_of_anonymous_requests_is_limited(
-    compat_proxy: proxy.Proxy, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    "probes", [[make_response(200)], [b""] * 3], ids=["anonymous", "malformed"]
+)
+def test_request_of_an_unknown_caller_is_not_retried(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, probes: list[bytes]
 ) -> None:
-    monkeypatch.setattr(proxy, "_MAX_TOTAL_BUFFERED_BYTES", 1)
-    with socket.socket() as client:
-        # goes on to the gateway, which wants a token
-        assert compat_proxy._serve_with_retries(client, "stranger", REQUEST) == REQUEST
+    gateway.respond_with(*probes[1:], b"", probe=probes[0])
+    assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab").startswith(b"HTTP/1.1 400 ")
+    assert gateway.requests.count(REQUEST) == 1
+
+
+def test_client_that_disconnects_frees_its_slot(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+) -> None:
+    def load() -> bytes:
+        return compat_proxy._add_load_header(b"\r\n").split(b": ")[1].split()[0]
+
+    def hang_up() -> bytes:
+        while REQUEST not in gateway.requests:
+            gevent.idle()
+        held = load()
+        ends[1].close()
+        return held
+
+    gateway.respond_with()
+    client = gevent.spawn(hang_up)
+    with pytest.raises(ConnectionError):
+        compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab")
+    assert (client.get(), load()) == (b"1", b"0")
+
+
+def test_user_beyond_the_buffer_limit_is_passed_on_unbuffered(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxy, "_IDENTIFY_TIMEOUT_SECONDS", 60)
+    gateway.respond_with()
+    with compat_proxy._charge_buffer("ann", 1 << 30):
+        assert compat_proxy._serve_with_retries(ends[0], "lab", REQUEST) == REQUEST
+        assert compat_proxy._has_buffer_space("bob", 4 << 20)
+
+
+def test_slots_are_shared_between_users() -> None:
+    slots = FairSlots(capacity=4, guaranteed=1)
+    users = ["eve"] * 8 + ["ann"] * 3
+    greenlets = [gevent.spawn(slots.acquire, user) for user in users]
+
+    def admitted() -> list[str]:
+        gevent.idle()
+        return [user for user, greenlet in zip(users, greenlets, strict=True) if greenlet.dead]
+
+    assert admitted() == ["eve"] * 4 + ["ann"]
+    slots.release("eve")
+    slots.release("eve")
+    assert admitted() == ["eve"] * 4 + ["ann"] * 2
+    gevent.killall(greenlets)
+    assert (slots.taken_count, slots.waiting_count) == (4, 0)
 
 
 def test_slow_reader_loses_only_its_own_oldest_connections() -> None:

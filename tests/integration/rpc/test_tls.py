@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,9 +23,11 @@ from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import CertificateRequest
 from accord.ports.reports import HeldReplica
 from accord.ports.stub import JudicatorStub
+from accord.ports.tracing import TracedCall
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.pool import tls_dialer
 from accord.rpc.server import MAX_ANONYMOUS_CALLS, SMALL_FRAME_BYTES, RpcServer, ServerTls
+from accord.rpc.tracing import ObservedPool
 from accord.tls.authority import CertificateAuthority, serial_of
 from accord.tls.credentials import Credentials, unverified_client_context
 from tests.support.apps import judicator_apps
@@ -402,3 +405,19 @@ def test_the_uploads_of_two_executors_never_mix(served: TlsJudicator) -> None:
         other.write_blob("u", 0, b"of the other")
         sizes = [client.commit_blob("u")[1] for client in (one, other)]
     assert sizes == [len(b"of one"), len(b"of the other")]
+
+
+def test_only_gateways_and_judicators_get_tracebacks(served: TlsJudicator) -> None:
+    calls: list[TracedCall] = []
+    contexts = [
+        issue_credentials(served.authority, served.directory, role).client_context
+        for role in ("gateway", "executor")
+    ]
+    for context in (*contexts, unverified_client_context):
+        pool = partial(ObservedPool, served.time, calls.append)
+        with (
+            remote_client(served.server.address, dial=tls_dialer(context), pool=pool) as client,
+            pytest.raises(Forbidden),
+        ):
+            client.tokens()
+    assert [bool(call.traceback) for call in calls] == [True, False, False]

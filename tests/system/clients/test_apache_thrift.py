@@ -514,6 +514,16 @@ class Examples:
         self.client.revoke_token(token.id)
         assert self.client.authenticate(token.hash).token is None
 
+    def start_login(self) -> None:
+        token, login = self.make_token(), "1" * 64
+        assert self.client.start_login(token.hash, login)
+        assert self.client.authenticate(login).token.id == token.id
+
+    def end_login(self) -> None:
+        self.client.start_login(self.make_token().hash, login := "2" * 64)
+        self.client.end_login(login)
+        assert self.client.authenticate(login).token is None
+
     def tokens(self) -> None:
         assert self.make_token().id in [token.id for token in self.client.tokens()]
 

@@ -6,10 +6,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
+from accord.boot.services import with_node_defaults
 from accord.cli import settings
 from accord.cli.admin.node import _SETTING_GROUPS_BY_ROLE
-from accord.config import Settings, load
+from accord.cli.admin.up import _apply_join_settings
+from accord.config import JudicatorSettings, NodeSettings, Settings, load
 from accord.core.model.errors import Invalid
 from tests.support.paths import ROOT
 
@@ -78,3 +81,11 @@ def test_the_help_has_a_section_for_each_service(capsys):
 def test_every_default_can_be_written_as_toml(kind: type[msgspec.Struct]):
     for field in msgspec.structs.fields(kind):
         assert settings._toml_value(field.default)
+
+
+@pytest.mark.parametrize(("given", "used"), [("127.0.0.1", "127.0.0.1"), ("", "0.0.0.0")])  # noqa: S104  # compared, not bound
+def test_explicit_judicator_host_is_used_as_given(tmp_path, given, used):
+    settings = Settings(data=str(tmp_path), judicator=JudicatorSettings(host=given))
+    assert _apply_join_settings(settings, None, join=True).judicator.host == used
+    node = replace(settings, node=NodeSettings(role="judicator", host="10.0.0.1"))
+    assert with_node_defaults(node).judicator.host == used

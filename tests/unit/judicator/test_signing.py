@@ -102,3 +102,11 @@ def test_pem_matches_the_rfc_example():
 def test_pem_without_an_ed25519_public_key_is_rejected(pem):
     with pytest.raises(Invalid, match="public key"):
         public_key_from_pem(pem)
+
+
+def test_rotation_applies_to_all_signers_at_once(store):
+    signer = StoreSigner(store)
+    old_key = signer.public_key
+    StoreSigner(store).rotate()
+    assert not verify(old_key, signer.sign(b"data"), b"data")
+    assert verify(signer.public_key, signer.sign(b"data"), b"data")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from flask import g
+from flask import g, request
 from werkzeug.exceptions import GatewayTimeout
 
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
@@ -17,7 +17,6 @@ from accord.core.model.user import Role
 from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import (
-    MAX_WAIT_SECONDS,
     explain_task,
     submit_deduplicated,
     submit_task,
@@ -28,11 +27,13 @@ from accord.gateway.http.auth import (
     current_services,
     release_upload_slot,
 )
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.judicator import TaskView
 
 _WALL_MARGIN_SECONDS = 5.0
 """Added to the CPU limit to get the wall limit. On a busy machine only CPU time is meaningful."""
 _MAX_RESPONSE_OUTPUT_BYTES = 16 << 20
+_DISCONNECT_POLL_SECONDS = 10.0
 TASK_TTL_SECONDS = 3600.0
 
 
@@ -62,16 +63,19 @@ def submit_compat_task(
 def wait_for_result(task: Task, timeout: float) -> Task:
     """Return the finished task, retrying it after infrastructure failures.
 
-    Raises GatewayTimeout after ``timeout`` seconds.
+    Raises GatewayTimeout after ``timeout`` seconds, or once the client has disconnected.
     """
     services = current_services()
+    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
     deadline = services.clock.monotonic() + timeout
     while (remaining := deadline - services.clock.monotonic()) > 0:
-        view = services.judicator.get(task.id, min(remaining, MAX_WAIT_SECONDS))
+        view = services.judicator.get(task.id, min(remaining, _DISCONNECT_POLL_SECONDS))
         if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
             task = _retry(view.task)
         elif view.status.done:
             return view.task
+        if is_disconnected():
+            break
     raise GatewayTimeout("The program is not done yet. Ask again to get its result.")
 
 

@@ -224,7 +224,11 @@ def _check_judicator_exposure(settings: Settings) -> None:
             "judicator.host and judicator.port.",
             field="configuration",
         )
-    if settings.node.role and not settings.node.tls and not is_loopback(judicator.host):
+    if (
+        settings.node.role
+        and not settings.node.tls
+        and not is_loopback(judicator.host or "localhost")
+    ):
         raise Invalid(
             "Without certificates anyone who reaches a judicator has full access, so judicator.host must "
             "be a loopback address here. Executors elsewhere need a cluster: accord cluster init.",

@@ -17,7 +17,6 @@ from accord.cli.options import Config, Data, without_none
 from accord.cli.settings import run_with_setting_options
 from accord.config import (
     COMPAT_APIS,
-    JudicatorSettings,
     Settings,
     debug_service_settings,
     is_loopback,
@@ -123,8 +122,10 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
 
     has_authority = Credentials(node_directory(settings)).ca_key.exists()
     allow_join = (has_authority or settings.judicator.join) if join is None else join
+    if address and not allow_join:
+        raise CliError("--address is for machines that join. Add --join, or remove --address.")
     judicator = replace(settings.judicator, join=allow_join)
-    if allow_join and judicator.host == JudicatorSettings().host:
+    if allow_join and not judicator.host:
         judicator = replace(judicator, host="0.0.0.0")  # noqa: S104  # protected by mutual TLS
     node = replace(settings.node, host=address or settings.node.host)
     return replace(settings, judicator=judicator, node=node)

@@ -111,7 +111,7 @@ def _verify_file(file: str, key_path: Path) -> Statement:
     except BadSignature as error:
         raise CliError(
             f"{name} is not valid for the key in {key_path}: it was modified, or issued by "
-            "another cluster."
+            "another cluster, or before or after a key rotation."
         ) from error
 
 

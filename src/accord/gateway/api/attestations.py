@@ -63,7 +63,7 @@ def get_attestation(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001
 
 @api.get("/key", responses=_KEY_RESPONSES, operation_id="get_public_key")
 def get_public_key(query: NoQuery) -> Response:  # noqa: ARG001  # rejects parameters
-    """Get the public key that verifies attestations. It never changes."""
+    """Get the public key that verifies attestations. It changes with 'accord rotate-key'."""
     current_caller().require_role(Role.READER)
     return _attachment(current_services().judicator.public_key(), PEM_MEDIA_TYPE, "cluster.pem")
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Literal
+from urllib.parse import quote
 
 import msgspec
-from flask import Response
+from flask import Response, request
 from pydantic import BaseModel, Field
 
 from accord import __version__
@@ -33,16 +35,28 @@ from accord.gateway.api.responses import (
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
+from accord.tls.credentials import PROXY_LOAD_HEADER, PROXY_USER_HEADER
 
 api = api_blueprint("cluster", "Cluster", API_PREFIX)
+
+
+class ProxyLoad(BaseModel):
+    """The SandboxFusion requests that the proxy holds."""
+
+    running: int
+    pending: int = Field(description="Those that wait because the capacity is used up.")
+    capacity: int
 
 
 class Health(BaseModel):
     """The state of the gateway and of a judicator. Without a valid token only the status is shown."""
 
-    status: Literal["ok"]
+    status: Literal["ok", "busy"] = Field(
+        description="'busy' if requests are pending in the proxy."
+    )
     version: str | None = None
     judicator: JudicatorOut | None = None
+    proxy: ProxyLoad | None = None
 
 
 class ExecutorsOut(BaseModel):
@@ -87,14 +101,27 @@ class ExecutorPath(BaseModel):
 def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Check that this gateway can reach a working judicator. Returns 503 if it cannot."""
     judicator_status = current_services().judicator.ping()
+    proxy = _proxy_load()
+    state = Health(status="busy" if proxy and proxy.pending else "ok")
     try:
         caller = current_caller()
     except Unauthenticated:
-        return json_response(Health(status="ok"))
-    if not caller.sees_machines:
-        return json_response(Health(status="ok", version=__version__))
-    judicator = judicator_out(judicator_status)
-    return json_response(Health(status="ok", version=__version__, judicator=judicator))
+        return json_response(state)
+    state.version = __version__
+    if caller.sees_machines:
+        state.judicator, state.proxy = judicator_out(judicator_status), proxy
+    response = json_response(state)
+    if proxy:
+        response.headers[PROXY_USER_HEADER] = quote(caller.user)
+    return response
+
+
+def _proxy_load() -> ProxyLoad | None:
+    match = re.match(r"(\d{1,9}) (\d{1,9}) (\d{1,9})", request.headers.get(PROXY_LOAD_HEADER, ""))
+    if match is None:
+        return None
+    running, pending, capacity = map(int, match.groups())
+    return ProxyLoad(running=running, pending=pending, capacity=capacity)
 
 
 @api.get("/executors", responses={200: ExecutorsOut}, operation_id="list_executors")

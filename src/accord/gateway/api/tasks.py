@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, Literal
 
 import msgspec
-from flask import Request, Response, request
+from flask import Request, Response, g, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
@@ -214,7 +214,9 @@ def _task_parser(user: UserName) -> TaskParser:
 
 def _store_task(parser: TaskParser, new_task: NewTask) -> Task:
     parser.blobs.send([new_task])
-    return current_services().judicator.add([new_task])[0]
+    (task,) = current_services().judicator.add([new_task])
+    g.changed_object = f"{API_PREFIX}/tasks/{task.id}"  # for the access log
+    return task
 
 
 def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Response:

@@ -1,7 +1,7 @@
 """Authentication, authorization, and the services that views use.
 
-A request carries a token or the sign-in cookie. With tokens off, anyone who can reach the port is an
-administrator.
+A request carries a token or the sign-in cookie. With tokens off, a local request without either is the
+administrator's.
 """
 
 from __future__ import annotations
@@ -36,6 +36,15 @@ from accord.ports.judicator import Judicator, TaskView
 View = TypeVar("View", TaskView, BatchView)
 T = TypeVar("T")
 TOKEN_COOKIE = "accord_token"
+_CREDENTIAL_KEYS = ("HTTP_AUTHORIZATION", "HTTP_X_AUTH_TOKEN")
+_FORWARDING_KEYS = frozenset(
+    f"HTTP_{name}"
+    for name in (
+        *("FORWARDED", "VIA", "X_REAL_IP", "X_CLIENT_IP", "TRUE_CLIENT_IP", "CF_CONNECTING_IP"),
+        *(f"X_FORWARDED_{suffix}" for suffix in ("FOR", "HOST", "PROTO", "PORT", "SERVER")),
+    )
+)
+"""The WSGI keys of the headers that reverse proxies and tunnels add."""
 _TOKEN_TTL_SECONDS = 2.0
 """A revoked token keeps working for at most this long."""
 _MAX_CACHE_ENTRIES = 1024
@@ -55,7 +64,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     settings: Settings
     clock: Clock
     ids: IdGenerator
-    lookup_token: Callable[[str], Token | None]
+    lookup_token: TokenCache
     """Returns the valid token with this SHA-256, if any. Cached for two seconds."""
     storage_warning: Callable[[str], str]
     """Returns the warning for a user who is close to the storage limit, otherwise ""."""
@@ -84,7 +93,7 @@ def current_services() -> Services:
 
 def _services_for_caller() -> Services:
     services: Services = unwrap_proxy(current_app).extensions["accord"]
-    if not needs_tokens(services.settings.gateway) or not has_request_context():
+    if not has_request_context() or not is_token_required(services.settings.gateway):
         return services
     try:
         token = _request_token(services)
@@ -176,7 +185,7 @@ def current_caller() -> Caller:
     caller: Caller | None = request_state.get("caller")
     if caller is None:
         services = current_services()
-        uses_tokens = needs_tokens(services.settings.gateway)
+        uses_tokens = is_token_required(services.settings.gateway)
         caller = request_state["caller"] = _authenticate(services) if uses_tokens else _LOCAL_ADMIN
         if mark_authenticated := unwrap_proxy(request).environ.get(MARK_AUTHENTICATED_KEY):
             mark_authenticated(caller.user if uses_tokens else "")
@@ -188,8 +197,15 @@ _LOCAL_ADMIN = Caller(user=LOCAL_USER, role=Role.ADMIN)
 
 def _authenticate(services: Services) -> Caller:
     token = _request_token(services)
-    if token is None:
+    if token is None and needs_tokens(services.settings.gateway):
         raise Unauthenticated
+    if token is None:
+        raise Unauthenticated(
+            "The token is not valid on this server. Send a valid one, or none."
+            if _request_secret()
+            else "This request has other credentials than a token, or came through a proxy (it has a "
+            "forwarding header or uses HTTP/1.0). Send a token, which 'accord token create' issues."
+        )
     return Caller(user=token.user, role=token.role, sees_machines=token.can_see_machines)
 
 
@@ -199,18 +215,21 @@ def _request_token(services: Services) -> Token | None:
 
 
 def _request_secret() -> str | None:
-    return bearer_token(request) or request.cookies.get(TOKEN_COOKIE) or _compat_api_secret(request)
+    current = unwrap_proxy(request)
+    return bearer_token(current) or _compat_api_secret(current) or current.cookies.get(TOKEN_COOKIE)
 
 
 def _compat_api_secret(request: Request) -> str | None:
     """Return the token as other services' clients send it: by Basic auth, in X-Auth-Token, or in
     Authorization without a scheme.
     """
+    if secret := request.headers.get("X-Auth-Token") or request.args.get("X-Auth-Token"):
+        return secret  # first: Basic credentials beside it are for a reverse proxy
     credentials = request.authorization
     if credentials is not None and credentials.type == "basic":
         return credentials.password or credentials.username
     header = request.headers.get("Authorization", "")
-    return request.headers.get("X-Auth-Token") or (header if header and " " not in header else None)
+    return header if header and " " not in header else None
 
 
 def bearer_token(request: Request) -> str | None:
@@ -221,7 +240,7 @@ def bearer_token(request: Request) -> str | None:
 def make_token_check() -> Callable[[], None]:
     """Return a function that raises Unauthenticated once the request's token is invalid. For streams."""
     services, secret = current_services(), _request_secret()
-    if not needs_tokens(services.settings.gateway) or not secret:
+    if not secret:
         return lambda: None
     token_hash = hash_token(secret)
 
@@ -233,8 +252,26 @@ def make_token_check() -> Callable[[], None]:
 
 
 def needs_tokens(settings: GatewaySettings) -> bool:
-    """Return whether requests must carry a token."""
+    """Return whether all requests must carry a token."""
     return settings.tokens or not is_loopback(settings.host)
+
+
+def is_token_required(settings: GatewaySettings) -> bool:
+    """Return whether the current request must carry a valid token.
+
+    Even with tokens off, a token that is sent decides who the caller is, and a request that a reverse proxy
+    relays may come from anywhere. nginx adds no header by default, but it uses HTTP/1.0.
+    """
+    current = unwrap_proxy(request)
+    environ = current.environ
+    return (
+        needs_tokens(settings)
+        or any(map(environ.get, _CREDENTIAL_KEYS))
+        or not environ.keys().isdisjoint(_FORWARDING_KEYS)
+        or environ.get("SERVER_PROTOCOL") == "HTTP/1.0"
+        or ("HTTP_COOKIE" in environ and bool(current.cookies.get(TOKEN_COOKIE)))
+        or "X-Auth-Token" in current.args
+    )
 
 
 class TtlCache(Generic[T]):
@@ -260,6 +297,10 @@ class TtlCache(Generic[T]):
             self._fill(key, future)
         return future.result()
 
+    def discard(self, key: str) -> None:
+        with self._lock:
+            self._entries.pop(key, None)
+
     def _fill(self, key: str, future: Future[T]) -> None:
         try:
             future.set_result(self._load(key))
@@ -281,6 +322,9 @@ class TokenCache:
     def __call__(self, token_hash: str) -> Token | None:
         token = self._cache(token_hash)
         return token if token and token.is_valid(self._clock.now()) else None
+
+    def discard(self, token_hash: str) -> None:
+        self._cache.discard(token_hash)
 
 
 def get_authorized(fetch: Callable[[float], View], wait: float) -> View:
@@ -320,8 +364,7 @@ def release_upload_slot(error: BaseException | None = None) -> None:  # noqa: AR
 
 def uses_cookie_auth() -> bool:
     """Return whether the current request has the sign-in cookie and no bearer token."""
-    tokens = needs_tokens(current_services().settings.gateway)
-    return tokens and bearer_token(request) is None and TOKEN_COOKIE in request.cookies
+    return bearer_token(request) is None and TOKEN_COOKIE in request.cookies
 
 
 # -- per-user limits ------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from flask import Request
 
 from accord.config import GatewaySettings, is_loopback
 from accord.core.model.errors import Forbidden
-from accord.gateway.http.auth import bearer_token, needs_tokens, uses_cookie_auth
+from accord.gateway.http.auth import bearer_token, is_token_required, uses_cookie_auth
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _ORIGIN_HEADERS = ("HTTP_ORIGIN", "HTTP_REFERER")
@@ -24,7 +24,7 @@ _ORIGIN_HEADERS = ("HTTP_ORIGIN", "HTTP_REFERER")
 
 def check_csrf(request: Request, settings: GatewaySettings) -> None:
     """Raise Forbidden if the request may have been forged by another website."""
-    if not needs_tokens(settings):
+    if not is_token_required(settings):
         _check_host(request, settings.port)
         _check_same_origin(request)
     elif uses_cookie_auth() and request.method in SAFE_METHODS:

@@ -44,6 +44,7 @@ _CONTENT_SECURITY_POLICY = (
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'"
 )
+_MAX_LOGGED_CHARS = 200
 _HTTP_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 _CORS_ALLOW_HEADERS = (
     "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
@@ -94,7 +95,7 @@ def _after_request(response: Response) -> Response:
     _add_cors_headers(current_request, response, services.settings.gateway)
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]
-    _log_request(current_request, status, user, seconds)
+    _log_request(current_request, response, user, seconds)
     if "metrics" in unwrap_proxy(current_app).blueprints:
         _record_metrics(current_request, status, seconds)
     return response
@@ -132,8 +133,9 @@ def _add_cors_headers(request: Request, response: Response, settings: GatewaySet
 # route: these may contain a user's program.
 
 
-def _log_request(request: Request, status: int, user: str | None, seconds: float) -> None:
-    rule = request.url_rule
+def _log_request(request: Request, response: Response, user: str | None, seconds: float) -> None:
+    rule, status = request.url_rule, response.status_code
+    forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
     _log.info(
         "Request completed",
         extra={
@@ -141,11 +143,30 @@ def _log_request(request: Request, status: int, user: str | None, seconds: float
             "method": request.method,
             "route": rule.rule if rule else None,
             "task": (request.view_args or {}).get("task_id") if status < 400 else None,
+            "object": _changed_object(request, response),
             "user": user,
+            "client": request.remote_addr,
+            # The nearest proxy appends the last entry. The client can invent the others.
+            "forwarded_for": forwarded_for and forwarded_for[-_MAX_LOGGED_CHARS:],
             "status": status,
             "ms": round(seconds * 1000, 1),
         },
     )
+
+
+def _changed_object(request: Request, response: Response) -> str | None:
+    """Return the path of what a successful request created, or else of what it changed."""
+    if response.status_code >= 400:
+        return None
+    if response.status_code == 201 and response.location:
+        return response.location
+    if created := unwrap_proxy(g).get("changed_object"):
+        return str(created)
+    if request.method in SAFE_METHODS:
+        return None
+    # A form without an id in its URL redirects to what it created.
+    path = response.location if response.location and not request.view_args else request.path
+    return path.partition("?")[0][:_MAX_LOGGED_CHARS]
 
 
 # -- counters -------------------------------------------------------------------------------

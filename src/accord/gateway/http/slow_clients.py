@@ -23,6 +23,8 @@ from accord.tls.credentials import PROXY_PEER_PREFIX
 
 MARK_AUTHENTICATED_KEY = "accord.greet"
 """The WSGI environ key of a function to call with the user name after authentication."""
+IS_DISCONNECTED_KEY = "accord.is_disconnected"
+"""The WSGI environ key of a function that returns whether the client has disconnected."""
 AUTH_TIMEOUT_SECONDS = 15.0
 """A connection that has not authenticated by then is closed."""
 _POLL_SECONDS = 0.4

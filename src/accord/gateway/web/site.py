@@ -48,6 +48,7 @@ from accord.gateway.http.auth import (
     Caller,
     current_caller,
     current_services,
+    is_token_required,
     needs_tokens,
 )
 from accord.gateway.http.errors import STATUS_BY_CODE
@@ -125,7 +126,7 @@ def _current_viewer() -> Viewer | None:
         warning = current_services().storage_warning(principal.user)
     except AccordError:  # the error page must render even if no judicator is reachable
         return None
-    signed_in = needs_tokens(current_services().settings.gateway)
+    signed_in = is_token_required(current_services().settings.gateway)
     return Viewer(
         user=principal.user,
         admin=principal.admin,
@@ -162,7 +163,10 @@ def _menu_for(principal: Caller) -> list[MenuItem]:
 @blueprint.errorhandler(Unauthenticated)
 def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # required by Flask
     next_url = request.full_path.rstrip("?") if request.method == "GET" else "/"
-    return redirect(url_for("web.sign_in", next=next_url), 303)
+    response = redirect(url_for("web.sign_in", next=next_url), 303)
+    if not needs_tokens(current_services().settings.gateway):
+        _delete_cookie(response)  # a stale login must not lock the local administrator out
+    return response
 
 
 @blueprint.get("/")
@@ -410,27 +414,43 @@ def sign_in() -> PageResponse:
 
 @blueprint.post("/sign-in")
 def submit_sign_in() -> PageResponse:
-    """Validate the token and store it in an HttpOnly, SameSite cookie."""
+    """Validate the token and start a login, whose secret goes into an HttpOnly, SameSite cookie."""
     request.max_content_length = _MAX_SIGN_IN_BYTES
     secret = request.form.get("token", "").strip()
     next_url = _safe_redirect_target(request.form.get("next"))
-    if not secret or current_services().lookup_token(hash_token(secret)) is None:
+    services = current_services()
+    _, login_secret = services.ids.new_token()
+    if not secret or not services.judicator.start_login(
+        hash_token(secret), hash_token(login_secret)
+    ):
         message = "This token is not valid. It may have expired. Ask whoever gave it to you for a new one."
         return render_template("sign_in.html", next=next_url, error=message), 401
+    _end_login()
     response = redirect(next_url, 303)
-    secure = request.is_secure or current_services().settings.gateway.uses_https
+    secure = request.is_secure or services.settings.gateway.uses_https
     response.set_cookie(
-        TOKEN_COOKIE, secret, httponly=True, samesite="Strict", secure=secure, path="/"
+        TOKEN_COOKIE, login_secret, httponly=True, samesite="Strict", secure=secure, path="/"
     )
     return response
 
 
 @blueprint.post("/sign-out")
 def sign_out() -> PageResponse:
-    """Delete the token cookie."""
+    """End the login, so that a copy of its cookie stops working too."""
+    _end_login()
     response: Response = make_response(redirect(url_for("web.sign_in"), 303))
-    response.delete_cookie(TOKEN_COOKIE, httponly=True, samesite="Strict", path="/")
+    _delete_cookie(response)
     return response
+
+
+def _end_login() -> None:
+    if login_secret := request.cookies.get(TOKEN_COOKIE):
+        current_services().judicator.end_login(hash_token(login_secret))
+        current_services().lookup_token.discard(hash_token(login_secret))
+
+
+def _delete_cookie(response: BaseResponse) -> None:
+    response.delete_cookie(TOKEN_COOKIE, httponly=True, samesite="Strict", path="/")
 
 
 def _safe_redirect_target(target: str | None) -> str:

@@ -10,8 +10,15 @@ from accord.core.model import ids
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import TokenId
 from accord.core.model.user import Accounts, Token, User
+from accord.judicator.state.versioned import update_value
 from accord.ports.judicator import AccountCalls
 from accord.ports.store import Store
+
+MAX_LOGINS_PER_TOKEN = 32
+_LOGIN_PREFIX = "login/"
+"""Followed by a login's hash. The value is its token's hash."""
+_TOKEN_LOGINS_PREFIX = "logins/"
+"""Followed by a token's hash. The value lists the hashes of its logins, oldest first."""
 
 
 class AccountHandler(AccountCalls):
@@ -22,6 +29,37 @@ class AccountHandler(AccountCalls):
         self._check_token = check_token
 
     def authenticate(self, token_hash: str) -> Token | None:
+        if token := self._valid_token(token_hash):
+            return token
+        login = self._store.get_value(_LOGIN_PREFIX + token_hash)
+        return self._valid_token(login.decode()) if login else None
+
+    def start_login(self, token_hash: str, login_hash: str) -> bool:
+        ids.parse_digest(login_hash)
+        if self._valid_token(token_hash) is None:
+            return False
+        for oldest in self._update_logins(token_hash, login_hash, is_active=True):
+            self._store.compare_and_swap(_LOGIN_PREFIX + oldest, None, token_hash.encode())
+        self._store.put_if_absent(_LOGIN_PREFIX + login_hash, token_hash.encode())
+        return True
+
+    def end_login(self, login_hash: str) -> None:
+        if token_hash := self._store.get_value(_LOGIN_PREFIX + login_hash):
+            self._store.compare_and_swap(_LOGIN_PREFIX + login_hash, None, token_hash)
+            self._update_logins(token_hash.decode(), login_hash, is_active=False)
+
+    def _update_logins(self, token_hash: str, login_hash: str, *, is_active: bool) -> list[str]:
+        """Add a login to its token's list or remove it. Return the logins that no longer fit."""
+
+        def change(stored: bytes | None) -> tuple[bytes | None, list[str]]:
+            logins = [login for login in (stored or b"").decode().split() if login != login_hash]
+            logins += [login_hash] if is_active else []
+            kept, excess = logins[-MAX_LOGINS_PER_TOKEN:], logins[:-MAX_LOGINS_PER_TOKEN]
+            return " ".join(kept).encode() or None, excess
+
+        return update_value(self._store, _TOKEN_LOGINS_PREFIX + token_hash, change, subject="login")
+
+    def _valid_token(self, token_hash: str) -> Token | None:
         token = self._store.token_by_hash(token_hash)
         if token is None or not token.is_valid(self._store.now()):
             return None

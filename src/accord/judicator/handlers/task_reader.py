@@ -10,7 +10,7 @@ import msgspec
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
 from accord.core.lifecycle.attestation import MAX_ATTESTATION_BYTES, build_statement, sign_statement
 from accord.core.lifecycle.status import displayed_replica, status_of
-from accord.core.model.errors import Invalid, NotFound, TooLarge
+from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase, Replica, ReplicaState
 from accord.core.model.result import Content
@@ -209,8 +209,10 @@ class TaskReader(TaskReadCalls):
     def attestation(self, task_id: TaskId) -> bytes:
         """Return the task's attestation. Raises NotFound, NotDone, NoResult or TooLarge."""
         task = self.load_task(task_id)
-        statement = build_statement(task, self._signer.public_key, self._store.now())
+        statement = build_statement(task, key := self._signer.public_key, self._store.now())
         data = sign_statement(statement, self._signer.sign)
+        if self._signer.public_key != key:
+            raise Unavailable("The signing key was just rotated. Try again.")
         if len(data) > MAX_ATTESTATION_BYTES:
             raise TooLarge(
                 f"The attestation would be {len(data)} bytes, over the limit of "

@@ -552,3 +552,87 @@ def test_cors_allows_configured_origins_with_a_token(tmp_path: Path) -> None:
         assert (
             site.post("/api/v1/tasks", json=document, headers={"Origin": ours}).status_code == 403
         )
+
+
+def test_signing_out_ends_the_login_but_not_the_token(auth_site: Site) -> None:
+    secret = auth_site.token("alice", Role.SUBMITTER)
+    logins = []
+    for _ in range(2):  # two browsers
+        auth_site.client.delete_cookie(TOKEN_COOKIE, domain="127.0.0.1")
+        cookie = _sign_in(auth_site, secret).headers["Set-Cookie"]
+        logins.append(cookie.split(";")[0].partition("=")[2])
+    other, copied = logins
+    assert secret not in (other, copied)
+    assert auth_site.get("/api/v1/tasks", token=copied).status_code == 200
+    assert auth_site.post("/sign-out", headers={"Origin": BASE_URL}).status_code == 303
+    statuses = [
+        auth_site.get("/api/v1/tasks", token=t).status_code for t in (copied, other, secret)
+    ]
+    assert statuses == [401, 200, 200]
+    assert _sign_in(auth_site, other).status_code == 401  # a login cannot extend itself
+
+
+# -- with tokens off -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("header", ["Authorization", "X-Auth-Token"])
+def test_token_is_honored_even_with_tokens_off(site: Site, header: str) -> None:
+    administrators = site.submit(**DOCUMENT)
+    sent = {header: site.token("sam", Role.SUBMITTER)}
+    assert site.post("/api/v1/tasks", json=DOCUMENT, headers=sent).get_json()["user"] == "sam"
+    assert site.get(f"/api/v1/tasks/{administrators['id']}", headers=sent).status_code == 404
+    assert site.get("/api/v1/tasks", headers={header: "wrong"}).status_code == 401
+    sent = {header: site.token("tina", Role.TEACHER)}
+    assert site.get("/api/v1/judicators", headers=sent).status_code == 403
+
+
+def test_signing_in_works_even_with_tokens_off(site: Site) -> None:
+    _sign_in(site, site.token("sam", Role.SUBMITTER))
+    assert site.get("/users").status_code == 403
+    site.post("/sign-out", headers={"Origin": BASE_URL})
+    assert site.get("/users").status_code == 200
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {"HTTP_X_FORWARDED_FOR": "203.0.113.9"},
+        {"HTTP_FORWARDED": "for=203.0.113.9"},
+        {"HTTP_X_REAL_IP": "127.0.0.1"},
+        {"HTTP_VIA": "1.1 lab"},
+        {"SERVER_PROTOCOL": "HTTP/1.0"},
+    ],
+)
+def test_proxied_request_is_never_the_local_administrator(
+    site: Site, environ: dict[str, str]
+) -> None:
+    response = site.get("/api/v1/tasks", environ_overrides=environ)
+    assert response.status_code == 401
+    assert "came through a proxy" in response.text
+    token = site.token("sam", Role.SUBMITTER)
+    assert site.get("/api/v1/tasks", token=token, environ_overrides=environ).status_code == 200
+
+
+# -- the access log and the health check -----------------------------------------------------
+
+
+def test_access_log_has_the_client_and_the_changed_object(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    path = f"/api/v1/tasks/{site.submit(**DOCUMENT)['id']}"
+    site.get(path)
+    site.call("DELETE", path, environ_overrides={"REMOTE_ADDR": "127.0.0.9"})
+    entries = [vars(record) for record in caplog.records if record.msg == "Request completed"]
+    assert [entry["object"] for entry in entries] == [path, None, path]
+    assert entries[-1]["client"] == "127.0.0.9"
+
+
+def test_health_shows_the_load_of_the_proxy(auth_site: Site) -> None:
+    load = {"Accord-Proxy-Load": "1024 7 1024"}
+    anonymous = auth_site.get("/api/v1/health", headers=load)
+    assert anonymous.get_json()["status"] == "busy"
+    assert "Accord-User" not in anonymous.headers
+    known = auth_site.get("/api/v1/health", headers=load, token=auth_site.token("ann", Role.READER))
+    assert known.get_json()["proxy"] == {"running": 1024, "pending": 7, "capacity": 1024}
+    assert known.headers["Accord-User"] == "ann"
