@@ -5,6 +5,9 @@ A language is advertised only if its probe succeeds in a sandbox, where its task
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord import logs
+from accord import logs, user_cache
 from accord.config import ToolchainSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import JAVA_STARTUP_FLAGS, PRESETS, Preset
@@ -30,6 +33,9 @@ _PERL_FLUSH_FLAG = (
 )
 """Makes Perl flush stdout when it receives a time limit signal."""
 
+_PACKAGE_DATABASES = ("/var/lib/dpkg/status", "/var/lib/rpm", "/var/lib/pacman/local", "/etc/ld.so.cache")
+"""One of these changes whenever a system package does."""
+
 _log = logs.get_logger("executor.toolchains")
 
 
@@ -42,11 +48,15 @@ class Toolchain(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Toolchains:
-    """The languages on this host. ``shared_mounts`` are the operator's mounts, present in every sandbox."""
+    """The languages on this host. ``shared_mounts`` are the operator's mounts, present in every sandbox.
+
+    With ``use_cache``, a language that worked at an earlier start is not probed until its files change.
+    """
 
     def __init__(
-        self, shared_mounts: Sequence[Mount], home: Path, presets: Mapping[str, Preset] = PRESETS
+        self, shared_mounts: Sequence[Mount], home: Path, presets: Mapping[str, Preset] = PRESETS, *, use_cache: bool = False
     ) -> None:
+        self._use_cache = use_cache
         self._shared_mounts = tuple(shared_mounts)
         self._home = home
         self._presets = presets
@@ -115,6 +125,9 @@ class Toolchains:
         }
 
     def _detect_version(self, provider: SandboxProvider, slot: int, preset: Preset) -> str | None:
+        key = self._cache_key(provider, preset)
+        if key and (cached := user_cache.read("probe", key)) is not None:
+            return cached.decode()
         try:
             version, reason = self._probe_in_sandbox(provider, slot, preset)
         except SandboxError as error:
@@ -125,7 +138,28 @@ class Toolchains:
                 "A language is not offered here",
                 extra={"action": "language_unavailable", "language": preset.name, "reason": reason},
             )
+        elif key:
+            user_cache.write("probe", key, version.encode())
         return version
+
+    def _cache_key(self, provider: SandboxProvider, preset: Preset) -> tuple[object, ...] | None:
+        """Return everything that a successful probe depends on, or None if that cannot be known.
+
+        An operator's mounts and toolchains may hold version managers, whose choice no file's date shows.
+        """
+        if not self._use_cache or self._shared_mounts or preset != PRESETS.get(preset.name):
+            return None
+        toolchain = self.for_language(preset.name)
+        path = toolchain.env["PATH"]
+        words = re.findall(r"\w[\w+-]*", " ".join(preset.probe))  # a probe may be a shell script
+        files = [
+            *filter(None, (shutil.which(word, path=path) for word in words)),
+            *path.split(":"),
+            *_PACKAGE_DATABASES,
+            *(entry for mount in toolchain.mounts for entry in _list_two_levels(mount.source)),
+        ]
+        system = (os.uname().release, provider.isolation().level)
+        return (preset.probe, toolchain, system, *map(user_cache.identify_file, files))
 
     def _probe_in_sandbox(
         self, provider: SandboxProvider, slot: int, preset: Preset
@@ -220,6 +254,11 @@ def _run_probe(sandbox: Sandbox, preset: Preset, env: Mapping[str, str]) -> tupl
     if result.exit_code != 0 or result.limit is not None:
         return None, f"{' '.join(preset.probe)} {_describe_exit(result)}: {line or 'no output'}"
     return line or "unknown", ""
+
+
+def _list_two_levels(directory: str) -> list[Path]:
+    """Return the entries that an installer such as rustup replaces when it updates a toolchain."""
+    return sorted([*Path(directory).glob("*"), *Path(directory).glob("*/*")])
 
 
 def _describe_exit(result: CommandResult) -> str:

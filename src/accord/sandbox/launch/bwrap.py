@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord import syscalls
+from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError, Unavailable
 from accord.ports.sandbox import Mount
 from accord.programs.locate import BWRAP, find_program
@@ -352,12 +352,17 @@ def find_interpreter() -> tuple[str, tuple[Mount, ...]]:
 
 def _is_supported_python(interpreter: str) -> bool:
     code = f"import sys; sys.exit(sys.version_info < {_MIN_PYTHON_VERSION})"
+    key = (user_cache.identify_file(interpreter), code)
+    if user_cache.read("python", key) is not None:
+        return True
     try:
         process = subprocess.run(
             [interpreter, "-I", "-S", "-c", code], env={}, timeout=30, capture_output=True
         )
     except (OSError, subprocess.SubprocessError):
         return False
+    if process.returncode == 0:
+        user_cache.write("python", key, b"")
     return process.returncode == 0
 
 

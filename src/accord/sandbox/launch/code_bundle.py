@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from accord import logs, syscalls
+from accord import logs, syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.sandbox import guest
 
@@ -96,8 +96,13 @@ def compile_pycs(interpreter: str, sources: Mapping[str, str]) -> dict[str, byte
 
 
 def _run_script(interpreter: str, script: str, payload: Any) -> bytes:
-    argv = [interpreter, "-I", "-S", "-c", script]
     stdin = marshal.dumps(payload, 2)
+    key = (user_cache.identify_file(interpreter), script, stdin)
+    return user_cache.get_or_compute("bytecode", key, lambda: _run_python(interpreter, script, stdin))
+
+
+def _run_python(interpreter: str, script: str, stdin: bytes) -> bytes:
+    argv = [interpreter, "-I", "-S", "-c", script]
     try:
         process = subprocess.run(
             argv, input=stdin, capture_output=True, check=True, env={}, timeout=60
@@ -152,9 +157,11 @@ def open_native_library() -> int | None:
 def _build_native_library(compiler: str | None) -> bytes | None:
     if compiler is None:
         return None
+    source = importlib.resources.files(guest).joinpath("native_init.c").read_bytes()
+    system = (os.uname().machine, user_cache.identify_file("/etc/ld.so.cache"))  # changes with libc
+    key = (user_cache.identify_file(compiler), system, _CC_FLAGS, source)
     try:
-        with tempfile.TemporaryDirectory(prefix="accord-native-") as directory:
-            return _run_compiler(compiler, Path(directory, "native_init"))
+        return user_cache.get_or_compute("native", key, lambda: _run_compiler(compiler, source))
     except (OSError, subprocess.SubprocessError) as error:
         _log.info(
             "Could not compile the native init; programs will start more slowly",
@@ -163,8 +170,9 @@ def _build_native_library(compiler: str | None) -> bytes | None:
         return None
 
 
-def _run_compiler(compiler: str, target: Path) -> bytes:
-    source = importlib.resources.files(guest).joinpath("native_init.c").read_bytes()
-    argv = [compiler, "-o", str(target), *_CC_FLAGS]
-    subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS)
-    return target.read_bytes()
+def _run_compiler(compiler: str, source: bytes) -> bytes:
+    with tempfile.TemporaryDirectory(prefix="accord-native-") as directory:
+        target = Path(directory, "native_init")
+        argv = [compiler, "-o", str(target), *_CC_FLAGS]
+        subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS)
+        return target.read_bytes()
