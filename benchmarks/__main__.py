@@ -1,10 +1,32 @@
 """``python -m benchmarks``: runs the main benchmarks in sequence."""
 
-from benchmarks import bounds, cluster, compiles, echo, idle, judging, judicator, million, store
+from benchmarks import (
+    bounds,
+    cluster,
+    compiles,
+    echo,
+    idle,
+    judging,
+    judicator,
+    million,
+    startup,
+    store,
+)
 
 
 def main() -> None:
-    for module in (echo, bounds, judging, compiles, store, judicator, idle, million, cluster):
+    for module in (
+        echo,
+        bounds,
+        judging,
+        compiles,
+        store,
+        judicator,
+        idle,
+        million,
+        cluster,
+        startup,
+    ):
         print(f"== {module.__name__}")
         module.main()
 

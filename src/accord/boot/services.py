@@ -192,13 +192,15 @@ def embedded_services(
     return [
         judicator_spec,
         executor_service(settings, layout, depends_on=("judicator",)),
-        *_gateway_services(settings, layout, "judicator"),
+        *_gateway_services(settings, layout),  # the slowest to start, so it does not wait
     ]
 
 
-def _gateway_services(settings: Settings, layout: DataLayout, dependency: str) -> list[ServiceSpec]:
+def _gateway_services(
+    settings: Settings, layout: DataLayout, *depends_on: str
+) -> list[ServiceSpec]:
     gateway_spec = uwsgi.gateway_service(
-        settings.gateway, layout, service_environment(), depends_on=(dependency,)
+        settings.gateway, layout, service_environment(), depends_on=depends_on
     )
     has_proxy = settings.gateway.uses_proxy
     return (

@@ -127,7 +127,7 @@ class Supervisor:
         )
 
     def _start_all(self) -> None:
-        for service in self._services:
+        for service in sorted(self._services, key=lambda service: bool(service.depends_on)):
             for dependency in service.depends_on:
                 self._wait_ready(self._monitors[dependency])
             if self._stopping.is_set():
@@ -157,8 +157,9 @@ class Supervisor:
     def stop(self) -> None:
         """Stop all services in reverse order and wait for them. Idempotent."""
         self.request_stop()
-        for monitor in reversed(list(self._monitors.values())):
-            monitor.stop()
+        for service in reversed(self._services):
+            if monitor := self._monitors.get(service.name):
+                monitor.stop()
         if self._holds_lock:
             self._layout.url_file.unlink(missing_ok=True)
             self._pid_file.clear()

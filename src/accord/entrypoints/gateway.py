@@ -17,10 +17,12 @@ _GIL_SWITCH_INTERVAL_SECONDS = 0.001
 
 def application() -> Any:
     """Return the WSGI application of the website and, if enabled, the debug service."""
+    import gc
+
+    gc.disable()  # imports create many objects and little garbage
     from gevent import monkey
 
     monkey.patch_all()
-    import gc
     import os
     import sys
     import threading
@@ -65,6 +67,7 @@ def application() -> Any:
     threading.Thread(target=reaper.run, daemon=True).start()
     gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
+    gc.enable()
 
     multi_user, uses_proxy = needs_tokens(settings.gateway), settings.gateway.uses_proxy
     if multi_user:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from typing import NoReturn
 
@@ -10,6 +11,8 @@ from accord.cli.errors import run_with_error_handling
 
 def main() -> NoReturn:
     """Run the command line of this process."""
+    # Imports create many objects and little garbage, and by default it is searched for every 700 objects.
+    gc.set_threshold(50_000, 20, 100)
     if sys.argv[1:2] == ["serve"]:  # started by Boot: skip the CLI's imports
         from accord.entrypoints.serve import serve
 

@@ -33,7 +33,12 @@ _PERL_FLUSH_FLAG = (
 )
 """Makes Perl flush stdout when it receives a time limit signal."""
 
-_PACKAGE_DATABASES = ("/var/lib/dpkg/status", "/var/lib/rpm", "/var/lib/pacman/local", "/etc/ld.so.cache")
+_PACKAGE_DATABASES = (
+    "/var/lib/dpkg/status",
+    "/var/lib/rpm",
+    "/var/lib/pacman/local",
+    "/etc/ld.so.cache",
+)
 """One of these changes whenever a system package does."""
 
 _log = logs.get_logger("executor.toolchains")
@@ -54,7 +59,12 @@ class Toolchains:
     """
 
     def __init__(
-        self, shared_mounts: Sequence[Mount], home: Path, presets: Mapping[str, Preset] = PRESETS, *, use_cache: bool = False
+        self,
+        shared_mounts: Sequence[Mount],
+        home: Path,
+        presets: Mapping[str, Preset] = PRESETS,
+        *,
+        use_cache: bool = False,
     ) -> None:
         self._use_cache = use_cache
         self._shared_mounts = tuple(shared_mounts)

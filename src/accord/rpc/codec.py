@@ -34,7 +34,9 @@ from accord.ports.reports import FinishedReplica
 from accord.rpc import binary
 from accord.rpc.binary import BadValue, TypeCodec, WireField
 from accord.rpc.frames import MAX_FRAME_BYTES
+from accord.rpc.parser_tables import install_parser_tables
 
+install_parser_tables()
 THRIFT_PATH = KERNEL_SERVICE.path
 THRIFT_MODULE: types.ModuleType = thriftpy2.load(str(THRIFT_PATH), module_name="accord_thrift")
 """The loaded Thrift definition, with a class for each struct."""

@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 from flask import Response, request
-from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
@@ -55,11 +54,12 @@ from accord.gateway.api.tasks import task_created_response
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery, QueryModel
+from accord.gateway.http.routing import LazyApiBlueprint
 from accord.ports.store import ScoresQuery
 
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 
-api = APIBlueprint(
+api = LazyApiBlueprint(
     "problems",
     __name__,
     url_prefix=f"{API_PREFIX}/problems",

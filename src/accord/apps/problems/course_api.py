@@ -8,7 +8,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 from flask import Response, request
-from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -25,12 +24,13 @@ from accord.gateway.api.responses import API_PREFIX, ApiDocument, OptionalTime, 
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery, QueryModel
+from accord.gateway.http.routing import LazyApiBlueprint
 from accord.ports.store import ScoresQuery
 
 VERDICTS_PAGE_SIZE = 100
 """The most submissions that one ``verdicts`` call accepts."""
 
-api = APIBlueprint(
+api = LazyApiBlueprint(
     "courses",
     __name__,
     url_prefix=f"{API_PREFIX}/courses",

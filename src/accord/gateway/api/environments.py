@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flask import Response
-from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
@@ -14,8 +13,9 @@ from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
+from accord.gateway.http.routing import LazyApiBlueprint
 
-api = APIBlueprint(
+api = LazyApiBlueprint(
     "environments",
     __name__,
     url_prefix=f"{API_PREFIX}/environments",

@@ -98,7 +98,9 @@ def compile_pycs(interpreter: str, sources: Mapping[str, str]) -> dict[str, byte
 def _run_script(interpreter: str, script: str, payload: Any) -> bytes:
     stdin = marshal.dumps(payload, 2)
     key = (user_cache.identify_file(interpreter), script, stdin)
-    return user_cache.get_or_compute("bytecode", key, lambda: _run_python(interpreter, script, stdin))
+    return user_cache.get_or_compute(
+        "bytecode", key, lambda: _run_python(interpreter, script, stdin)
+    )
 
 
 def _run_python(interpreter: str, script: str, stdin: bytes) -> bytes:
@@ -174,5 +176,7 @@ def _run_compiler(compiler: str, source: bytes) -> bytes:
     with tempfile.TemporaryDirectory(prefix="accord-native-") as directory:
         target = Path(directory, "native_init")
         argv = [compiler, "-o", str(target), *_CC_FLAGS]
-        subprocess.run(argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS)
+        subprocess.run(
+            argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS
+        )
         return target.read_bytes()
