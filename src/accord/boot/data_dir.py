@@ -117,6 +117,16 @@ class DataLayout(msgspec.Struct, frozen=True):
         """Return the file that a healthy service touches every few seconds."""
         return self.run_dir / f"{service}.alive"
 
+    @property
+    def isolation_warning_file(self) -> Path:
+        """Written by the executor before its first heartbeat, for the command that started it."""
+        return self.root / "executor" / "isolation_warning.txt"
+
+    def read_isolation_warning(self) -> str:
+        """Return why the executor's isolation is weak, without a final period; empty if it is not."""
+        path = self.isolation_warning_file
+        return path.read_text(encoding="utf-8").rstrip(".") if path.exists() else ""
+
     def log_file(self, service: str) -> Path:
         return self.log_dir / f"{service}.log"
 

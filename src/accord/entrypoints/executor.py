@@ -7,16 +7,22 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from accord import logs
+from accord.boot.data_dir import DataLayout
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.errors import SandboxError, Unavailable
+from accord.core.scheduling.executor import Isolation
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
 from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, open_judicator_discovery
+from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 
 _HEARTBEAT_INTERVAL_SECONDS = 5.0
 _DISCOVERY_INTERVAL_SECONDS = 0.2
+
+_log = logs.get_logger("executor")
 
 
 def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]) -> None:
@@ -37,12 +43,13 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
 
     directory = Path(settings.data) / "executor"
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # holds programs and results
+    sandbox_provider = create_sandbox_provider(settings)
     executor = ExecutorService(
         settings,
         directory,
         polls=polls,
         pushes=pushes,
-        sandbox=create_sandbox_provider(settings),
+        sandbox=sandbox_provider,
         clock=SystemClock(),
         ids=SystemIds(),
         reconnect=reset_connections,
@@ -51,6 +58,7 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
     executor_settings = settings.executor
     try:
         executor.start()
+        _record_isolation_warning(settings, sandbox_provider.isolation())
         _start_watchdog(executor, stop, heartbeat)
         with serve_metrics(
             [executor.metrics_registry],
@@ -67,6 +75,14 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
         raise Unavailable(executor.failure)
     if executor.failure:
         raise SandboxError(executor.failure)
+
+
+def _record_isolation_warning(settings: Settings, isolation: Isolation) -> None:
+    """Log the warning, if there is one, and leave it for Boot to print."""
+    warning = explain_weak_isolation(isolation, settings.judicator.min_isolation, inspect_host())
+    DataLayout(Path(settings.data)).isolation_warning_file.write_text(warning, encoding="utf-8")
+    if warning:
+        _log.warning("Isolation is weak", extra={"action": "weak_isolation", "reason": warning})
 
 
 def _judicators_to_block(settings: Settings, stop: threading.Event) -> list[str]:

@@ -1,4 +1,4 @@
-"""Checks whether this machine can create sandboxes, and suggests fixes (``accord doctor``)."""
+"""Checks whether this machine can create sandboxes, and suggests fixes (``accord doctor`` and ``up``)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,12 @@ import msgspec
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import Isolation
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.base import Accounting
+from accord.sandbox.accounting.cgroup import CgroupV1
+from accord.sandbox.accounting.procfs import ProcAccounting
 from accord.sandbox.launch.backends import (
     BWRAP_ROOT,
     BWRAP_USERNS,
@@ -22,7 +25,7 @@ from accord.sandbox.launch.backends import (
     NoBox,
     can_mount,
 )
-from accord.sandbox.launch.bwrap import find_bwrap, find_interpreter
+from accord.sandbox.launch.bwrap import APPARMOR_REMEDY, find_bwrap, find_interpreter
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
 from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
 
@@ -184,6 +187,8 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     """True for root with CAP_SYS_ADMIN."""
     landlock_version: int = 0
     has_systemd: bool = False
+    has_cgroup_v2: bool = False
+    """False if the controllers are on v1, which systemd does not delegate to users."""
 
 
 def inspect_host() -> HostFacts:
@@ -195,6 +200,7 @@ def inspect_host() -> HostFacts:
         can_mount=can_mount(),
         landlock_version=landlock_version(),
         has_systemd=Path("/run/systemd/system").is_dir(),
+        has_cgroup_v2=Path("/sys/fs/cgroup/cgroup.controllers").exists(),
     )
 
 
@@ -208,15 +214,43 @@ def _detect_container() -> str:
     return "a container" if os.environ.get("container") else ""  # noqa: SIM112 - a convention
 
 
+def explain_weak_isolation(isolation: Isolation, min_isolation: str, machine: HostFacts) -> str:
+    """Return a warning of several lines with the cause and the fixes, for an executor that has just started.
+
+    It is empty unless the level is below ``min_isolation``, or limits are polled for lack of cgroups.
+    """
+    level, cause = isolation.level, f"  Cause: {isolation.reason}."
+    if ISOLATION_LEVELS.index(level) >= ISOLATION_LEVELS.index(min_isolation):
+        if level != ProcAccounting.level:
+            return ""
+        summary = "Note: memory and CPU limits are approximate, because cgroups are not used."
+        return "\n".join((summary, cause, f"  Fix: {accounting_advice(machine)}"))
+    if level == ProcAccounting.level:
+        fixes = [accounting_advice(machine)]
+    elif level == CgroupV1.level:
+        fixes = ["Boot with the kernel parameter systemd.unified_cgroup_hierarchy=1."]
+    else:
+        fixes = [
+            f"{obstacle}. {remedy}"
+            for obstacle, remedy in _namespace_advice(machine)
+            if not (APPARMOR_REMEDY in remedy and APPARMOR_REMEDY in cause)
+        ]
+    return "\n".join(
+        (
+            f"Warning: tasks will stay pending on this machine. Its isolation level is {level}, but "
+            f"judicator.min_isolation is {min_isolation}.",
+            cause,
+            *(f"  Fix: {fix}" for fix in fixes),
+            f'  To accept the weaker isolation instead, set judicator.min_isolation = "{level}".',
+        )
+    )
+
+
 def backend_advice(machine: HostFacts, backend: str) -> Iterator[tuple[str, str]]:
     """Yield (obstacle, remedy) for everything that prevents a stronger backend than ``backend``."""
     if backend in (BWRAP_USERNS, BWRAP_ROOT):
         return
-    for name, (blocking, allowing, obstacle) in _USERNS_SYSCTLS.items():
-        if machine.sysctls.get(name) == blocking:
-            yield obstacle, _sysctl_advice(name, allowing)
-    if machine.container:
-        yield _container_advice(machine.container)
+    yield from _namespace_advice(machine)
     if backend in ("", UNSAFE) and machine.landlock_version < MIN_LANDLOCK_VERSION:
         yield _landlock_advice(machine.landlock_version)
     if backend == LANDLOCK:
@@ -226,12 +260,18 @@ def backend_advice(machine: HostFacts, backend: str) -> Iterator[tuple[str, str]
         )
 
 
+def _namespace_advice(machine: HostFacts) -> Iterator[tuple[str, str]]:
+    for name, (blocking, allowing, obstacle) in _USERNS_SYSCTLS.items():
+        if machine.sysctls.get(name) == blocking:
+            yield obstacle, _sysctl_advice(name, allowing)
+    if machine.container:
+        yield _container_advice(machine.container)
+
+
 def _sysctl_advice(name: str, value: str) -> str:
+    command = APPARMOR_REMEDY if name == _APPARMOR_SYSCTL else f"sudo sysctl -w {name}={value}"
     persist_command = f"echo '{name} = {value}' | sudo tee /etc/sysctl.d/60-accord.conf"
-    advice = f"sudo sysctl -w {name}={value}   (to keep it after a restart: {persist_command})"
-    if name != _APPARMOR_SYSCTL:
-        return advice
-    return f"{advice}. Or run the executor as root, which does not need user namespaces."
+    return f"{command}   (to keep it after a restart: {persist_command})"
 
 
 def _container_advice(container: str) -> tuple[str, str]:
@@ -271,11 +311,16 @@ def accounting_advice(machine: HostFacts) -> str:
             "Give the container write access to its cgroup: docker run --cgroupns=host -v "
             "/sys/fs/cgroup:/sys/fs/cgroup:rw …   (it can then change every cgroup of the host)"
         )
+    if machine.has_systemd and machine.has_cgroup_v2:
+        return (
+            "In a systemd service, add Delegate=yes to the section [Service]. Otherwise, run "
+            f"'systemd-run {'' if machine.is_root else '--user '}--scope -p Delegate=yes accord up'."
+            + (
+                ""
+                if machine.is_root
+                else " That needs the package dbus-user-session, and a login or 'loginctl enable-linger'."
+            )
+        )
     if machine.is_root:
         return "Mount cgroups: sudo mount -t cgroup2 none /sys/fs/cgroup"
-    if machine.has_systemd:
-        return (
-            "systemd-run --user --scope -p Delegate=yes accord up   (as a service: Delegate=yes in its "
-            "section [Service])"
-        )
     return "Run the executor as root."

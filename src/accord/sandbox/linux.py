@@ -71,7 +71,6 @@ _BACKEND_CAVEATS = {
     BWRAP_ROOT: (
         "sandboxes share the host's user namespace, but programs have no privileges in it",
     ),
-    LANDLOCK: ("this machine does not allow namespaces",),
     UNSAFE: ("sandbox.backend is unsafe-none: programs can do everything that their user can do",),
 }
 _SANDBOX_IDS = itertools.count()
@@ -159,6 +158,9 @@ class LinuxSandboxProvider:
             launcher.features = BwrapFeatures(disable_userns=False)
             notes.append("only the seccomp filter forbids new user namespaces")
             checks = self._run_self_test()
+        if backend == LANDLOCK:
+            failure = self.rejected_backends.get(BWRAP_USERNS, "sandbox.backend is landlock")
+            notes.insert(0, failure.rstrip("."))
         reason = "; ".join([*_BACKEND_CAVEATS.get(backend, ()), *notes])
         level = ISOLATION_LEVEL_BY_BACKEND.get(backend, self._accounting.level)
         return Isolation(level=level, reason=reason, checks=checks)

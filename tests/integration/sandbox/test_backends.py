@@ -15,6 +15,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
+from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.procfs import descendants, fair_niceness
 from accord.sandbox.diagnose import (
@@ -22,6 +23,7 @@ from accord.sandbox.diagnose import (
     accounting_advice,
     backend_advice,
     diagnose,
+    explain_weak_isolation,
     inspect_host,
 )
 from accord.sandbox.launch import backends, landlock
@@ -174,6 +176,8 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
+from accord.core.scheduling.executor import Isolation
+from accord.sandbox.diagnose import explain_weak_isolation
 from accord.ports.sandbox import Command
 settings = SandboxSettings(backend="landlock", scratch=sys.argv[1])
 box = LinuxSandboxProvider(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
@@ -299,6 +303,7 @@ UBUNTU = HostFacts(
     sysctls={"kernel.apparmor_restrict_unprivileged_userns": "1"},
     landlock_version=7,
     has_systemd=True,
+    has_cgroup_v2=True,
 )
 DOCKER = HostFacts(container="Docker", is_root=True, landlock_version=7)
 
@@ -350,6 +355,24 @@ def test_isolation_advice_includes_the_commands(machine, backend, commands):
 )
 def test_accounting_advice_includes_the_command(machine, command):
     assert command in accounting_advice(machine)
+
+
+@pytest.mark.parametrize(
+    ("machine", "level", "min_isolation", "phrases"),
+    [
+        (UBUNTU, "landlock", "bwrap+poll", ["pending", "install bubblewrap", "AppArmor profile"]),
+        (DOCKER, "landlock", "bwrap+poll", ["pending", "docker run --security-opt"]),
+        (UBUNTU, "bwrap+poll", "bwrap+cgv2", ["pending", "Delegate=yes"]),
+        (UBUNTU, "bwrap+cgv1", "bwrap+cgv2", ["pending", "unified_cgroup_hierarchy"]),
+        (UBUNTU, "bwrap+poll", "bwrap+poll", ["approximate", "Delegate=yes"]),
+        (UBUNTU, "landlock", "landlock", []),
+        (UBUNTU, "bwrap+cgv1", "bwrap+poll", []),
+    ],
+)
+def test_weak_isolation_is_explained_for_the_system(machine, level, min_isolation, phrases):
+    text = explain_weak_isolation(Isolation(level=level, reason="why"), min_isolation, machine)
+    assert ("Cause: why." in text) == bool(text) == bool(phrases)
+    assert [phrase for phrase in phrases if phrase not in text] == []
 
 
 @needs_landlock

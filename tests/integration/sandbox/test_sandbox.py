@@ -324,6 +324,7 @@ def test_missing_bubblewrap_is_reported(monkeypatch, tmp_path):
     ("stderr", "remedy"),
     [
         ("bwrap: setting up uid map: Permission denied", "apparmor_restrict_unprivileged_userns"),
+        ("bwrap: loopback: Failed RTM_NEWADDR: Operation not permitted", "AppArmor profile"),
         ("bwrap: No permissions to create new namespace, likely because", "max_user_namespaces"),
         ("bwrap: Can't mount proc on /newroot/proc: Operation not permitted", "systempaths"),
         ("bwrap: Unknown option --disable-userns", "too old"),

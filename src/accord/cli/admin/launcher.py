@@ -278,6 +278,8 @@ def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) 
         try:
             launcher.start()
             if not stop_requested.is_set():
+                if warning := launcher.layout.read_isolation_warning():
+                    print_progress(warning)
                 on_ready(launcher)
             stop_requested.wait()
             print_progress("Stopping. Press Ctrl-C again to stop at once")

@@ -273,6 +273,8 @@ class LocalCluster:
         except BaseException:
             self._terminate(list(started.values()))
             raise
+        for warning in {node.layout.read_isolation_warning() for node in stopped} - {""}:
+            self._notify(warning)
 
     def _install_programs(self, nodes: Sequence[LocalNode]) -> None:
         """Install the programs that these nodes need and this machine lacks. Raises Unavailable."""

@@ -438,14 +438,20 @@ def _read_stderr(stderr: int) -> str:
     return text.decode("utf-8", "replace").strip()
 
 
+APPARMOR_REMEDY = (
+    "Use the distribution's bubblewrap with its AppArmor profile: sudo apt-get install bubblewrap "
+    "apparmor-profiles && sudo cp /usr/share/apparmor/extra-profiles/bwrap-userns-restrict "
+    "/etc/apparmor.d/ && sudo systemctl reload apparmor (Ubuntu 25.04 and later need only the package "
+    "bubblewrap). Or allow user namespaces for all programs: "
+    "sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"
+)
+_RESTRICTED_USERNS_REMEDY = (
+    "This machine forbids user namespaces for ordinary programs, as Ubuntu 24.04 does by default. "
+    f"{APPARMOR_REMEDY}"
+)
 _REMEDIES = (
-    (
-        "setting up uid map",
-        "This machine forbids user namespaces for ordinary programs. On Ubuntu 24.04 or later: "
-        "'sysctl kernel.apparmor_restrict_unprivileged_userns=0', or install the distribution's "
-        "bubblewrap with its AppArmor profile. In Docker: run the container with "
-        "'--security-opt seccomp=unconfined --security-opt systempaths=unconfined'.",
-    ),
+    ("setting up uid map", _RESTRICTED_USERNS_REMEDY),
+    ("Failed RTM_NEWADDR", _RESTRICTED_USERNS_REMEDY),
     (
         "No permissions to creat",
         "This machine forbids user namespaces. Set 'sysctl kernel.unprivileged_userns_clone=1' "

@@ -99,18 +99,28 @@ class _SpawnServer:
     def _spawn(self, frame: SandboxFrame) -> None:
         uid, gid = int(frame.fields[0]), int(frame.fields[1])
         argv = list(frame.fields[2:])
-        pid = os.fork()
-        if pid == 0:
-            self._exec_child(frame, uid, gid, argv)
-        pidfd = pidfd_open(pid)
+        # The child waits until its pidfd is open. If it exited sooner, its error message would be lost.
+        waiting_end, releasing_end = os.pipe()
+        try:
+            pid = os.fork()
+            if pid == 0:
+                os.close(releasing_end)
+                self._exec_child(frame, uid, gid, argv, waiting_end)
+            pidfd = pidfd_open(pid)
+        finally:
+            os.close(waiting_end)
+            os.close(releasing_end)
         self.connection.send(b"ok", b"%d" % pid, fds=[pidfd])
         os.close(pidfd)
 
-    def _exec_child(self, frame: SandboxFrame, uid: int, gid: int, argv: list[bytes]) -> None:
+    def _exec_child(
+        self, frame: SandboxFrame, uid: int, gid: int, argv: list[bytes], waiting_end: int
+    ) -> None:
         """Drop privileges and exec the program, which inherits only the descriptors that were sent. Never
         returns.
         """
         try:
+            os.read(waiting_end, 1)
             os.setsid()
             if os.geteuid() == 0:
                 # The uid changes last, because the other two calls need root.
