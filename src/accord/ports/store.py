@@ -65,6 +65,8 @@ class ChangeNotice(msgspec.Struct, frozen=True, kw_only=True):
     """The task's queue, if it has a replica ready to be sent."""
     held_by: tuple[ExecutorName, ...] = ()
     """The task's holders, including executors with a replica that they may have to stop."""
+    is_open: bool = False
+    """True if the task is known not to be done, so that clients that wait for its end need not wake."""
 
 
 class RecordKind(StrEnum):

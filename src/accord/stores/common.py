@@ -77,7 +77,9 @@ def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
     if any(map(timed_out_silently, task.replicas)):  # their executors may still be running them
         abandoned_by = {r.executor for r in task.replicas if timed_out_silently(r) and r.executor}
         held_by = tuple(sorted({*held_by, *abandoned_by}))
-    notice = ChangeNotice(task=task.id, ready=index.ready, held_by=held_by)
+    notice = ChangeNotice(
+        task=task.id, ready=index.ready, held_by=held_by, is_open=not index.status.done
+    )
     return (notice,) if task.reduces is None else (notice, ChangeNotice(batch=task.reduces))
 
 

@@ -68,9 +68,9 @@ def test_feed_delivers_other_writers_changes_in_order_once(stores):
     last = ChangeNotice(task=task_id(2))
     notices = read_feed_until(feed, {last})
     assert [n for n in notices if n.task != task_id(3)] == [
-        ChangeNotice(task=task_id(1), ready=index_of(task(1)).ready),
-        ChangeNotice(task=task_id(2), held_by=(ExecutorName("e7"),)),
-        ChangeNotice(task=task_id(1), held_by=(ExecutorName("e9"),)),
+        ChangeNotice(task=task_id(1), ready=index_of(task(1)).ready, is_open=True),
+        ChangeNotice(task=task_id(2), held_by=(ExecutorName("e7"),), is_open=True),
+        ChangeNotice(task=task_id(1), held_by=(ExecutorName("e9"),), is_open=True),
         last,
     ]
     assert [n.task for n in notices].count(task_id(3)) == 1
@@ -258,7 +258,9 @@ def test_feed_resumes_after_a_broken_change_stream(stores, replica_set):
     with fail_commands(replica_set, 2, failCommands=["getMore"], errorCode=6, closeConnection=True):
         for number in range(1, 30):
             other.add([task(number)])
-    notices = read_feed_until(feed, {ChangeNotice(task=task_id(29), ready=index_of(task()).ready)})
+    notices = read_feed_until(
+        feed, {ChangeNotice(task=task_id(29), ready=index_of(task()).ready, is_open=True)}
+    )
     assert [n.task for n in notices] == [task_id(number) for number in range(1, 30)]
     feed.close()
 
@@ -271,7 +273,9 @@ def test_lost_change_stream_history_triggers_a_full_rescan(stores, replica_set):
         read_feed_until(feed, {ChangeNotice()})
     read_feed_until(feed, {ChangeNotice()})  # there is a stream again
     other.add([task(1)])
-    read_feed_until(feed, {ChangeNotice(task=task_id(1), ready=index_of(task()).ready)})
+    read_feed_until(
+        feed, {ChangeNotice(task=task_id(1), ready=index_of(task()).ready, is_open=True)}
+    )
     feed.close()
 
 

@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -14,7 +15,7 @@ import pytest
 from accord.core.lifecycle.batch import BatchCounters
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
-from accord.core.model.ids import TaskId, index_and_attempt
+from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.sqlite import SqliteStore, database
@@ -611,7 +612,27 @@ def test_undecodable_document_raises_corrupt(store):
     store.add([task(1, replicas=(running(),))])
     store._writer.execute(lambda db: db.execute("UPDATE tasks SET document = x'00'").rowcount)
     with pytest.raises(Corrupt, match="Task"):
-        store.get([task_id(1)])
+        store.tasks_held_by(ExecutorName("e1"), limit=1)
+
+
+def test_a_task_that_is_updated_and_purged_in_one_commit_is_gone(store):
+    store.add([task(1)])
+    started, release = threading.Event(), threading.Event()
+
+    def block_writer(_):
+        started.set()
+        release.wait()
+
+    writes = partial(store.purge, [task_id(1)]), partial(store.apply, [task(1, replicas=())])
+    with ThreadPoolExecutor(3) as pool:
+        pool.submit(store._writer.execute, block_writer)
+        started.wait()
+        for count, write in enumerate(writes, start=1):
+            pool.submit(write)
+            while len(store._writer._pending) < count:
+                os.sched_yield()
+        release.set()
+    assert store.get([task_id(1)]) == {}
 
 
 def test_stored_secret_never_appears_in_logs_or_errors(store, caplog):

@@ -81,6 +81,7 @@ QUERIES: dict[str, tuple[str, list[object]]] = {
     "next due": (queues.NEXT_DUE_SQL, []),
     "to assimilate": (queues.TO_ASSIMILATE_SQL, ["", 5]),
     "held": (queues.HELD_TASKS_SQL, ["e1", 5]),
+    "held versions": (queues.HELD_VERSIONS_SQL, ["e1"]),
     "kept below": (SCAN_KEY_VALUES_SQL, ["a/", "", "a0", 5]),
     "blobs": (queues.TASK_BLOBS_SQL, [0]),
     "executor": (select_sql(records.EXECUTORS, "name"), ["e1"]),

@@ -729,7 +729,7 @@ class BatchStoreSuite:
         )
         held = (ExecutorName("e1"),)
         assert notices == [
-            ChangeNotice(task=batch_task_id(BATCH_ID, 1), held_by=held),
+            ChangeNotice(task=batch_task_id(BATCH_ID, 1), held_by=held, is_open=True),
             ChangeNotice(batch=BATCH_ID),
         ]
 
@@ -756,7 +756,7 @@ class BatchStoreSuite:
     def test_feed_reports_a_batch_whose_reduce_task_was_written(self) -> None:
         self.store.put_batch(batch())
         reduce_task = task(1, reduces=BATCH_ID, replicas=())
-        expected = [ChangeNotice(task=reduce_task.id), ChangeNotice(batch=BATCH_ID)]
+        expected = [ChangeNotice(task=reduce_task.id, is_open=True), ChangeNotice(batch=BATCH_ID)]
         assert self.notices_from(partial(self.store.add, [reduce_task])) == expected
         assert self.notices_from(partial(self.store.apply, [reduce_task])) == expected
 

@@ -837,9 +837,9 @@ class StoreSuite(BatchStoreSuite):
         self.store.apply([task(2, replicas=(running("e9"),)), task(3, version=7)])
         self.store.purge([task_id(1)])
         assert list(feed.next(0)) == [
-            ChangeNotice(task=task_id(2), ready=queue_key(task(2))),
-            ChangeNotice(task=task_id(3), held_by=(ExecutorName("e1"),)),
-            ChangeNotice(task=task_id(2), held_by=(ExecutorName("e9"),)),
+            ChangeNotice(task=task_id(2), ready=queue_key(task(2)), is_open=True),
+            ChangeNotice(task=task_id(3), held_by=(ExecutorName("e1"),), is_open=True),
+            ChangeNotice(task=task_id(2), held_by=(ExecutorName("e9"),), is_open=True),
             ChangeNotice(task=task_id(1)),
         ]
         assert list(feed.next(0)) == []

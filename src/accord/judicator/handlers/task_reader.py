@@ -107,11 +107,12 @@ class TaskReader(TaskReadCalls):
     def get(self, task_id: TaskId, wait: float = 0.0) -> TaskView:
         if finite_or_zero(wait) <= 0:
             return self.build_view(self.load_task(task_id))
-        with self._watchers.watch(task_id, min(wait, MAX_WAIT_SECONDS)) as watch:
-            while True:
+        with self._watchers.watch(task_id, min(wait, MAX_WAIT_SECONDS), until_done=True) as watch:
+            task, is_waiting = self.load_task(task_id), True
+            while is_waiting and not status_of(task).done:
+                is_waiting = watch.wait()
                 task = self.load_task(task_id)
-                if status_of(task).done or not watch.wait():
-                    return self.build_view(task)
+            return self.build_view(task)
 
     def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
         position = FollowCursor.parse(cursor)

@@ -116,19 +116,27 @@ class TaskFactory:
         """
         if len(new_tasks) > MAX_TASKS_PER_CALL:
             raise Invalid(f"At most {MAX_TASKS_PER_CALL} tasks are added at once.", field="tasks")
+        checked_blobs: set[tuple[Content, UserName]] = set()
         for index, new_task in enumerate(new_tasks):
-            self._validate_at_index(new_task, index if len(new_tasks) > 1 else None)
+            self._validate_at_index(new_task, index if len(new_tasks) > 1 else None, checked_blobs)
         self._charge_storage(new_tasks)
 
-    def validate(self, new_task: NewTask) -> None:
-        """Validate a task, its dependencies and its blobs. Raises Invalid or NotFound."""
+    def validate(
+        self, new_task: NewTask, checked_blobs: set[tuple[Content, UserName]] | None = None
+    ) -> None:
+        """Validate a task, its dependencies and its blobs. Raises Invalid or NotFound.
+
+        The tasks of one call share ``checked_blobs``, so that each blob is looked up once.
+        """
         self._validate_spec(new_task)
         self._dependencies.validate(new_task)
+        checked_blobs = set() if checked_blobs is None else checked_blobs
         for field, content in contents_in(new_task.spec):
             case_pack = new_task.spec.case_pack if field == "case_pack.pack" else None
-            self._check_blob_exists(
-                field, content, case_pack.owner or new_task.user if case_pack else new_task.user
-            )
+            owner = case_pack.owner or new_task.user if case_pack else new_task.user
+            if content.inline is None and (content, owner) not in checked_blobs:
+                self._check_blob_exists(field, content, owner)
+                checked_blobs.add((content, owner))
 
     def validate_tables(self, axes: Sequence[Axis], user: UserName) -> None:
         """Check that the user has uploaded the parameter tables. Raises NotFound or Invalid."""
@@ -170,9 +178,11 @@ class TaskFactory:
         if size != content.size:
             raise Invalid(f"{field} has {size} bytes, not {content.size}.", field=field)
 
-    def _validate_at_index(self, new_task: NewTask, index: int | None) -> None:
+    def _validate_at_index(
+        self, new_task: NewTask, index: int | None, checked_blobs: set[tuple[Content, UserName]]
+    ) -> None:
         try:
-            self.validate(new_task)
+            self.validate(new_task, checked_blobs)
         except AccordError as error:
             if index is not None:
                 error.fields["index"] = index

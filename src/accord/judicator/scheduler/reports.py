@@ -464,7 +464,7 @@ class ReportIntake:
         ]
         if running:
             self._store.put_progress(running)
-            self._watchers.wake(note.task for note in running)
+            self._watchers.wake_followers(note.task for note in running)
 
     def _store_output(self, chunks: Sequence[Chunk], session: ExecutorSession) -> bool:
         """Store live output. Return False on failure: the executor resends it, and the completions still
@@ -484,7 +484,7 @@ class ReportIntake:
             extra = {"action": "output_store_failed", "executor": session.name}
             _log.warning("Live output could not be stored", extra=extra, exc_info=error)
             return False
-        self._watchers.wake(chunk.task for chunk in accepted)
+        self._watchers.wake_followers(chunk.task for chunk in accepted)
         return True
 
     def _filter_own_runs(

@@ -245,9 +245,10 @@ class PollRegistry:
 class Watch:
     """One client's subscription to the changes of a task or batch."""
 
-    def __init__(self, clock: Clock, deadline: float) -> None:
+    def __init__(self, clock: Clock, deadline: float, *, until_done: bool) -> None:
         self._clock = clock
         self._deadline = deadline
+        self.until_done = until_done
         self.event = threading.Event()
         self.closed = False
 
@@ -278,9 +279,12 @@ class WatchRegistry:
         self._closed = False
 
     @contextmanager
-    def watch(self, target_id: str, timeout: float) -> Iterator[Watch]:
-        """Subscribe to the changes of a task or batch for at most ``timeout`` seconds in total."""
-        watch = Watch(self._clock, self._clock.monotonic() + timeout)
+    def watch(self, target_id: str, timeout: float, *, until_done: bool = False) -> Iterator[Watch]:
+        """Subscribe to the changes of a task or batch for at most ``timeout`` seconds in total.
+
+        With ``until_done``, changes that cannot have ended the task are ignored.
+        """
+        watch = Watch(self._clock, self._clock.monotonic() + timeout, until_done=until_done)
         with self._lock:
             watch.closed = self._closed
             self._watches.setdefault(target_id, set()).add(watch)
@@ -299,6 +303,14 @@ class WatchRegistry:
             for target_id in target_ids:
                 for watch in self._watches.get(target_id, ()):
                     watch.event.set()
+
+    def wake_followers(self, task_ids: Iterable[str]) -> None:
+        """Like ``wake``, for changes that have not ended these tasks."""
+        with self._lock:
+            for task_id in task_ids:
+                for watch in self._watches.get(task_id, ()):
+                    if not watch.until_done:
+                        watch.event.set()
 
     def wake_all(self) -> None:
         with self._lock:
@@ -370,10 +382,11 @@ class ChangeFeedListener:
     def _dispatch(self, notices: Sequence[ChangeNotice]) -> None:
         """Wake each affected waiter only once, because a commit may have written hundreds of tasks."""
         batch_ids = [notice.batch for notice in notices if notice.batch is not None]
-        task_ids = [notice.task for notice in notices if notice.task is not None]
+        task_ids = [notice.task for notice in notices if notice.task and not notice.is_open]
         if any(notice.task is None and notice.batch is None for notice in notices):
             self._wake_all()
         self._watchers.wake([*batch_ids, *task_ids])
+        self._watchers.wake_followers(n.task for n in notices if n.task and n.is_open)
         ready_counts = Counter(notice.ready for notice in notices if notice.ready is not None)
         for queue_key, count in ready_counts.items():
             self._polls.offer(queue_key, count=count)

@@ -14,11 +14,14 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 
+import msgspec
+
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
 from accord.stores.common import StoreClock
+from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import ReaderPool, json_array
 from accord.stores.sqlite.rows import decode_task, read_tasks
 from accord.stores.sqlite.writer import GroupCommitWriter
@@ -74,6 +77,11 @@ HELD_TASKS_SQL = (
     "SELECT t.document FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
     "ON t.id = assignments.task WHERE assignments.executor = ? ORDER BY assignments.task LIMIT ?"
 )
+HELD_VERSIONS_SQL = (
+    "SELECT json_group_object(t.id, t.version) FROM assignments CROSS JOIN tasks AS t "
+    "INDEXED BY tasks_id ON t.id = assignments.task WHERE assignments.executor = ?"
+)
+"""Returns one row, because each row releases the GIL and must wait to get it back."""
 TASK_BLOBS_SQL = (
     "SELECT seq, blobs FROM tasks INDEXED BY tasks_blobs WHERE blobs IS NOT NULL AND seq > ? "
     "ORDER BY seq LIMIT 1000"
@@ -83,8 +91,9 @@ TASK_BLOBS_SQL = (
 class SqliteQueueStore(QueueStore):
     """Queue queries on SQLite. Code that commits tasks must invalidate the changed queues in ``_heads``."""
 
-    def __init__(self, readers: ReaderPool, time: StoreClock) -> None:
+    def __init__(self, readers: ReaderPool, time: StoreClock, cache: TaskCache) -> None:
         self._readers = readers
+        self._cache = cache
         self._time = time
         self._heads = QueueHeadCache(readers)
 
@@ -94,6 +103,9 @@ class SqliteQueueStore(QueueStore):
     def claimable_tasks(
         self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
+        if len(queues) == 1:  # one statement needs no transaction
+            rows = self._readers.fetch_all(READY_TASKS_SQL, *queues, json_array(skip), limit)
+            return [decode_task(document) for _, _, document in rows]
         with self._readers.snapshot() as db:
             documents = read_claimable(db, queues, limit, skip)
         return [decode_task(document) for document in documents]
@@ -116,6 +128,11 @@ class SqliteQueueStore(QueueStore):
         return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
+        if not limit:  # a poll, for which nearly all tasks are cached
+            versions = msgspec.json.decode(self._readers.fetch_all(HELD_VERSIONS_SQL, holder)[0][0])
+            cached = self._cache.get(sorted(versions))
+            if {task.id: task.version for task in cached.values()} == versions:
+                return list(cached.values())
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
 
 

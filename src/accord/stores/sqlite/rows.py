@@ -50,6 +50,7 @@ _MUTABLE_COLUMNS = _COLUMNS[: _COLUMNS.index("user")]
 _STATUS_COLUMN, _BATCH_COLUMN, _USER_COLUMN, _QUEUE_COLUMN = (
     _COLUMNS.index(n) for n in ("status", "batch", "user", "queue")
 )
+DOCUMENT_COLUMN = _COLUMNS.index("document")
 _MAX_ROWS_PER_STATEMENT = 64
 """Statements have 1, 2, 4 … rows, so only a few need to be prepared and cached."""
 

@@ -1,7 +1,8 @@
 """The store, in one SQLite file.
 
 Writes share one connection (see ``writer``); reads use a pool. Other processes, such as the CLI, may write
-to the file, but only the judicator changes tasks, because the change feed covers only its own process.
+to the file, but only the judicator changes tasks, because the change feed and the task cache cover only
+its own process.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
-from accord.core.lifecycle.status import Status
+from accord.core.lifecycle.status import Status, TaskIndex
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task
@@ -36,6 +37,7 @@ from accord.stores.common import (
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blobs import sync_directory
+from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import (
     Ballast,
     ReaderPool,
@@ -54,6 +56,8 @@ from accord.stores.sqlite.search import SqliteSearchStore
 from accord.stores.sqlite.writer import GroupCommitWriter
 
 _read_batch = Decoder(Batch)
+_WriteCalls = Sequence[tuple[Sequence[rows.TaskRow], float]]
+"""Each caller's rows, and the time of its call."""
 _FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
 ALL_TASKS_SQL = "SELECT document FROM tasks ORDER BY seq"
@@ -78,7 +82,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         SqliteRecordStore.__init__(self, writer, readers)
         SqliteOutputStore.__init__(self, writer, readers)
         SqliteSearchStore.__init__(self, readers, self._progress)
-        SqliteQueueStore.__init__(self, readers, self._time)
+        SqliteQueueStore.__init__(self, readers, self._time, TaskCache())
         self._queue_ids = QueueIdCache(self._writer, clock)
 
     def now(self) -> float:
@@ -91,16 +95,40 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         notices = [task_notices(task, index) for task, index, _ in prepared]
 
         def on_commit(result: rows.CommitResult) -> None:
+            self._remember(prepared, [existing is None for existing in result.outcomes])
             self._publish(
                 [n for n, t in zip(notices, result.outcomes, strict=True) if t is None], result
             )
 
         call = ([row for _, _, row in prepared], self.now())
-        existing = self._writer.execute_batched(rows.insert_tasks, call, on_commit).outcomes
+        existing = self._writer.execute_batched(self._insert_tasks, call, on_commit).outcomes
         return [
             task if document is None else rows.decode_task(document)
             for task, document in zip(tasks, existing, strict=True)
         ]
+
+    def _remember(
+        self, prepared: Sequence[tuple[Task, TaskIndex, rows.TaskRow]], written: Sequence[bool]
+    ) -> None:
+        self._cache.put(
+            (task, len(row[rows.DOCUMENT_COLUMN]))
+            for (task, _, row), was_written in zip(prepared, written, strict=True)
+            if was_written
+        )
+
+    def _insert_tasks(self, db: sqlite3.Connection, calls: _WriteCalls) -> list[rows.CommitResult]:
+        results = rows.insert_tasks(db, calls)
+        self._cache.record_writes(
+            row[:2] for row, existing in _zip_outcomes(calls, results) if existing is None
+        )
+        return results
+
+    def _update_tasks(self, db: sqlite3.Connection, calls: _WriteCalls) -> list[rows.CommitResult]:
+        results = rows.update_tasks(db, calls)
+        self._cache.record_writes(
+            row[:2] for row, was_written in _zip_outcomes(calls, results) if was_written
+        )
+        return results
 
     def _publish(
         self, notice_groups: Sequence[tuple[ChangeNotice, ...]], result: rows.CommitResult
@@ -113,6 +141,9 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         )
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
+        cached = self._cache.get(ids)
+        if len(cached) == len(ids):
+            return cached
         tasks = rows.read_tasks(self._readers.fetch_all(queues.GET_TASKS_SQL, json_array(ids)))
         return {task.id: task for task in tasks}
 
@@ -123,25 +154,28 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         notices = [task_notices(task, index) for task, index, _ in prepared]
 
         def on_commit(result: rows.CommitResult) -> None:
+            self._remember(prepared, result.outcomes)
             self._publish([n for n, w in zip(notices, result.outcomes, strict=True) if w], result)
 
         call = ([row for _, _, row in prepared], self.now())
         applied: list[bool] = self._writer.execute_batched(
-            rows.update_tasks, call, on_commit
+            self._update_tasks, call, on_commit
         ).outcomes
         return applied
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         now = self.now()
 
+        def delete(db: sqlite3.Connection) -> rows.CommitResult:
+            self._cache.record_writes((task_id, None) for task_id in ids)
+            return rows.delete_tasks(db, ids, now)
+
         def on_commit(result: rows.CommitResult) -> None:
             for task_id in result.outcomes:
                 self._progress.forget((task_id, None))
             self._publish([(ChangeNotice(task=task_id),) for task_id in result.outcomes], result)
 
-        return len(
-            self._writer.execute(lambda db: rows.delete_tasks(db, ids, now), on_commit).outcomes
-        )
+        return len(self._writer.execute(delete, on_commit).outcomes)
 
     def usage_by_user(self) -> dict[UserName, int]:
         return dict(self._readers.fetch_all(STORED_BYTES_SQL))
@@ -279,6 +313,13 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         self._feeds.close()
         self._writer.close()
         self._readers.close()
+
+
+def _zip_outcomes(
+    calls: _WriteCalls, results: Sequence[rows.CommitResult]
+) -> Iterator[tuple[rows.TaskRow, object]]:
+    for (call_rows, _), result in zip(calls, results, strict=True):
+        yield from zip(call_rows, result.outcomes, strict=True)
 
 
 def _open_and_migrate(path: Path, clock: Clock) -> sqlite3.Connection:
