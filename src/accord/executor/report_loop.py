@@ -18,6 +18,7 @@ import msgspec
 
 from accord import logs
 from accord.config import ExecutorSettings
+from accord.core.grading.cases import number_of_cases
 from accord.core.model import serialization
 from accord.core.model.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
 from accord.core.model.failures import Backoff, exponential_delay
@@ -315,6 +316,10 @@ MAX_RESULT_BYTES_PER_PUSH = 2 << 20
 """A soft limit, far below the frame size: the result that crosses it is still included."""
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
+BULK_UPDATE_DELAY_SECONDS = 1.0
+"""The delay of phases and live output for tasks with test cases or in a batch. Most end sooner, and then
+cost the judicator only their result.
+"""
 UPLOAD_TTL_SECONDS = 1200.0
 """A blob that no stored result references may be swept, so it is uploaded again after this time."""
 _RESEND_BACKOFF_MIN_SECONDS, _RESEND_BACKOFF_MAX_SECONDS = 0.2, 5.0
@@ -438,6 +443,16 @@ def _may_send_result(job: Job, now: float) -> bool:
     return job.retry_at <= now or not job.refusals
 
 
+def _update_delay(job: Job, interactive_delay: float) -> float:
+    """Return the seconds for which a job's phase changes or live output are held back."""
+    if job.assignment is None:
+        return interactive_delay
+    task = job.assignment.task
+    is_bulk = task.batch is not None or number_of_cases(task.spec) > 0
+    is_live = task.spec.execute.live or task.spec.live_input
+    return BULK_UPDATE_DELAY_SECONDS if is_bulk and not is_live else interactive_delay
+
+
 def _due_times(job: Job, queue_timeout: float) -> Iterator[float]:
     if job.is_queued:
         yield job.since + queue_timeout
@@ -446,20 +461,25 @@ def _due_times(job: Job, queue_timeout: float) -> Iterator[float]:
             yield job.retry_at
         return
     if job.phase is not None and job.phase is not job.reported_phase:
-        yield job.phase_since + PHASE_DELAY_SECONDS
+        yield job.phase_since + _update_delay(job, PHASE_DELAY_SECONDS)
     if job.unsent_output_since is not None:
-        yield max(job.unsent_output_since + OUTPUT_DELAY_SECONDS, job.next_output_at)
+        yield max(
+            job.unsent_output_since + _update_delay(job, OUTPUT_DELAY_SECONDS), job.next_output_at
+        )
 
 
 def _is_phase_due(job: Job, now: float) -> bool:
     changed = job.finished is None and job.phase is not None and job.phase is not job.reported_phase
-    return changed and job.phase_since + PHASE_DELAY_SECONDS <= now
+    return changed and job.phase_since + _update_delay(job, PHASE_DELAY_SECONDS) <= now
 
 
 def _is_output_due(job: Job, now: float) -> bool:
     if job.finished is not None or job.unsent_output_since is None:
         return False
-    return max(job.unsent_output_since + OUTPUT_DELAY_SECONDS, job.next_output_at) <= now
+    return (
+        max(job.unsent_output_since + _update_delay(job, OUTPUT_DELAY_SECONDS), job.next_output_at)
+        <= now
+    )
 
 
 def _unsent_chunks(job: Job) -> Iterator[Chunk]:
