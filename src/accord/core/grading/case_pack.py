@@ -21,7 +21,7 @@ from accord.core.grading.checks import max_check_seconds
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
-from accord.core.model.result import CaseResult, Content, Verdict
+from accord.core.model.result import CaseResult, Content, Verdict, inline_content
 from accord.core.model.spec import (
     Case,
     CasePackRef,
@@ -155,6 +155,42 @@ class PackReader:
             yield chunk
 
 
+def pack_inline_cases(spec: Spec) -> Spec:
+    """Move the validated test cases of a spec into one inline pack, which the judicator does not open.
+
+    The spec is returned unchanged if a test case refers to a blob, which must stay visible to the blob
+    sweep, or if ``delay_bound`` must be checked against the limits of each test case.
+    """
+    tests = TestSet(cases=spec.cases)
+    has_blobs = any(
+        content is not None and content.inline is None
+        for case in spec.cases
+        for content in (case.stdin, case.expected)
+    )
+    needs_exact_limits = spec.redundancy.delay_bound and any(case.limits for case in spec.cases)
+    if not spec.cases or has_blobs or needs_exact_limits:
+        return spec
+    pack = inline_content(b"".join(encode_pack(tests, lambda _: ())))
+    return replace(spec, cases=(), case_pack=make_pack_ref(tests, pack))
+
+
+def unpack_inline_cases(spec: Spec) -> Spec:
+    """Return the spec as it was before ``pack_inline_cases``."""
+    ref = spec.case_pack
+    if ref is None or ref.problem or (data := ref.pack.inline) is None:
+        return spec
+    pack = PackReader(lambda offset, size: data[offset : offset + size])
+
+    def load(content: Content | None) -> Content | None:
+        return content and replace(content, inline=pack.read_range(content, 0, content.size))
+
+    cases = tuple(
+        replace(case, stdin=load(case.stdin), expected=load(case.expected))
+        for case in pack.tests.cases
+    )
+    return replace(spec, cases=cases, case_pack=None)
+
+
 def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     """Return the spec with the pack's test cases, checks and files inlined.
 
@@ -235,6 +271,9 @@ def _strip_inline_bytes(value: Any) -> Any:
     """Return a copy in which every content has only its digest and size."""
     if isinstance(value, Content):
         return replace(value, inline=None) if value.inline else value
+    if isinstance(value, Case):  # by far the most common, so it avoids the generic walk
+        stdin, expected = _strip_inline_bytes(value.stdin), _strip_inline_bytes(value.expected)
+        return replace(value, stdin=stdin, expected=expected)
     if isinstance(value, msgspec.Struct):
         fields = {name: getattr(value, name) for name in value.__struct_fields__}
         return type(value)(**{name: _strip_inline_bytes(child) for name, child in fields.items()})

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.dsse import BadSignature, sign_envelope, verify_envelope
 from accord.core.lifecycle.status import status_of
@@ -266,7 +267,7 @@ def _attested_output_files(result: Result) -> dict[str, AttestedFile]:
 
 def spec_digest(spec: Spec) -> Digest:
     """Return the SHA-256 of a spec. Files count by digest and size; secret values do not count."""
-    return _json_digest(_digest_input(spec))
+    return _json_digest(_digest_input(unpack_inline_cases(spec)))
 
 
 def result_digest(result: Result) -> Digest:

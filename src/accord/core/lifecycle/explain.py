@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.grading.cases import (
     case_name,
     count_cases,
@@ -527,7 +528,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
     first_failed = deciding_case_index(result.cases)
     feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
     skipped_note = " The cases after it were not run." if run_count < total else ""
-    name = case_name(task.spec, spec_index_of(result.cases, first_failed))
+    name = case_name(unpack_inline_cases(task.spec), spec_index_of(result.cases, first_failed))
     return f"{text} The first wrong case is {name} ({_humanize(result.verdict)}).{feedback}{skipped_note}"
 
 

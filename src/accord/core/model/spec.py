@@ -306,14 +306,14 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
-    """A reference to test cases and their checks, stored in a blob (``core.grading.case_pack``).
+    """A reference to test cases and their checks, stored in a pack (``core.grading.case_pack``).
 
-    Submitters cannot set it. The gateway creates it for a task with many test cases, or for a submission
-    to a problem.
+    Submitters cannot set it. The gateway creates it for a task with test cases, or for a submission to a
+    problem.
     """
 
     pack: Content
-    """The blob."""
+    """The pack: inline for a few small test cases, otherwise a blob."""
     case_count: int
     """The number of test cases."""
     points: float
@@ -499,7 +499,12 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     @functools.cached_property
     def contents(self) -> tuple[Content, ...]:
         """Every ``Content`` in the spec."""
-        return tuple(content for _, content in _walk_contents(self, ""))
+        return tuple(self.contents_by_path.values())
+
+    @functools.cached_property
+    def contents_by_path(self) -> Mapping[str, Content]:
+        """The same by path, as in ``contents_in``."""
+        return dict(_walk_contents(self, ""))
 
 
 Name = Annotated[str, constraint(maxLength=200)]
@@ -560,8 +565,8 @@ def contents_in(value: Any) -> Iterator[tuple[str, Content]]:
     """Yield (path, content) for every ``Content`` in a spec or part of one. A path looks like
     ``execute.stdin``.
     """
-    if isinstance(value, Spec) and not value.contents:  # cached; a walk takes about 5 microseconds
-        return iter(())
+    if isinstance(value, Spec):
+        return iter(value.contents_by_path.items())
     return _walk_contents(value, "")
 
 

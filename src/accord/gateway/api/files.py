@@ -19,6 +19,7 @@ from pydantic import BaseModel, Field
 from werkzeug.datastructures import ContentRange
 from werkzeug.exceptions import RequestedRangeNotSatisfiable
 
+from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.lifecycle.status import is_done
 from accord.core.model.errors import NotDone, NotFound, TooLarge
 from accord.core.model.replica import Replica
@@ -113,7 +114,7 @@ def download_file(path: FilePath, query: FileQuery) -> Response:
 
 def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
     """Return a task's files by name. Raises NotFound if there is no such replica."""
-    spec = task.spec
+    spec = unpack_inline_cases(task.spec)
     files: dict[str, Content] = {}
     if spec.source and spec.source.zip:
         files["source"] = spec.source.zip

@@ -18,7 +18,7 @@ from urllib.parse import quote
 from flask import Response
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
-from accord.core.grading.case_pack import PackReader
+from accord.core.grading.case_pack import PackReader, unpack_inline_cases
 from accord.core.grading.cases import case_points, number_of_cases, score_of, spec_index_of
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
 from accord.core.lifecycle.status import (
@@ -753,6 +753,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
     replica = displayed_replica(task)
     failure = classify_replica(task.spec, replica) if replica else None
     score = score_of(task.spec, result)
+    spec = unpack_inline_cases(task.spec)
     return TaskOut.from_sources(
         task,
         step,
@@ -769,7 +770,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         problem=(pack_ref := task.spec.case_pack) and (pack_ref.problem or None),
         problem_version=pack_ref and (pack_ref.version or None),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
-        cases=cases_out(task.spec, result, judicator, _cases_to_inline(task.spec, result)),
+        cases=cases_out(spec, result, judicator, _cases_to_inline(spec, result)),
         case_count=number_of_cases(task.spec),
         quorum=quorum_of(task),
         replicas=[_replica_out(r, view) for r in task.replicas],
@@ -777,7 +778,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         outputs_dropped=result.dropped_output_files if result else [],
         index=index_and_attempt(task.id)[0] if task.batch else None,
         language=task.spec.language,
-        spec=spec_out(task.spec),
+        spec=spec_out(spec),
         links=_task_links(task),
         **_stream_fields(result, judicator),
     )
@@ -916,7 +917,7 @@ def _task_links(task: Task) -> dict[str, str]:
 
 
 def spec_out(spec: Spec) -> dict[str, Any]:
-    document: dict[str, Any] = to_builtins(spec, _spec_value_json)
+    document: dict[str, Any] = to_builtins(unpack_inline_cases(spec), _spec_value_json)
     return document
 
 

@@ -123,7 +123,9 @@ def test_repeated_compiler_output_is_truncated(
 ) -> None:
     monkeypatch.setattr(sandboxfusion, "_MAX_REPEATED_OUTPUT_CHARS", 50)
     compile_step = make_step_result(stderr=b"error" * 100, exit_code=1)
-    result = make_result(verdict=Verdict.COMPILE_ERROR, compile=compile_step, execute=None)
+    result = make_result(
+        verdict=Verdict.COMPILE_ERROR, compile=compile_step, execute=None, points=0
+    )
     tests = {"type": "stdin_stdout", "input": ["1"] * 10, "output": ["1"] * 10}
     config = {"language": "cpp", "provided_data": {"test_cases": tests}}
     body = {"completion": "x", "config": config}

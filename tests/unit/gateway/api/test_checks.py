@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.grading.cases import encode_case_results, spill_case_results
 from accord.core.model.result import CaseResult, Content, Feedback, Verdict, inline_content
 from accord.core.model.spec import (
@@ -133,7 +134,8 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
     submitted = site.submit(**ECHO, cases=CASES, limits={"cpu": 3}, stop_at_failure=True)
     job = site.executor.take()
     assert job.task.spec.stop_at_failure
-    limits = job.task.spec.cases[1].limits
+    assert job.task.spec.cases == ()  # the judicator sees only a pack
+    limits = unpack_inline_cases(job.task.spec).cases[1].limits
     assert limits is not None
     assert (limits.wall, limits.cpu) == (2, 3)
     case_results = (
@@ -144,7 +146,11 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
     site.executor.finish(
         job,
         make_result(
-            verdict=Verdict.WRONG_ANSWER, execute=step, cases=case_results, feedback=FEEDBACK
+            verdict=Verdict.WRONG_ANSWER,
+            execute=step,
+            cases=case_results,
+            feedback=FEEDBACK,
+            points=10,
         ),
     )
     task = site.get(submitted["links"]["self"]).json or {}
@@ -157,6 +163,7 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
         ("", None, 0, ""),
     ]
     assert task["feedback"]["location"] == "word 1"
+    assert [case["points"] for case in task["spec"]["cases"]] == [10, 1, 4.5]
 
     assert site.get(f"{submitted['links']['files']}/cases/3/expected").data == b"6"
 
@@ -266,4 +273,6 @@ def test_the_form_takes_an_expected_output_and_a_schema(site: Site) -> None:
 def test_the_form_takes_cases(site: Site) -> None:
     form = {"execute": "cat", "cases": '[{"stdin": "1", "expected": "2"}]'}
     assert site.post("/submit", data=form).status_code == 303
-    assert site.executor.take().task.spec.cases[0].expected == inline_content(b"2")
+    assert unpack_inline_cases(site.executor.take().task.spec).cases[0].expected == inline_content(
+        b"2"
+    )

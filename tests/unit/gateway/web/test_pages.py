@@ -333,7 +333,9 @@ def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
 
 def test_the_list_has_the_points_of_a_task(site: Site) -> None:
     site.submit(execute={"command": "true"}, cases=[{"stdin": "", "expected": "", "points": 7.5}])
-    site.executor.finish(site.executor.take(), make_result(cases=(CaseResult(verdict=Verdict.OK),)))
+    site.executor.finish(
+        site.executor.take(), make_result(cases=(CaseResult(verdict=Verdict.OK),), points=7.5)
+    )
     assert ">7.5</td>" in site.get("/tasks").text
 
 

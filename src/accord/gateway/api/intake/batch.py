@@ -20,6 +20,7 @@ from typing import IO, Annotated, Any, TypeVar, cast
 import msgspec
 
 from accord.config import Settings
+from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.lifecycle.admission import MAX_CUSHION, check_batch, check_task
 from accord.core.lifecycle.batch import DEFAULT_CUSHION, BatchSource, NewBatch
 from accord.core.model.errors import Invalid
@@ -233,6 +234,8 @@ class BatchParser:
         self, document: Mapping[str, Any], axes: Sequence[Axis], table: CsvTable | None
     ) -> NewTask:
         template = call_with_field_prefix("template", lambda: self.parse_task(document))
+        # The judicator fills in the placeholders of each test case.
+        template = msgspec.structs.replace(template, spec=unpack_inline_cases(template.spec))
         self._check_no_placeholders_in_blobs(template.spec, axes)
         self._check_first_and_last(template, axes, table)
         return template

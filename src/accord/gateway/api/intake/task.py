@@ -20,7 +20,13 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from accord.config import Settings
-from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.grading.case_pack import (
+    TestSet,
+    encode_pack,
+    make_pack_ref,
+    pack_inline_cases,
+    unpack_inline_cases,
+)
 from accord.core.lifecycle.admission import active_preset, check_cases, check_task, normalize_path
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
@@ -204,6 +210,7 @@ class TaskParser:
         return submission
 
     def _validate(self, new_task: NewTask) -> NewTask:
+        """Validate a task, and return it in the form that the judicator gets."""
         check_task(new_task, self._settings.caps, network=self._settings.policy.network_allowed)
         if new_task.priority > 0 and not self._admin:
             raise Invalid(
@@ -211,7 +218,7 @@ class TaskParser:
                 "administrator can do this. Leave it out, or give your less urgent tasks a negative one.",
                 field="priority",
             )
-        return new_task
+        return replace(new_task, spec=pack_inline_cases(new_task.spec))
 
 
 def _check_main_file_in_zip(submission: Submission, paths: list[str]) -> None:
@@ -519,7 +526,7 @@ def _total_retry_attempts(submission: Submission) -> int:
 
 def _edited_document(task: Task, changes: Document, caps: Limits) -> Document:
     """Return the task as a document with ``changes`` applied. Unchanged fields remain structs."""
-    spec = task.spec
+    spec = unpack_inline_cases(task.spec)
     step = {name: getattr(spec.execute, name) for name in Step.__struct_fields__}
     for name in SHORT_FORM_FIELDS:
         if name in changes:
