@@ -7,9 +7,11 @@ the same values, in increasing order of precedence. ``load`` merges and validate
 from __future__ import annotations
 
 import ast
+import contextlib
 import functools
 import importlib.util
 import ipaddress
+import os
 import re
 import socket
 import sys
@@ -195,6 +197,42 @@ _MAX_HELD_REQUESTS_PER_PROCESS = 1024
 COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp")
 
 
+_CORES_PER_GATEWAY_PROCESS = 4
+_MEMORY_PER_GATEWAY_PROCESS_BYTES = 512 << 20
+_MAX_DEFAULT_GATEWAY_PROCESSES = 8
+"""More would wait for the judicator, which needs over an eighth of a gateway's CPU time per request."""
+_CGROUP_MEMORY_LIMIT_PATHS = (
+    "/sys/fs/cgroup/memory.max",
+    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+)
+
+
+def default_gateway_processes(cores: int, memory_limit: int = sys.maxsize) -> int:
+    """Return the number of gateway processes for a machine. ``memory_limit`` is in bytes.
+
+    >>> [default_gateway_processes(cores) for cores in (2, 8, 16, 64)]
+    [1, 2, 4, 8]
+    >>> default_gateway_processes(64, 1 << 30)
+    2
+    """
+    by_memory = memory_limit // _MEMORY_PER_GATEWAY_PROCESS_BYTES
+    return max(
+        1, min(cores // _CORES_PER_GATEWAY_PROCESS, by_memory, _MAX_DEFAULT_GATEWAY_PROCESSES)
+    )
+
+
+def _usable_cores() -> int:
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+
+
+def _cgroup_memory_limit() -> int:
+    """Return the memory limit of this container in bytes, or a huge number if there is none."""
+    for path in _CGROUP_MEMORY_LIMIT_PATHS:
+        with contextlib.suppress(OSError, ValueError):  # the other cgroup version, or "max"
+            return int(Path(path).read_bytes())
+    return sys.maxsize
+
+
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the gateway (the HTTP server)."""
 
@@ -202,11 +240,14 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The address to listen on for the website and the API. Other machines need a token."""
     port: int = 7000
     """The port of the website and the API."""
-    processes: int = 1
-    """The number of worker processes."""
+    processes: int = 0
+    """The number of worker processes. 0: one per four cores, at most eight, and at most one per 512 MiB of
+    a container's memory limit.
+    """
     concurrency: int = 500
-    """The maximum number of concurrent requests per process. With tokens, one user can use a fifth of
-    them. Beyond the limit, the client with the most connections loses its oldest ones.
+    """The maximum number of concurrent requests per process. With tokens, one user can keep a fifth of
+    this number open, in all processes together. Beyond the limit, the client with the most connections
+    loses its oldest ones.
     """
     tokens: bool = False
     """Require an API token. Always on if other machines can reach the gateway."""
@@ -236,6 +277,11 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The port of the debug service. 0: the port of the website plus two."""
 
     @property
+    def process_count(self) -> int:
+        """``processes``, or the default for this machine."""
+        return self.processes or default_gateway_processes(_usable_cores(), _cgroup_memory_limit())
+
+    @property
     def uses_https(self) -> bool:
         """True if the website is served over HTTPS."""
         return self.tls or bool(self.certificate)
@@ -249,7 +295,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def max_held_requests(self) -> int:
         """How many requests to compatible APIs may wait at the same time, in addition to ``concurrency``."""
         return (
-            _MAX_HELD_REQUESTS_PER_PROCESS * self.processes
+            _MAX_HELD_REQUESTS_PER_PROCESS * self.process_count
             if "sandboxfusion" in self.compat_apis
             else 0
         )
@@ -413,6 +459,8 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         )
     if settings.judicator.socket and not settings.judicator.socket.startswith("/"):
         raise config_error("judicator.socket must be a path that begins with /.")
+    if settings.gateway.processes < 0:
+        raise config_error("gateway.processes must not be negative. Use 0 for the default.")
     if settings.gateway.debug_port == settings.gateway.port:
         raise config_error("gateway.debug_port must differ from gateway.port.")
     if unknown := set(settings.gateway.compat_apis) - set(COMPAT_APIS):

@@ -92,7 +92,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         *(f"http-socket = {socket}" for socket in sockets),
         *proxy_socket_lines,
         f"listen = {_listen_backlog()}",
-        f"processes = {settings.processes}",
+        f"processes = {settings.process_count}",
         f"gevent = {settings.concurrency * _GREENLETS_PER_CONNECTION + settings.max_held_requests}",
         "gevent-monkey-patch = true",
         "lazy-apps = true",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -150,6 +151,7 @@ def make_api(
 ) -> T:
     """Build an ``app_class`` application that serves only the API."""
     app = _make_base_app(app_class, settings)
+    shared_dir = Path(path) if (path := os.environ.get(middleware.METRICS_DIR_VARIABLE)) else None
     app.extensions["accord"] = auth.Services(
         judicator=judicator,
         settings=settings,
@@ -161,8 +163,8 @@ def make_api(
         ),
         overview=auth.TtlCache(lambda _: fetch_overview(judicator), clock, _OVERVIEW_TTL_SECONDS),
         backlog=auth.TtlCache(lambda _: judicator.backlog(), clock, _OVERVIEW_TTL_SECONDS),
-        acquire_request_slot=auth.make_request_limiter(settings.gateway),
-        upload_slots=auth.make_upload_slots(),
+        acquire_request_slot=auth.make_request_limiter(settings.gateway, shared_dir),
+        acquire_upload_slot=auth.make_upload_limiter(settings.gateway, shared_dir, clock),
         task_policies=[extension.task_policy for extension in extensions if extension.task_policy],
     )
     app.extensions[EXTENSIONS_KEY] = extensions

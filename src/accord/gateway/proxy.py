@@ -166,7 +166,7 @@ class Proxy:
         self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
         self._loaded_mtimes: list[int] = []
         self._in_flight = FairSlots(settings.gateway.max_held_requests, _GUARANTEED_REQUESTS)
-        self._rate_tokens = FairSlots(_REQUESTS_PER_WINDOW * settings.gateway.processes, 1)
+        self._rate_tokens = FairSlots(_REQUESTS_PER_WINDOW * settings.gateway.process_count, 1)
         self._max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         self._slow_clients = SlowClientBudget(
             min(_SLOW_CLIENT_BUDGET_BYTES, self._max_open_files // 4 * _CONNECTION_OVERHEAD_BYTES)

@@ -7,10 +7,11 @@ administrator's.
 from __future__ import annotations
 
 import threading
-from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, nullcontext
+from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
 import msgspec
@@ -30,6 +31,7 @@ from accord.gateway.http.overview import ClusterOverview
 from accord.gateway.http.parsing import unwrap_proxy
 from accord.gateway.http.restricted_view import restrict_judicator
 from accord.gateway.http.slow_clients import MARK_AUTHENTICATED_KEY
+from accord.gateway.http.user_slots import open_user_slots
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator, TaskView
 
@@ -50,8 +52,10 @@ _TOKEN_TTL_SECONDS = 2.0
 _MAX_CACHE_ENTRIES = 1024
 _UPLOAD_SLOTS_PER_USER = 4
 """Large request bodies that one user may have in memory at once. The others wait unread."""
+_UPLOAD_SLOT_POLL_SECONDS = 0.01
+"""Applies while other processes hold the user's upload slots."""
 _USER_SHARE_DIVISOR = 5
-"""One user may hold open at most one in this many of a process's concurrent requests."""
+"""One user may hold open at most one in this many of ``gateway.concurrency``, in all processes."""
 _RETRY_AFTER_SECONDS = 2
 
 # -- services -------------------------------------------------------------------------------
@@ -74,8 +78,8 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the cluster overview, cached for a second. Call it with "" as the cache key."""
     backlog: Callable[[str], Backlog]
     """Returns what is pending and why, cached for a second. Call it with "" as the cache key."""
-    upload_slots: Mapping[UserName, threading.Semaphore]
-    """Limits how many large request bodies each user has in memory."""
+    acquire_upload_slot: Callable[[UserName], ExitStack]
+    """Waits for one of the user's slots for large request bodies in memory."""
     task_policies: Sequence[TaskPolicy]
 
 
@@ -350,16 +354,14 @@ def get_authorized(fetch: Callable[[float], View], wait: float) -> View:
 
 def acquire_upload_slot() -> None:
     """Block until the request may read a large body into memory. Does nothing if it already may."""
-    if "large" not in g:
-        slots = current_services().upload_slots[current_caller().user]
-        slots.acquire()
-        g.upload_slots = slots
+    if "upload_slot" not in g:
+        g.upload_slot = current_services().acquire_upload_slot(current_caller().user)
 
 
 def release_upload_slot(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
     """Release the request's upload slot, if any. Runs at teardown; call it earlier before a long wait."""
-    if slots := unwrap_proxy(g).pop("upload_slots", None):
-        slots.release()
+    if slot := unwrap_proxy(g).pop("upload_slot", None):
+        slot.close()
 
 
 def uses_cookie_auth() -> bool:
@@ -370,47 +372,53 @@ def uses_cookie_auth() -> bool:
 # -- per-user limits ------------------------------------------------------------------------
 
 
-def make_upload_slots() -> Mapping[UserName, threading.Semaphore]:
-    return defaultdict(lambda: threading.Semaphore(_UPLOAD_SLOTS_PER_USER))
+def make_upload_limiter(
+    settings: GatewaySettings, shared_dir: Path | None, clock: Clock
+) -> Callable[[UserName], ExitStack]:
+    """Return the function that blocks until it has taken one of a user's upload slots.
 
-
-def make_request_limiter(settings: GatewaySettings) -> Callable[[UserName], ExitStack]:
-    """Return the function that takes a request slot. Without tokens there is one user, and no limit."""
-    if needs_tokens(settings):
-        return ConcurrencyLimit(settings.concurrency).acquire
-    return lambda _: ExitStack()
-
-
-class ConcurrencyLimit:
-    """Limits the long-lived requests (long polls and streams) that one user may have open.
-
-    Otherwise one user could occupy all of a process's requests and starve everyone else.
-
-    Args:
-        concurrency: how many requests the process handles at once.
+    Without tokens there is one user, who gets the slots of each process.
     """
+    slots = open_user_slots(
+        "uploads", _UPLOAD_SLOTS_PER_USER, shared_dir if needs_tokens(settings) else None
+    )
+    queues: defaultdict[UserName, threading.Semaphore] = defaultdict(
+        lambda: threading.Semaphore(_UPLOAD_SLOTS_PER_USER)
+    )
+    never = threading.Event()
 
-    def __init__(self, concurrency: int) -> None:
-        self._max_per_user = max(1, concurrency // _USER_SHARE_DIVISOR)
-        self._lock = threading.Lock()
-        self._open_requests: Counter[UserName] = Counter()
+    def acquire(user: UserName) -> ExitStack:
+        with ExitStack() as stack:
+            stack.enter_context(queues[user])  # so that only a few requests poll
+            while (slot := slots.try_acquire(user)) is None:
+                clock.wait_event(never, _UPLOAD_SLOT_POLL_SECONDS)
+            stack.enter_context(slot)
+            return stack.pop_all()
 
-    def acquire(self, user: UserName) -> ExitStack:
-        """Take a slot; closing the returned stack releases it. Raises TooManyRequests."""
-        with self._lock:
-            if self._open_requests[user] >= self._max_per_user:
-                raise TooManyRequests(
-                    f"{self._max_per_user} of your requests are already waiting. Wait for fewer tasks at "
-                    "the same time, or use a batch.",
-                    retry_after=_RETRY_AFTER_SECONDS,
-                )
-            self._open_requests[user] += 1
-        slot = ExitStack()
-        slot.callback(self._release, user)
+    return acquire
+
+
+def make_request_limiter(
+    settings: GatewaySettings, shared_dir: Path | None
+) -> Callable[[UserName], ExitStack]:
+    """Return the function that takes a slot for a long poll or stream, or raises TooManyRequests.
+
+    Otherwise one user could occupy all of a process's requests. Without tokens there is one user, and no
+    limit.
+    """
+    if not needs_tokens(settings):
+        return lambda _: ExitStack()
+    per_user = max(1, settings.concurrency // _USER_SHARE_DIVISOR)
+    slots = open_user_slots("requests", per_user, shared_dir)
+
+    def acquire(user: UserName) -> ExitStack:
+        slot = slots.try_acquire(user)
+        if slot is None:
+            raise TooManyRequests(
+                f"{per_user} of your requests are already waiting. Wait for fewer tasks at the same "
+                "time, or use a batch.",
+                retry_after=_RETRY_AFTER_SECONDS,
+            )
         return slot
 
-    def _release(self, user: UserName) -> None:
-        with self._lock:
-            self._open_requests[user] -= 1
-            if not self._open_requests[user]:
-                del self._open_requests[user]
+    return acquire

@@ -34,7 +34,9 @@ from accord.metrics import catalog
 WARNING_HEADER = "Accord-Warning"
 """Warns a submitter who is close to the storage limit."""
 METRICS_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
-"""The environment variable that names the directory where the uWSGI processes share their metrics."""
+"""The environment variable that names the directory where the uWSGI processes share their metrics and the
+users' slots.
+"""
 _METRICS_FILE_BYTES = 1 << 20
 """Enough for all routes."""
 _PUBLIC_ENDPOINTS = frozenset({None, "web.submit_sign_in", "web.sign_out"})
