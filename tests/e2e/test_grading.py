@@ -59,7 +59,7 @@ def grade(server, directory: Path, program: str, *options: str, given: str, expe
 def test_custom_checker_decides_the_verdict(server, tmp_path):
     (tmp_path / "same_words.py").write_text(SAME_WORDS)
     options = ("--checker", str(tmp_path / "same_words.py"))
-    cases = {"given": "", "answer": "a b"}
+    cases = {"given": "", "expected": "a b"}
     assert "success 1 of 1" in grade(server, tmp_path, "print('b a')", *options, **cases)
     assert "these are not the same 2 words" in grade(server, tmp_path, "", *options, **cases)
 
@@ -74,7 +74,7 @@ def test_testlib_and_kattis_checkers_work(server, tmp_path, protocol):
     else:
         (directory / "validator.py").write_text(VALIDATOR)
     options = ("--checker", str(directory), "--protocol", protocol)
-    cases = {"given": "7", "answer": ""}
+    cases = {"given": "7", "expected": ""}
     assert "success 1 of 1" in grade(server, tmp_path, "print(3, 4)", *options, **cases)
     feedback = {
         "testlib": "3 and 5 make 8, not 7",
@@ -86,7 +86,7 @@ def test_testlib_and_kattis_checkers_work(server, tmp_path, protocol):
 def test_program_communicates_with_interactor(server, tmp_path):
     (tmp_path / "interactor.py").write_text(INTERACTOR)
     options = ("--interactor", str(tmp_path / "interactor.py"))
-    cases = {"given": "7", "answer": "37"}
+    cases = {"given": "7", "expected": "37"}
     assert "success 1 of 1" in grade(server, tmp_path, GUESSING, *options, **cases)
     querying_program = "for _ in range(7): print(1, flush=True), input()"
     output = grade(server, tmp_path, querying_program, *options, **cases)
