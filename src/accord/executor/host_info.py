@@ -13,8 +13,6 @@ import zlib
 from collections.abc import Mapping
 from pathlib import Path
 
-import psutil
-
 from accord import __version__
 from accord.config import ExecutorSettings
 from accord.core.model import ids
@@ -99,7 +97,7 @@ def core_count() -> int:
 
 def memory_bytes() -> int:
     """Return the host's memory or the lowest limit of the executor's cgroups, whichever is lower."""
-    return min([psutil.virtual_memory().total, *read_memory_limits()])
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *read_memory_limits()])
 
 
 def executor_info(

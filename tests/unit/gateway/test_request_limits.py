@@ -18,7 +18,7 @@ from accord.core.grading import diff
 from accord.core.model.errors import Invalid
 from accord.core.model.user import Role
 from accord.gateway.api.intake.batch import read_table
-from accord.gateway.api.intake.uploads import check_zip
+from accord.gateway.api.intake.contents import check_zip
 from accord.gateway.http.parsing import MAX_DOCUMENT_BYTES, Request, needs_upload_slot, parse_json
 from accord.gateway.web.widgets.diff import compare
 from tests.support.builders import make_result

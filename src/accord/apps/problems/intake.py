@@ -29,6 +29,7 @@ from accord.core.model.spec import (
     Submission,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
+from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     convert_document,
     expand_runnable,
@@ -36,7 +37,6 @@ from accord.gateway.api.intake.task import (
     fill_case_limits,
     fill_redundancy_defaults,
 )
-from accord.gateway.api.intake.uploads import ContentLoader, PendingBlobs
 from accord.gateway.http.auth import Services
 from accord.gateway.http.fairness import yield_to_others
 

@@ -196,7 +196,7 @@ _IN_PROGRESS = ReplicaState.IN_PROGRESS
 def status_of(task: Task, phases: Mapping[int, Phase] | None = None) -> Status:
     """Return the task's status. ``phases`` maps replica numbers to their current phase, if known."""
     if task.canonical is not None:
-        return _status_of_result(_canonical_replica(task))
+        return _status_of_canonical(_canonical_replica(task))
     if task.error_mask & _CANCELLED:
         return Status.CANCELLING if _may_be_running(task) else Status.CANCELLED
     if task.error_mask:
@@ -322,10 +322,15 @@ def _canonical_replica(task: Task) -> Replica:
     raise InvalidTransition("The canonical replica is missing.", number=task.canonical)
 
 
-def _status_of_result(canonical: Replica) -> Status:
+def _status_of_canonical(canonical: Replica) -> Status:
     result = canonical.result
     if result is None:
         raise InvalidTransition("The canonical replica has no result.", number=canonical.number)
+    return status_of_result(result)
+
+
+def status_of_result(result: Result) -> Status:
+    """Return the status of a task whose accepted result this is."""
     status = _STATUS_BY_VERDICT.get(result.verdict)
     if status is not None:
         return status

@@ -13,7 +13,7 @@ import pytest
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_path, check_paths
 from accord.core.model.errors import Invalid
-from accord.gateway.api.intake.uploads import check_zip
+from accord.gateway.api.intake.contents import check_zip
 
 LIMITS = SandboxSettings(max_archive_bytes=10_000, max_archive_entries=50)
 

@@ -43,13 +43,13 @@ from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.serialization import check_constraints, constraint
 from accord.core.model.spec import MAX_INLINE_CASES, Assimilation, Labels, Name, Spec, contents_in
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask, Scalar
+from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     TaskParser,
     convert_document,
     reject_content,
     webhook_assimilation,
 )
-from accord.gateway.api.intake.uploads import ContentLoader, PendingBlobs
 from accord.gateway.http.errors import call_with_field_prefix, with_field_prefix
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
 

@@ -25,7 +25,7 @@ from accord.core.model.errors import (
 )
 from accord.core.model.task import NewTask
 from accord.gateway.api.intake.batch import no_tasks_error
-from accord.gateway.api.intake.uploads import PendingBlobs
+from accord.gateway.api.intake.contents import PendingBlobs
 from accord.gateway.api.responses import API_PREFIX
 from accord.gateway.http.errors import with_field_prefix
 from accord.gateway.http.fairness import yield_to_others

@@ -46,8 +46,7 @@ from accord.core.model.spec import (
     Submission,
 )
 from accord.core.model.task import NewTask, Task
-from accord.gateway.api.intake.uploads import ContentLoader, FilePart, PendingBlobs, is_content
-from accord.gateway.http.fairness import run_in_thread, yield_to_others
+from accord.gateway.api.intake.contents import ContentLoader, FilePart, PendingBlobs, is_content
 
 SHORT_FORM_FIELDS = tuple(name for name in Step.__struct_fields__ if name != "command")
 """The fields of the execute step that may also appear at the top level."""
@@ -148,13 +147,13 @@ class TaskParser:
 
     def _with_case_pack(self, submission: Submission) -> Submission:
         """Move the test cases into a blob and upload it. Identical test cases produce the same blob."""
-        run_in_thread(lambda: check_cases(submission.cases, self._settings.caps))
+        self.blobs.sharing.run_in_thread(lambda: check_cases(submission.cases, self._settings.caps))
         test_set = TestSet(cases=submission.cases)
         with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as file:
             for index, chunk in enumerate(encode_pack(test_set, self.blobs.read)):
                 file.write(chunk)
                 if index % _CHUNKS_PER_YIELD == 0:
-                    yield_to_others()
+                    self.blobs.sharing.yield_to_others()
             file.seek(0)
             blob = self.blobs.enqueue(file)
             self.blobs.send_contents([blob])

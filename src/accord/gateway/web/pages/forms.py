@@ -17,7 +17,8 @@ from accord.core.model.limits import MIB
 from accord.core.model.result import Content
 from accord.core.model.spec import type_tag
 from accord.core.model.task import Task
-from accord.gateway.api.intake.uploads import FilePart, file_to_field_value
+from accord.gateway.api.intake.contents import FilePart
+from accord.gateway.api.intake.uploads import file_to_field_value
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import get_task_for_update, retry_task
 from accord.gateway.http.auth import current_services
