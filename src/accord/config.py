@@ -71,7 +71,9 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "judicator"
     """The name of the judicator in the cluster."""
     socket: str = ""
-    """The path of the Unix socket of ``accord up``. Empty: ``run/judicator.socket`` in the data directory."""
+    """The path of the Unix socket of ``accord up``. Empty: ``run/judicator.d/socket`` in the data directory.
+    Under root, its directory must be writable by the uid below ``executor.first_uid``.
+    """
     host: str = ""
     """The address to listen on for other machines. Empty: all addresses, or 127.0.0.1 on a node whose
     ``node.host`` is a loopback address."""
@@ -138,7 +140,9 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     drain: float = 30.0
     """Seconds that running tasks get to finish after SIGTERM. Other executors then run the rest."""
     first_uid: int = 200_000
-    """If the executor runs as root, slot n runs under this UID plus n. Checkers add another 1,000."""
+    """If the executor runs as root, slot n runs under this UID plus n. Checkers add another 1,000.
+    Under a root ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
+    """
     lease: float = 15.0
     """Must match the judicator's lease, in seconds."""
     cache_bytes: int = 1 << 30
@@ -678,12 +682,12 @@ def local_judicator_address(settings: Settings) -> str:
     """Return the address of this machine's judicator: a socket path or, in a cluster, ``host:port``.
 
     >>> local_judicator_address(Settings(data="/data"))
-    '/data/run/judicator.socket'
+    '/data/run/judicator.d/socket'
     """
     judicator = settings.judicator
     if settings.node.role:
         return format_address(local_connect_host(judicator.host or "127.0.0.1"), judicator.port)
-    return judicator.socket or str(Path(settings.data) / "run" / "judicator.socket")
+    return judicator.socket or str(Path(settings.data) / "run" / "judicator.d" / "socket")
 
 
 def dump(settings: Settings) -> str:

@@ -24,7 +24,8 @@ def remove_apps(package: Path) -> None:
                 case ast.ImportFrom(module=str(name)) if name.startswith("accord.apps"):
                     module.body.remove(statement)
                 case ast.AnnAssign(
-                    target=ast.Name(id="APPS"), value=ast.List() | ast.Tuple() as apps
+                    target=ast.Name(id="APPS" | "APP_ROOT_HELPERS"),
+                    value=ast.List() | ast.Tuple() as apps,
                 ):
                     apps.elts.clear()
         path.write_text(ast.unparse(module))

@@ -70,10 +70,10 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
         path for path in accessible if path != libraries and libraries not in path.parents
     } == set()
     assert try_as_other_user("open", libraries) == "PermissionError"
-    judicator = running.data / "run" / "judicator.socket"
+    judicator = running.data / "run" / "judicator.d" / "socket"
     assert judicator.is_socket()
     assert try_as_other_user("open", running.data) == "PermissionError"
-    for directory in (running.data, judicator.parent):
+    for directory in (running.data, *judicator.parents[:2]):
         directory.chmod(0o711)  # so that the socket itself must refuse
     assert try_as_other_user("connect", judicator) == "PermissionError"
     judicator.chmod(0o666)

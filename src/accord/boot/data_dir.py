@@ -95,6 +95,8 @@ class DataLayout(msgspec.Struct, frozen=True):
             directory.mkdir(exist_ok=True, mode=0o700)
             for path in (directory, *directory.iterdir()):
                 _restrict_to_owner(path, owner)
+        for service in ("judicator", "gateway", "proxy"):
+            self.service_dir(service).mkdir(exist_ok=True, mode=0o700)
 
     def _mark_format(self) -> None:
         try:
@@ -106,6 +108,10 @@ class DataLayout(msgspec.Struct, frozen=True):
             os.fsync(fd)  # data that outlived its marker in a power failure would be refused
         finally:
             os.close(fd)
+
+    def service_dir(self, service: str) -> Path:
+        """Return the directory for a service's socket. The service may own it, unlike ``run_dir``."""
+        return self.run_dir / f"{service}.d"
 
     def pid_file(self, service: str) -> PidFile:
         return PidFile(self.run_dir / f"{service}.pid")

@@ -33,6 +33,7 @@ from accord.tls.credentials import GATEWAY_SOCKET_NAME
 WSGI_APPLICATION = "accord.entrypoints.gateway:application()"
 CONFIG_ENV_VAR = "ACCORD_CONFIG"
 """Passes the path of the settings file to the application."""
+INI_FILE_NAME = "gateway.ini"
 RELOAD_FILE_NAME = "gateway.reload"
 """Touching this file, beside the ini, replaces the workers without losing a request."""
 METRICS_DIR_NAME = "gateway.metrics"
@@ -128,7 +129,7 @@ def gateway_service(
     def prepare() -> None:
         # Checked before each start: a debug port that is now in use must not keep the gateway down.
         text = render_ini(settings, debug=bool(debug_url(settings)))
-        (run_dir / "gateway.ini").write_text(text, encoding="ascii")
+        (run_dir / INI_FILE_NAME).write_text(text, encoding="ascii")
         (run_dir / RELOAD_FILE_NAME).touch()
         shutil.rmtree(run_dir / METRICS_DIR_NAME, ignore_errors=True)  # counters restart from 0
         (run_dir / METRICS_DIR_NAME).mkdir(mode=0o700)

@@ -53,6 +53,10 @@ APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     problems.extend,
     autoscale.extend,
 ]
+APP_ROOT_HELPERS: list[Callable[[Settings], None]] = [
+    autoscale.start_root_helpers,
+]
+"""Called before the judicator gives up root, by apps that still need it afterwards."""
 
 _RESTORE_POLL_INTERVAL_SECONDS = 2.0
 _MAX_STANDALONE_REMOTE_CONNECTIONS = 512

@@ -14,8 +14,10 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from accord import logs
-from accord.boot import uwsgi
+from accord.boot import privileges, uwsgi
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import BOOT_PID_ENV_VAR
 from accord.boot.services import SERVICE_NAMES
@@ -27,6 +29,10 @@ EXIT_CANNOT_START = 78
 """EX_CONFIG in sysexits.h: the configuration or the machine is at fault."""
 EXIT_HUNG = 75
 """EX_TEMPFAIL in sysexits.h: the executor's reports hang, and a restart may help."""
+_GATEWAY_MODULES = (
+    *("accord.entrypoints.gateway", "accord.entrypoints.gateway_apps"),
+    *("accord.gateway.app", "accord.rpc.discovery"),
+)
 _PR_SET_PDEATHSIG = 1
 _FDS_PER_CONNECTION = 4
 """Each gateway connection also needs one to a judicator, and as many again may be waiting to be served."""
@@ -51,8 +57,15 @@ def serve(argv: list[str]) -> int:
         if args.service == "proxy":
             from accord.entrypoints import proxy
 
-            proxy.run(settings)
+            proxy.run(_drop_root("proxy", settings))
+        if args.service == "judicator" and privileges.should_drop_root(settings):
+            from accord.entrypoints import judicator
+
+            for start_helpers in judicator.APP_ROOT_HELPERS:
+                start_helpers(settings)
+            _drop_root("judicator", settings)
         if args.service == "gateway":
+            _drop_root("gateway", settings)
             _exec_uwsgi(settings.gateway)
         _run_service(args.service, settings)
     except AccordError as error:
@@ -76,6 +89,21 @@ def exit_with_parent() -> None:
         sys.exit(0)
 
 
+def _drop_root(service: str, settings: Settings) -> Settings:
+    """Give up root if this is a root ``accord up``. Return the settings to use afterwards."""
+    if not privileges.should_drop_root(settings):
+        return settings
+    if service == "gateway":
+        apps_path = Path(__file__).with_name("gateway_apps.py")
+        privileges.share_bytecode(apps_path, *_GATEWAY_MODULES)
+    privileges.drop_root(service, settings)
+    exit_with_parent()  # a change of user clears the request
+    if service != "proxy" or not settings.gateway.uses_https:
+        return settings
+    certificate = str(privileges.certificate_copy_path(settings))
+    return replace(settings, gateway=replace(settings.gateway, certificate=certificate, key=""))
+
+
 def _raise_open_file_limit(gateway: GatewaySettings) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = gateway.concurrency * _FDS_PER_CONNECTION + gateway.max_held_requests * 2
@@ -87,7 +115,7 @@ def _raise_open_file_limit(gateway: GatewaySettings) -> None:
 def _exec_uwsgi(gateway: GatewaySettings) -> None:
     _raise_open_file_limit(gateway)
     # exec preserves the pid that Boot tracks, and the parent-death signal.
-    argv = [sys.executable, *uwsgi.LAUNCH_ARGS, "--ini", "gateway.ini"]
+    argv = [sys.executable, *uwsgi.LAUNCH_ARGS, "--ini", uwsgi.INI_FILE_NAME]
     os.execv(sys.executable, argv)  # noqa: S606  # no shell is needed
 
 

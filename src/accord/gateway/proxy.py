@@ -47,7 +47,7 @@ _CONNECTION_OVERHEAD_BYTES = 256 << 10
 """What each connection is charged in addition to its request or response."""
 _SLOW_CLIENT_BUDGET_BYTES = 512 << 20
 """Shared by all connections that are waiting for their client."""
-_CERTIFICATE_POLL_SECONDS = 60.0
+_CERTIFICATE_POLL_SECONDS = 30.0
 _RETRY_DELAY_SECONDS = 0.2
 """Between attempts to connect to the gateway, or to repeat a request."""
 _MAX_RETRY_DELAY_SECONDS = 2.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -133,6 +134,10 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
     if path.exists() and not force:
         with closing(open_store(settings)) as existing:
             _check_empty(existing)
+    if os.geteuid() == 0 and path.parent.exists():
+        os.chown(
+            path.parent, 0, 0
+        )  # the next start then hands the new files to the judicator's user
     replacement = ReplacementDatabase(path)
     replacement.discard()
     try:

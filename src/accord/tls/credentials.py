@@ -16,7 +16,7 @@ from accord.config import Settings
 from accord.core.cluster.node_identity import Peer, peer_from_certificate
 from accord.core.model.errors import Invalid
 
-GATEWAY_SOCKET_NAME = "gateway.socket"
+GATEWAY_SOCKET_NAME = "gateway.d/socket"
 """Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
 PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
@@ -122,6 +122,7 @@ class Credentials:
             with os.fdopen(
                 os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
             ) as file:
+                _give_to_owner_of(self.directory, file.fileno())
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
@@ -135,6 +136,13 @@ class Credentials:
         if not end_marker:
             raise Invalid("These are not the certificates of a cluster's authority.")
         return {self.ca_pem: certificates, self.nodes_ca_pem: first + end_marker}
+
+
+def _give_to_owner_of(directory: Path, fd: int) -> None:
+    """Boot renews certificates as root for services that are not."""
+    if os.geteuid() == 0:
+        owner = directory.stat()
+        os.fchown(fd, owner.st_uid, owner.st_gid)
 
 
 def _file_version(path: Path) -> object:

@@ -66,6 +66,7 @@ def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
 def gateway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Gateway]:
     """A gateway that does not listen yet."""
     monkeypatch.chdir(tmp_path)
+    Path(GATEWAY_SOCKET_NAME).parent.mkdir()
     running = Gateway()
     yield running
     running.close()

@@ -10,12 +10,13 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from accord import logs
-from accord.boot import decommission, services, uwsgi
+from accord.boot import decommission, privileges, services, uwsgi
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import StartFailed
 from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_services
@@ -24,7 +25,7 @@ from accord.boot.supervisor import Supervisor
 from accord.boot.uwsgi import check_can_bind, is_port_free
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError
-from accord.clock import SystemClock
+from accord.clock import BackgroundLoop, SystemClock
 from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
@@ -94,6 +95,8 @@ class Launcher:
         self._clock = SystemClock()
         self._stop_requested = threading.Event()
         self._node_certificate: NodeCertificateManager | None = None
+        copy_certificate = partial(privileges.copy_website_certificate, settings)
+        self._certificate_copier = BackgroundLoop("website", copy_certificate, self._clock)
 
     @contextmanager
     def log_to_data_dir(self) -> Iterator[None]:
@@ -141,6 +144,18 @@ class Launcher:
         self._supervisor.start()
         if not self._stop_requested.is_set():
             self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
+            self._warn_about_root()
+
+    def _warn_about_root(self) -> None:
+        for name in privileges.UNPRIVILEGED_SERVICES if os.geteuid() == 0 else ():
+            process = self.layout.pid_file(name).read_if_alive()
+            if process and privileges.runs_as_root(process.pid):
+                advice = (
+                    "Only executors need it. Start this node as an ordinary user"
+                    if self.settings.node.role
+                    else f"The entry stays_root in {self.layout.log_file(name)} says what to do"
+                )
+                self._notify(f"Warning: the {name} runs as root. {advice}")
 
     def _obtain_certificate(self) -> None:
         """Obtain the node's TLS certificate. This may wait for another node."""
@@ -164,6 +179,9 @@ class Launcher:
                 from accord.tls import website
 
                 website.ensure_certificate(self.settings, self._clock.now())
+                if privileges.should_drop_root(self.settings):
+                    privileges.copy_website_certificate(self.settings)
+                    self._certificate_copier.start()
         services.write_configuration(self.settings, self.layout, service_names)
 
     def _check_debug_port(self) -> None:
@@ -188,6 +206,7 @@ class Launcher:
             self._judicator.close()
         if self._node_certificate:
             self._node_certificate.stop()
+        self._certificate_copier.stop()
 
     @contextmanager
     def _leave_cluster_if_configured(self) -> Iterator[None]:

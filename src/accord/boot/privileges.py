@@ -1,0 +1,223 @@
+"""Under a root ``accord up``, the judicator, gateway and proxy run as an unprivileged user.
+
+Boot stays root, because it restarts the executor. Each of the three services calls ``drop_root`` on itself
+before it opens a socket or the store. It then sees only its own part of the data directory.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import importlib
+import importlib.util
+import os
+import stat
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+import accord
+from accord import logs
+from accord.boot import mount_view, uwsgi
+from accord.boot.data_dir import DataLayout
+from accord.config import Settings, debug_service_settings, local_judicator_address
+from accord.core.model.errors import Unavailable
+from accord.tls.credentials import Credentials, node_directory, website_files
+
+UNPRIVILEGED_SERVICES = ("judicator", "gateway", "proxy")
+CERTIFICATE_COPY_INTERVAL_SECONDS = 5.0
+_FIRST_UNPRIVILEGED_PORT = 1024
+_PR_SET_KEEPCAPS, _PR_SET_NO_NEW_PRIVS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 8, 38, 47, 2
+_CAP_NET_BIND_SERVICE, _CAPABILITY_VERSION = 10, 0x2008_0522
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_log = logs.get_logger("boot")
+
+
+def should_drop_root(settings: Settings) -> bool:
+    """Return whether this is a root ``accord up``. A cluster node runs as the user who starts it."""
+    return os.geteuid() == 0 and not settings.node.role
+
+
+def service_uid(settings: Settings) -> int:
+    """Return the uid and gid of the unprivileged services: the one below the executor's."""
+    return settings.executor.first_uid - 1
+
+
+def runs_as_root(pid: int) -> bool:
+    """Return whether the process has the real uid 0. False if it has exited."""
+    try:
+        return b"\nUid:\t0\t" in Path(f"/proc/{pid}/status").read_bytes()
+    except OSError:
+        return False
+
+
+class _Needs(NamedTuple):
+    """What a service needs besides its code."""
+
+    owned: list[Path]
+    """Directories that it may write to."""
+    read_only: list[Path]
+    copied: list[Path]
+    ports: list[int]
+
+
+def _needs_of(service: str, settings: Settings) -> _Needs:
+    layout = DataLayout(Path(settings.data))
+    own_dir, config = layout.service_dir(service), layout.config_file("gateway")
+    judicator, gateway = settings.judicator, settings.gateway
+    if service == "judicator":
+        owned = [own_dir, layout.root / "store", layout.root / "assimilated"]
+        owned += [node_directory(settings)] if judicator.join else []
+        return _Needs(owned, [], [], [judicator.port, judicator.metrics_port])
+    if service == "proxy":
+        return _Needs([], [own_dir, layout.service_dir("gateway")], [config], [gateway.port])
+    debug = debug_service_settings(gateway)
+    return _Needs(
+        [own_dir, layout.run_dir / uwsgi.METRICS_DIR_NAME],
+        [Path(local_judicator_address(settings)).parent, layout.run_dir / uwsgi.RELOAD_FILE_NAME],
+        [config, layout.run_dir / uwsgi.INI_FILE_NAME],
+        [0 if gateway.uses_proxy else gateway.port, debug.port if debug else 0],
+    )
+
+
+def drop_root(service: str, settings: Settings) -> None:
+    """Become the unprivileged user for good. The process must have one thread.
+
+    If this machine does not allow it, log why and stay root; Boot then warns the operator. Raises
+    Unavailable if it fails halfway.
+    """
+    layout, uid = DataLayout(Path(settings.data)), service_uid(settings)
+    needs = _needs_of(service, settings)
+    if obstacle := _prepare(needs, layout.service_dir(service), uid):
+        _log.warning("The service stays root", extra={"action": "stays_root", "reason": obstacle})
+        return
+    code = [path for path in _code_paths() if _is_world_readable(path)]
+    try:
+        mount_view.expose_paths(
+            hidden=layout.root,
+            read_only=[path for path in needs.read_only if path.exists()],
+            writable=[*needs.owned, *code],  # as far as its permissions allow; it may include /tmp
+            copied=needs.copied,
+        )
+        os.chdir(layout.run_dir)  # the old working directory is outside the new mounts
+        _become(uid, may_bind=any(0 < port < _FIRST_UNPRIVILEGED_PORT for port in needs.ports))
+    except OSError as error:
+        raise Unavailable(
+            f"The {service} cannot give up root: {error}. Start Accord as an ordinary user."
+        ) from error
+
+
+def _prepare(needs: _Needs, own_dir: Path, uid: int) -> str:
+    """Enter a mount namespace and hand over the service's files. Return why not, or an empty string."""
+    if uid < 1:
+        return "executor.first_uid must be at least 2."
+    for module in (accord, msgspec, ctypes):
+        if (file := module.__file__) and not all(
+            map(_is_world_readable, (Path(file), Path(file).parent))
+        ):
+            return f"Other users cannot read {file}. Run chmod -R a+rX on its installation."
+    try:
+        mount_view.enter_mount_namespace()
+        for directory in (own_dir, *needs.owned):
+            _hand_over(directory, uid)
+    except OSError as error:
+        return (
+            f"It needs a mount namespace (CAP_SYS_ADMIN) and the uid {uid}: {error}. Start Accord as "
+            "an ordinary user."
+        )
+    return ""
+
+
+def _code_paths() -> set[Path]:
+    prefixes = (sys.prefix, sys.base_prefix, sys.base_exec_prefix, sys.executable)
+    certificates = (os.environ.get(name, "") for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"))
+    names = (*prefixes, *sys.path, *accord.__path__, *certificates)
+    return {Path(name) for name in names if name and name != "/"}
+
+
+def _is_world_readable(path: Path) -> bool:
+    """Check the file's own mode, regardless of the directories above it."""
+    needed = stat.S_IROTH | (stat.S_IXOTH if path.is_dir() else 0)
+    return path.exists() and path.stat().st_mode & needed == needed
+
+
+def _hand_over(directory: Path, uid: int) -> None:
+    """Create the directory, and give it and its contents to ``uid``. Follows no symlink inside it.
+
+    Only the top level is checked, so that a start does not take longer with more data.
+    """
+    directory.mkdir(mode=0o700, exist_ok=True)
+    top_level = (directory.resolve(), *directory.iterdir())
+    with suppress(FileNotFoundError):  # a temporary file; then check everything
+        if all(path.lstat().st_uid == uid for path in top_level):
+            return
+    os.chown(directory, 0, 0)  # and back last, so that the next start completes an interrupted pass
+    for _, directories, files, dir_fd in os.fwalk(directory.resolve()):
+        for name in (*directories, *files):
+            with suppress(FileNotFoundError):
+                os.chown(name, uid, uid, dir_fd=dir_fd, follow_symlinks=False)
+    os.chown(directory, uid, uid)
+
+
+def _become(uid: int, *, may_bind: bool) -> None:
+    """Switch to ``uid`` without capabilities, except for binding ports below 1024 if ``may_bind``."""
+    _prctl(_PR_SET_NO_NEW_PRIVS, 1)
+    _prctl(_PR_SET_KEEPCAPS, 1)
+    os.setgroups([])
+    os.setresgid(uid, uid, uid)
+    os.setresuid(uid, uid, uid)
+    kept = may_bind << _CAP_NET_BIND_SERVICE
+    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
+    _check(_libc.capset(header, (ctypes.c_uint32 * 6)(kept, kept, kept)))
+    if may_bind:  # an ambient capability survives the exec of uWSGI
+        _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_NET_BIND_SERVICE)
+
+
+def _prctl(option: int, first: int, second: int = 0) -> None:
+    _check(_libc.prctl(option, *map(ctypes.c_ulong, (first, second, 0, 0))))
+
+
+def _check(result: int) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def share_bytecode(module_path: Path, *modules: str) -> None:
+    """Unless ``module_path`` has world-readable bytecode, import ``modules`` and make theirs so.
+
+    The gateway imports its code after it has given up root, when it cannot write bytecode. Without this, it
+    would compile everything at each start, unless the installer has done so.
+    """
+    cached = Path(importlib.util.cache_from_source(str(module_path)))
+    is_current = (
+        _is_world_readable(cached) and cached.stat().st_mtime >= module_path.stat().st_mtime
+    )
+    if is_current or sys.dont_write_bytecode or not os.access(module_path.parent, os.W_OK):
+        return
+    for name in modules:
+        importlib.import_module(name)
+    for module in list(sys.modules.values()):
+        spec = getattr(module, "__spec__", None)
+        if spec and spec.cached and _is_world_readable(Path(spec.origin)):
+            with suppress(OSError):  # not written, or on a read-only file system
+                for path, mode in ((Path(spec.cached), 0o044), (Path(spec.cached).parent, 0o055)):
+                    path.chmod(stat.S_IMODE(path.stat().st_mode) | mode)
+
+
+def certificate_copy_path(settings: Settings) -> Path:
+    return DataLayout(Path(settings.data)).service_dir("proxy") / "website.pem"
+
+
+def copy_website_certificate(settings: Settings) -> float:
+    """Copy the certificate and key to where the proxy can read them. Return the seconds until the next check.
+
+    The originals may be readable only by root, and may be replaced at any time. Raises OSError.
+    """
+    copy = certificate_copy_path(settings)
+    pem = b"\n".join(path.read_bytes() for path in dict.fromkeys(website_files(settings)))
+    if not copy.exists() or copy.read_bytes() != pem:
+        Credentials(copy.parent).install({copy: pem})
+    return CERTIFICATE_COPY_INTERVAL_SECONDS
