@@ -16,6 +16,7 @@ from pathlib import Path
 
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
+from tests.support.thread_workers import ThreadLauncher
 
 from accord.clock import SystemClock, SystemIds
 from accord.config import ExecutorSettings, Settings
@@ -96,12 +97,14 @@ def measure_scenario(round_trip: float, run_seconds: float) -> tuple[float, floa
         polls, pushes = (
             DelayedJudicator(RemoteJudicator(lambda: [address]), round_trip) for _ in range(2)
         )
+        provider = ScriptedSandboxProvider({"say": _sleep_script(run_seconds)})
         executor = ExecutorService(
             Settings(executor=ExecutorSettings(name="e1", slots=SLOTS, benchmark=1.0)),
             Path(data) / "executor",
             polls=polls,  # type: ignore[arg-type]  # the part that an executor uses
             pushes=pushes,  # type: ignore[arg-type]  # as above
-            sandbox=ScriptedSandboxProvider({"say": _sleep_script(run_seconds)}),
+            sandbox=provider,
+            workers=ThreadLauncher(provider, SystemClock(), SystemIds()),
             clock=SystemClock(),
             ids=SystemIds(),
             presets={},

@@ -15,17 +15,20 @@ from accord.core.model.languages import Preset
 from accord.core.model.policy import Policy
 from accord.core.model.task import Task
 from accord.executor.service import ExecutorService
+from accord.executor.workers.launcher import ProcessLauncher
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as JudicatorPort
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.apps import judicator_apps
 from tests.support.builders import make_new_task
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
 from tests.support.memory.store import MemoryStore
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
+from tests.support.thread_workers import ThreadLauncher
 
 TIMEOUT_SECONDS = 30.0
 
@@ -150,6 +153,9 @@ class VirtualCluster:
             polls=self._port(polls),
             pushes=self._port(pushes),
             sandbox=sandbox,
+            workers=ProcessLauncher(sandbox)
+            if isinstance(sandbox, LinuxSandboxProvider)
+            else ThreadLauncher(sandbox, self.clock, self.ids),
             clock=self.clock,
             ids=self.ids,
             home=self.root,

@@ -15,6 +15,7 @@ from accord.core.model.errors import SandboxError, Unavailable
 from accord.core.scheduling.executor import Isolation
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
+from accord.executor.workers.launcher import ProcessLauncher
 from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, open_judicator_discovery
 from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
@@ -50,6 +51,8 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
         polls=polls,
         pushes=pushes,
         sandbox=sandbox_provider,
+        workers=ProcessLauncher(sandbox_provider),
+        cache_probes=True,
         clock=SystemClock(),
         ids=SystemIds(),
         reconnect=reset_connections,

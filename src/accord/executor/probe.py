@@ -10,11 +10,10 @@ from accord.clock import SystemClock
 from accord.config import Settings
 from accord.core.model.errors import SandboxError
 from accord.executor.toolchains import Toolchains, merge_presets
-from accord.ports.sandbox import SandboxProvider
 from accord.sandbox.linux import LinuxSandboxProvider
 
 
-def create_sandbox_provider(settings: Settings) -> SandboxProvider:
+def create_sandbox_provider(settings: Settings) -> LinuxSandboxProvider:
     """Return the configured provider. Raises SandboxError if a mount is unsafe or sandboxing is
     unavailable.
     """

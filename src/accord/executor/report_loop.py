@@ -2,8 +2,8 @@
 
 A poll carries the number of vacant slots at the time it was sent, and the judicator holds it open. So
 there are two pollers: when more slots become free, the idle one sends a new poll, and the judicator ends
-the older one with Superseded. A push (see ``Outbox``) sends results at once, but delays phases and live
-output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
+the older one with Superseded. A push (see ``Outbox``) sends results at once. Workers delay phases and
+live output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
 outage. ``Watchdog`` handles calls that hang.
 """
 
@@ -18,13 +18,13 @@ import msgspec
 
 from accord import logs
 from accord.config import ExecutorSettings
-from accord.core.grading.cases import number_of_cases
 from accord.core.model import serialization
 from accord.core.model.errors import AccordError, NameTaken, NotRegistered, Superseded, Unavailable
 from accord.core.model.failures import Backoff, exponential_delay
 from accord.core.scheduling.executor import ExecutorInfo
-from accord.executor.job_table import OUTPUT_DELAY_SECONDS, PHASE_DELAY_SECONDS, Job, JobTable
-from accord.executor.spool import ReplicaKey, Spool
+from accord.executor.job import Job
+from accord.executor.job_table import JobTable
+from accord.executor.spool import Spool
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls, FinishedReplica, HeldReplica, Report, ReportResponse
 from accord.ports.store import Chunk
@@ -148,7 +148,7 @@ class Poller:
             return self._not_before - now
         if self._latest_poll is not None:
             return 0.0 if self._is_outdated(self._latest_poll) else None
-        if not self._jobs.needs_work() and now < self._busy_until:
+        if not self._jobs.demand.needs_work() and now < self._busy_until:
             return self._busy_until - now
         return 0.0
 
@@ -157,9 +157,9 @@ class Poller:
             return False
         if not self._state.is_registered or self._jobs.draining is not poll.draining:
             return True
-        if not poll.vacant and self._jobs.needs_work():
+        if not poll.vacant and self._jobs.demand.needs_work():
             return True
-        return self._jobs.vacant_slots() > poll.vacant
+        return self._jobs.demand.vacant_slots() > poll.vacant
 
     def _long_poll_seconds(self) -> float:
         if not self._state.is_registered:
@@ -176,8 +176,8 @@ class Poller:
                 poll=True,
                 hello=None if self._state.is_registered else self._state.info,
                 held_replicas=self._jobs.held_replicas(),
-                vacant=self._jobs.tasks_to_request(),
-                memory=self._jobs.memory_to_offer(),
+                vacant=self._jobs.demand.tasks_to_request(),
+                memory=self._jobs.demand.memory_to_offer(),
                 wait=wait,
                 draining=self._jobs.draining,
             )
@@ -191,9 +191,10 @@ class Poller:
             self._handle_failure(report, error)
             return
         self._state.last_poll_response_at = self._clock.monotonic()
-        self._jobs.record_round_trip(
-            self._state.last_poll_response_at - start - response.held_seconds
-        )
+        with self._jobs.lock:
+            self._jobs.demand.prefetch.record_round_trip(
+                self._state.last_poll_response_at - start - response.held_seconds
+            )
         self._backoff.reset()
         self._state.set_registered(registered=True)
         self._apply_response(report, response)
@@ -316,10 +317,6 @@ MAX_RESULT_BYTES_PER_PUSH = 2 << 20
 """A soft limit, far below the frame size: the result that crosses it is still included."""
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
-BULK_UPDATE_DELAY_SECONDS = 1.0
-"""The delay of phases and live output for tasks with test cases or in a batch. Most end sooner, and then
-cost the judicator only their result.
-"""
 UPLOAD_TTL_SECONDS = 1200.0
 """A blob that no stored result references may be swept, so it is uploaded again after this time."""
 _RESEND_BACKOFF_MIN_SECONDS, _RESEND_BACKOFF_MAX_SECONDS = 0.2, 5.0
@@ -344,45 +341,46 @@ class Outbox:
 
     def next_due_at(self) -> float | None:
         """Return when (monotonic) something is next due, or None if there is nothing to send."""
-        queue_timeout = self._jobs.queue_timeout
-        due_times = (at for job in self._jobs.all_jobs() for at in _due_times(job, queue_timeout))
+        with self._jobs.lock:
+            due_times = [at for job in self._jobs.outgoing.values() for at in _due_times(job)]
+            if waiting := self._jobs.queue.waiting:
+                due_times.append(waiting[0].since + self._jobs.demand.prefetch.prefetch_timeout)
         return min(due_times, default=None)
 
     def collect(self) -> Push:
         """Return everything that is due now, within the limits of one push."""
-        now = self._clock.monotonic()
-        self._jobs.hand_back_stale()
-        jobs = self._jobs.all_jobs()
-        self._expire_uploads(jobs, now)
-        results = (
-            j.finished
-            for j in jobs
-            if j.finished and j.is_ready_to_push and _may_send_result(j, now)
-        )
-        phase_changes = [job for job in jobs if _is_phase_due(job, now)]
-        return Push(
-            complete=tuple(_limit_results(results)),
-            progress=tuple(
+        with self._jobs.lock:
+            now = self._clock.monotonic()
+            self._jobs.hand_back_stale()
+            jobs = self._jobs.outgoing.values()
+            self._expire_uploads(now)
+            results = (
+                j.finished
+                for j in jobs
+                if j.finished and j.is_ready_to_push and _may_send_result(j, now)
+            )
+            running = [job for job in jobs if job.finished is None]
+            phases = (
                 HeldReplica(
-                    task=j.key[0], number=j.key[1], registration=j.registration, phase=j.phase
+                    task=j.key[0],
+                    number=j.key[1],
+                    registration=j.registration,
+                    phase=j.unsent_phase,
                 )
-                for j in phase_changes
-            ),
-            output=tuple(
-                _limit_chunks(c for j in jobs if _is_output_due(j, now) for c in _unsent_chunks(j))
-            ),
-        )
+                for j in running
+                if j.unsent_phase is not None
+            )
+            chunks = (c for j in running if j.next_output_at <= now for c in _unsent_chunks(j))
+            return Push(
+                complete=tuple(_limit_results(results)),
+                progress=tuple(phases),
+                output=tuple(_limit_chunks(chunks)),
+            )
 
-    def _expire_uploads(self, jobs: list[Job], now: float) -> None:
-        stale = [
-            j
-            for j in jobs
-            if j.uploaded_at is not None and j.uploaded_at + UPLOAD_TTL_SECONDS < now
-        ]
-        with self._jobs.changed:
-            for job in stale:
+    def _expire_uploads(self, now: float) -> None:
+        for job in self._jobs.outgoing.values():
+            if job.uploaded_at is not None and job.uploaded_at + UPLOAD_TTL_SECONDS < now:
                 job.uploaded_at = None
-            if stale:
                 self._jobs.upload_ready.notify()
 
     def handle_response(self, push: Push, response: ReportResponse) -> None:
@@ -392,24 +390,27 @@ class Outbox:
         )
         for key in stored:
             self._spool.remove(key)
-        with self._jobs.changed:
+        with self._jobs.lock:
             self._jobs.settle(*stored)
-            jobs = {job.key: job for job in self._jobs.all_jobs()}
-            self._schedule_resend(push, jobs)
+            self._schedule_resend(push)
+            outgoing = self._jobs.outgoing
             for held in push.progress:
-                if job := jobs.get((held.task, held.number)):
-                    job.reported_phase = held.phase
-            self._update_output_offsets(push, jobs, stored=response.output_stored)
+                job = outgoing.get((held.task, held.number))
+                if job is not None and job.unsent_phase is held.phase:
+                    job.unsent_phase = None
+            self._update_output_offsets(push, stored=response.output_stored)
+            for job in list(outgoing.values()):
+                if not (job.finished or job.unsent_phase or job.has_unsent_output):
+                    del outgoing[job.key]
 
     def handle_failure(self, push: Push) -> None:
         """Resend live output from the start, because a judicator may lose output that it has acknowledged."""
-        with self._jobs.changed:
-            jobs = {job.key: job for job in self._jobs.all_jobs()}
-            self._update_output_offsets(push, jobs, stored=False)
+        with self._jobs.lock:
+            self._update_output_offsets(push, stored=False)
 
-    def _schedule_resend(self, push: Push, jobs: dict[ReplicaKey, Job]) -> None:
+    def _schedule_resend(self, push: Push) -> None:
         for finished in push.complete:
-            job = jobs.get((finished.task, finished.number))
+            job = self._jobs.outgoing.get((finished.task, finished.number))
             if job is not None:
                 job.refusals += 1
                 delay = exponential_delay(
@@ -417,25 +418,14 @@ class Outbox:
                 )
                 job.retry_at = self._clock.monotonic() + delay
 
-    def _update_output_offsets(
-        self, push: Push, jobs: dict[ReplicaKey, Job], *, stored: bool
-    ) -> None:
+    def _update_output_offsets(self, push: Push, *, stored: bool) -> None:
         now = self._clock.monotonic()
         for chunk in push.output:
-            job = jobs.get((chunk.task, chunk.number))
-            if job is None:
-                continue
-            # If this chunk was not stored, earlier ones may be lost too: restart the stream.
-            offset = chunk.offset + len(chunk.data) if stored else 0
-            job.acknowledged_bytes[chunk.stream] = offset
-            job.next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
-        for job in {(c.task, c.number): jobs.get((c.task, c.number)) for c in push.output}.values():
-            if job is not None:
-                job.unsent_output_since = None
-                if any(
-                    c.size > job.acknowledged_bytes.get(n, 0) for n, c in list(job.streams.items())
-                ):
-                    job.unsent_output_since = now
+            if (job := self._jobs.outgoing.get((chunk.task, chunk.number))) is not None:
+                # If this chunk was not stored, earlier ones may be lost too: restart the stream.
+                offset = chunk.offset + len(chunk.data) if stored else 0
+                job.acknowledged_bytes[chunk.stream] = offset
+                job.next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
 
 
 def _may_send_result(job: Job, now: float) -> bool:
@@ -443,47 +433,19 @@ def _may_send_result(job: Job, now: float) -> bool:
     return job.retry_at <= now or not job.refusals
 
 
-def _update_delay(job: Job, interactive_delay: float) -> float:
-    """Return the seconds for which a job's phase changes or live output are held back."""
-    if job.assignment is None:
-        return interactive_delay
-    task = job.assignment.task
-    is_bulk = task.batch is not None or number_of_cases(task.spec) > 0
-    is_live = task.spec.execute.live or task.spec.live_input
-    return BULK_UPDATE_DELAY_SECONDS if is_bulk and not is_live else interactive_delay
-
-
-def _due_times(job: Job, queue_timeout: float) -> Iterator[float]:
-    if job.is_queued:
-        yield job.since + queue_timeout
+def _due_times(job: Job) -> Iterator[float]:
     if job.finished is not None:
         if job.is_ready_to_push:
             yield job.retry_at
         return
-    if job.phase is not None and job.phase is not job.reported_phase:
-        yield job.phase_since + _update_delay(job, PHASE_DELAY_SECONDS)
-    if job.unsent_output_since is not None:
-        yield max(
-            job.unsent_output_since + _update_delay(job, OUTPUT_DELAY_SECONDS), job.next_output_at
-        )
-
-
-def _is_phase_due(job: Job, now: float) -> bool:
-    changed = job.finished is None and job.phase is not None and job.phase is not job.reported_phase
-    return changed and job.phase_since + _update_delay(job, PHASE_DELAY_SECONDS) <= now
-
-
-def _is_output_due(job: Job, now: float) -> bool:
-    if job.finished is not None or job.unsent_output_since is None:
-        return False
-    return (
-        max(job.unsent_output_since + _update_delay(job, OUTPUT_DELAY_SECONDS), job.next_output_at)
-        <= now
-    )
+    if job.unsent_phase is not None:
+        yield 0.0
+    if job.has_unsent_output:
+        yield job.next_output_at
 
 
 def _unsent_chunks(job: Job) -> Iterator[Chunk]:
-    for name, stream in list(job.streams.items()):
+    for name, stream in job.streams.items():
         offset = job.acknowledged_bytes.get(name, 0)
         if data := stream.read(offset, MAX_STREAM_BYTES_PER_PUSH):
             yield Chunk(task=job.key[0], number=job.key[1], stream=name, offset=offset, data=data)

@@ -1,8 +1,9 @@
 """The executor: takes replicas from a judicator, runs them in sandboxes and reports their outcomes.
 
-Start reading here. A task arrives in a poll response (``report_loop``). A ``Slot`` takes it from the
-``job_table`` and runs it in a sandbox (``run.replica``, ``run.checked``, ``sandbox.linux``). The result is
-written to disk (``spool``), the ``Uploader`` sends large outputs first, and a push delivers the rest.
+Start reading here. A task arrives in a poll response (``report_loop``). A slot takes it from the
+``job_table`` and hands it to its worker process (``workers``), which runs it in a sandbox (``run.replica``,
+``sandbox.linux``) and writes the result to disk (``spool``). The ``Uploader`` sends large outputs first, and
+a push delivers the rest.
 """
 
 from __future__ import annotations
@@ -18,16 +19,15 @@ from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
-from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.scheduling.executor import Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
-from accord.executor.cache.compiled import CompileCache
-from accord.executor.cache.disk import DiskCache
+from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
-from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.job_table import CaseJob, Job, JobTable
+from accord.executor.job import Job
+from accord.executor.job_table import JobTable
 from accord.executor.network_guard import check_firewall
 from accord.executor.report_loop import (
     POLLER_THREADS,
@@ -37,15 +37,19 @@ from accord.executor.report_loop import (
     RegistrationState,
     Watchdog,
 )
-from accord.executor.run.cases import run_class_for
-from accord.executor.run.replica import RunContext, RunOutcome, finished_with_internal_error
-from accord.executor.spool import Spool, SpoolEntry, read_file_chunks
+from accord.executor.run.failures import internal_failure
+from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.slot import Slot, SlotParts
+from accord.executor.spool import Spool, read_file_chunks
 from accord.executor.toolchains import Toolchains, merge_presets
+from accord.executor.workers.launcher import WorkerLauncher
+from accord.executor.workers.messages import WorkerSetup
+from accord.executor.workers.shared import SharedParts
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import ExecutorCalls, FinishedReplica
+from accord.ports.reports import ExecutorCalls
 from accord.ports.sandbox import SandboxProvider
 
 UPLOAD_CHUNK_BYTES = 1 << 20
@@ -81,7 +85,7 @@ class Uploader:
     def _wait_for_job(self) -> Job | None:
         with self._jobs.upload_ready:
             while not self._jobs.closed:
-                job = next((j for j in self._jobs.all_jobs() if j.needs_upload), None)
+                job = next((j for j in self._jobs.outgoing.values() if j.needs_upload), None)
                 if job is not None:
                     return job
                 self._clock.wait(self._jobs.upload_ready, None)
@@ -110,93 +114,9 @@ class Uploader:
             extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
         )
         message = "The executor's disk damaged the result before it was stored."
-        failure = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
         self._spool.set_aside(job.key)
-        with self._jobs.changed:
-            job.spooled = None
-            job.finished = FinishedReplica(
-                task=job.key[0], number=job.key[1], registration=job.registration, end=failure
-            )
-            self._jobs.push_ready.notify()
-
-
-class Slot:
-    """Runs one job at a time. Calls ``on_no_slots`` when the last slot goes out of service."""
-
-    def __init__(self, number: int, context: RunContext, on_no_slots: Callable[[], None]) -> None:
-        self._number = number
-        self._context = context
-        self._on_no_slots = on_no_slots
-
-    def run(self) -> None:
-        """Run jobs until the job table is closed or the slot's sandbox cannot be cleaned up."""
-        while (job := self._context.jobs.take()) is not None:
-            if not self._process_job(job):
-                break
-        else:
-            return
-        if self._context.jobs.slots == 0:
-            self._on_no_slots()
-
-    def _process_job(self, job: Job) -> bool:
-        """Run a job and record its outcome. Return whether the slot can be reused."""
-        if isinstance(job, CaseJob):
-            return job.run_on_slot(self._number)
-        outcome = self._run_replica(job)
-        finished, spooled = self._spool_outcome(job, outcome)
-        self._context.jobs.finish(job, finished, spooled, reusable=outcome.reusable)
-        for stream in list(job.streams.values()):
-            stream.close()
-        return outcome.reusable
-
-    def _run_replica(self, job: Job) -> RunOutcome:
-        try:
-            return run_class_for(job.required_assignment.task.spec)(
-                self._context, self._number, job, job.required_assignment
-            ).run()
-        except Exception as error:  # noqa: BLE001 - no error may kill the slot's thread
-            return RunOutcome(finished=self._report_internal_error(job, error))
-
-    def _report_internal_error(self, job: Job, error: Exception) -> FinishedReplica:
-        _log.exception(
-            "Unexpected error in a slot; reporting the replica as failed",
-            extra={"action": "slot_failed", "task": job.key[0], "slot": self._number},
-        )
-        return finished_with_internal_error(job, error)
-
-    def _spool_outcome(
-        self, job: Job, outcome: RunOutcome
-    ) -> tuple[FinishedReplica, SpoolEntry | None]:
-        finished = outcome.finished
-        try:
-            if not isinstance(finished.end, Result):
-                self._context.spool.drop_files(job.key)
-            if finished.end is None:
-                return finished, None  # no need to spool: the end of the registration implies it
-            return finished, self._context.spool.put(finished, outcome.files)
-        except OSError as error:
-            _log.exception(
-                "A result could not be spooled; it is kept in memory",
-                extra={"action": "spool_failed", "task": job.key[0], "reason": error.strerror},
-            )
-            return _unspooled_outcome(outcome, error), None
-        except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
-            return self._report_internal_error(job, error), None
-
-
-def _unspooled_outcome(outcome: RunOutcome, error: OSError) -> FinishedReplica:
-    """Return what to report if spooling failed: the result if it needs no files, otherwise a failure."""
-    finished = outcome.finished
-    if not outcome.files or not isinstance(finished.end, Result):
-        return finished
-    failure = Failure(
-        error_class=ErrorClass.RESOURCE_FAIL,
-        message=f"The executor could not keep the output on its disk: {error.strerror}.",
-        started=True,
-    )
-    return FinishedReplica(
-        task=finished.task, number=finished.number, registration=finished.registration, end=failure
-    )
+        with self._jobs.lock:
+            self._jobs.record_outcome(job, job.failed_with(internal_failure(message)))
 
 
 KILL_TIMEOUT_SECONDS = 10.0
@@ -217,7 +137,9 @@ class ExecutorService:
         data: the executor's own directory.
         polls: the client for polls.
         pushes: a second client of the same judicator, so that a held poll delays nothing.
+        sandbox: for probes and shared caches. The workers that ``workers`` starts have their own.
         home: what ``~`` expands to in presets.
+        cache_probes: reuse the language probes of an earlier start; see ``Toolchains``.
         delivery_timeout: seconds that ``stop`` spends delivering results; the rest stay in the spool.
         reconnect: reopens the connections of both clients, failing the calls in flight.
         judicators: addresses that programs with network access must not reach.
@@ -231,10 +153,12 @@ class ExecutorService:
         polls: ExecutorCalls,
         pushes: ExecutorCalls,
         sandbox: SandboxProvider,
+        workers: WorkerLauncher,
         clock: Clock,
         ids: IdGenerator,
         home: Path | None = None,
         presets: Mapping[str, Preset] = PRESETS,
+        cache_probes: bool = False,
         delivery_timeout: float = DELIVERY_TIMEOUT_SECONDS,
         reconnect: Callable[[], None] = lambda: None,
         judicators: Sequence[str] = (),
@@ -244,12 +168,14 @@ class ExecutorService:
         self._polls = polls
         self._pushes = pushes
         self._sandbox_provider = sandbox
+        self._workers = workers
         self._clock = clock
         self._ids = ids
         self._toolchains = Toolchains(
             settings.sandbox.mounts,
             home or Path.home(),
             merge_presets(settings.executor.languages, presets),
+            use_cache=cache_probes,
         )
         self._delivery_timeout = delivery_timeout
         self._reconnect = reconnect
@@ -257,8 +183,9 @@ class ExecutorService:
         self._slots = host_info.slot_count(settings.executor)
         self._spool = Spool(data / "spool")
         resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
-        self._jobs = JobTable(clock, self._slots, lambda: self._spool.is_full, resources)
-        self.metrics_registry = self._jobs.metrics_registry
+        self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
+        self._dispatcher = Dispatcher(self._jobs, clock)
+        self.metrics_registry = self._dispatcher.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
         self._directory_lock = host_info.DirectoryLock(data)
         self._lifecycle_lock = threading.Lock()
@@ -319,7 +246,7 @@ class ExecutorService:
             Sample(catalog.EXECUTOR_CONNECTED, registered),
             Sample(catalog.EXECUTOR_DISK_FREE, free),
             Sample(catalog.EXECUTOR_DISK_SIZE, size),
-            *self._jobs.samples(),
+            *self._dispatcher.samples(),
         ]
 
     def drain(self, timeout: float | None = None) -> bool:
@@ -335,6 +262,7 @@ class ExecutorService:
             self._stopped = True
             if self._threads:
                 self._shut_down()
+            self._workers.close()
             self._sandbox_provider.close()
             self._directory_lock.release()
             self._terminated.set()
@@ -342,6 +270,7 @@ class ExecutorService:
     # -- startup -------------------------------------------------------------------------
 
     def _start_up(self) -> None:
+        self._workers.warm_up()
         isolation = self._verify_isolation()
         self._check_network()
         self._toolchains.probe(self._sandbox_provider, self._slots)
@@ -395,33 +324,41 @@ class ExecutorService:
                 self._sandbox_provider, self._judicators, range(first_uid, first_uid + self._slots)
             )
 
+    def _create_shared_parts(self) -> SharedParts:
+        settings, provider, clock = self._settings.executor, self._sandbox_provider, self._clock
+        ledger, calls = CacheIndex(self._data / "cache", settings.cache_bytes), SingleFlight(clock)
+        cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
+        inputs = InputFetcher(self._pushes, cache, calls, clock, self._ids)
+        return SharedParts(
+            blobs=self._pushes,
+            live_input=LiveInputFeeder(self._pushes, clock, self._ids),
+            ledger=ledger,
+            calls=calls,
+            libraries=LibraryCache(self._data / "libraries", provider, clock),
+            environments=EnvironmentCache(
+                self._data / "environments", settings.environment_bytes, provider, inputs, clock
+            ),
+        )
+
     def _start_threads(self, state: RegistrationState) -> None:
         settings = self._settings.executor
-        cache = DiskCache(self._data / "cache", settings.cache_bytes)
-        inputs = InputFetcher(self._pushes, cache, self._clock, self._ids)
-        context = RunContext(
-            sandbox_provider=self._sandbox_provider,
-            libraries=LibraryCache(self._data / "libraries", self._sandbox_provider, self._clock),
-            environments=EnvironmentCache(
-                self._data / "environments",
-                settings.environment_bytes,
-                self._sandbox_provider,
-                inputs,
-                self._clock,
-            ),
-            inputs=inputs,
-            compile_cache=CompileCache(cache, self._clock, self._toolchains),
-            spool=self._spool,
-            toolchains=self._toolchains,
+        self._workers.configure(
+            WorkerSetup(self._settings, self._data, self._toolchains, self._slots)
+        )
+        slot_parts = SlotParts(
             jobs=self._jobs,
-            settings=self._settings.sandbox,
+            dispatcher=self._dispatcher,
+            launcher=self._workers,
+            shared=self._create_shared_parts(),
+            spool=self._spool,
+            on_no_slots=self._on_no_slots,
         )
         self._poller = Poller(state, self._polls, settings)
         outbox = Outbox(self._jobs, self._spool, self._clock)
         pusher = Pusher(state, self._pushes, outbox, settings)
         uploader = Uploader(self._pushes, self._jobs, self._spool, self._clock, self._ids)
         for number in range(self._slots):
-            self._start_thread(f"slot-{number}", Slot(number, context, self._on_no_slots).run)
+            self._start_thread(f"slot-{number}", Slot(number, slot_parts).run)
         for number in range(POLLER_THREADS):
             self._start_thread(f"poll-{number}", self._poller.run)
         self._start_thread("push", pusher.run)

@@ -53,7 +53,7 @@ class SpoolEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Spool:
-    """The directory of finished results. Thread-safe. Request no more work while it ``is_document_full``."""
+    """The directory of finished results. Thread-safe. Request no more work while it ``is_full``."""
 
     def __init__(self, root: Path, max_entries: int = 1_000, max_bytes: int = 2 << 30) -> None:
         self._root = root
@@ -74,18 +74,24 @@ class Spool:
         """Return the directory for a replica's files. Raises Invalid if the task ID is malformed."""
         return self._root / _file_stem(key)
 
-    def put(self, finished: FinishedReplica, files: Mapping[Digest, Path]) -> SpoolEntry:
-        """Write a result to disk. Its ``files`` must be in the replica's directory. Raises OSError."""
+    def write(self, finished: FinishedReplica, files: Mapping[Digest, Path]) -> SpoolEntry:
+        """Write a result to disk. Its ``files`` must be in the replica's directory. Raises OSError.
+
+        A slot worker may call this. The process that delivers results then calls ``track``.
+        """
         names = {digest: path.name for digest, path in files.items()}
         size = sum(path.stat().st_size for path in files.values())
         entry = SpoolEntry(finished=finished, blob_files=names, blob_bytes=size)
         if names:
             _fsync_directory(self.replica_directory(entry.key))
         self._write(self._entry_path(entry.key), serialization.encode(entry))
-        with self._lock:
-            self._total_bytes += size - self._sizes.get(entry.key, 0)
-            self._sizes[entry.key] = size
         return entry
+
+    def track(self, entry: SpoolEntry) -> None:
+        """Count a written entry against the limits until it is removed."""
+        with self._lock:
+            self._total_bytes += entry.blob_bytes - self._sizes.get(entry.key, 0)
+            self._sizes[entry.key] = entry.blob_bytes
 
     def restore(self) -> list[SpoolEntry]:
         """Return the entries left by an earlier process, oldest task first. Call once, at startup."""
@@ -184,7 +190,7 @@ _entry_reader = serialization.Decoder(SpoolEntry)
 
 
 def decode_entry(data: bytes) -> SpoolEntry:
-    """Decode the contents of an entry file. Raises Corrupt for anything that ``put`` did not write.
+    """Decode the contents of an entry file. Raises Corrupt for anything that ``write`` did not write.
 
     >>> decode_entry(b"")
     Traceback (most recent call last):
@@ -258,6 +264,16 @@ class OutputCapture:
     def size(self) -> int:
         return self._size
 
+    @property
+    def spilled_path(self) -> Path | None:
+        """The stream's file, if it has one and is not closed."""
+        return None if self._fd is None else self._directory / self._name
+
+    def raise_write_error(self) -> None:
+        """Raise the OSError that made the stream incomplete, if any."""
+        if self._write_error is not None:
+            raise self._write_error
+
     def append(self, data: bytes) -> None:
         """Append bytes. A write error, such as a full disk, is raised later by ``finish``."""
         with self._lock:
@@ -284,8 +300,7 @@ class OutputCapture:
     def finish(self) -> tuple[Content, Path | None]:
         """Return the stream's content, and its file if it is too long to inline. Raises OSError."""
         with self._lock:
-            if self._write_error is not None:
-                raise self._write_error
+            self.raise_write_error()
             if not self._size:
                 return EMPTY_CONTENT, None
             digest = Digest(self._digest.hexdigest())
@@ -332,3 +347,31 @@ class OutputCapture:
         if self._fd is None:
             raise OSError("the stream's file was closed before it was finished")
         return self._fd
+
+
+class StreamMirror:
+    """Reads a stream that an ``OutputCapture`` in a slot worker writes. Not thread-safe.
+
+    The worker sends the first ``MAX_IN_MEMORY_BYTES``. A longer stream is in the file at ``path``.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._head = bytearray()
+        self.size = 0
+
+    def extend(self, head: bytes, size: int) -> None:
+        """Append to the stream's first bytes, and note its new size."""
+        self._head += head
+        self.size = size
+
+    def read(self, offset: int, size: int) -> bytes:
+        """Return up to ``size`` bytes at ``offset``; fewer if the file is gone because the run failed."""
+        if offset < len(self._head) or offset >= self.size:
+            return bytes(self._head[offset : offset + size])
+        try:
+            with self._path.open("rb", buffering=0) as file:
+                return os.pread(file.fileno(), min(size, self.size - offset), offset)
+        except OSError:
+            self.size = len(self._head)
+            return b""

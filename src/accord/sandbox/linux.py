@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.globs import compile_globs
@@ -77,6 +79,18 @@ _SANDBOX_IDS = itertools.count()
 """Shared by all providers in this process, so that cgroup names are unique."""
 
 
+class VerifiedSetup(msgspec.Struct, frozen=True, kw_only=True):
+    """What another process needs to create the same sandboxes as a provider that passed its self-test."""
+
+    settings: SandboxSettings
+    """With the selected backend."""
+    first_uid: int
+    temp_dir: Path | None
+    features: BwrapFeatures | None
+    accounting_level: str
+    isolation: Isolation
+
+
 class LinuxSandboxProvider:
     """Creates sandboxes with the strongest backend that works on this machine.
 
@@ -106,6 +120,45 @@ class LinuxSandboxProvider:
         self._cpu_allocator = CpuAllocator()
         self._lock = threading.Lock()
         self._isolation: Isolation | None = None
+
+    def export_setup(self) -> VerifiedSetup:
+        """Return the argument of ``from_setup``. Raises like ``isolation``."""
+        isolation, launcher = self.isolation(), self._backends.launcher
+        return VerifiedSetup(
+            settings=msgspec.structs.replace(self._settings, backend=self.backend),
+            first_uid=self._first_uid,
+            temp_dir=self._temp_dir,
+            features=launcher.features if isinstance(launcher, BwrapLauncher) else None,
+            accounting_level=self._accounting.level,
+            isolation=isolation,
+        )
+
+    @classmethod
+    def from_setup(cls, setup: VerifiedSetup, clock: Clock, slots: int) -> LinuxSandboxProvider:
+        """Return a provider that skips the self-test. Raises SandboxError if it would isolate differently.
+
+        Until its first sandbox it has no threads or children, so the process may fork once for each slot.
+        Each fork then calls ``select_slot``.
+        """
+        provider = cls(setup.settings, clock, setup.first_uid, setup.temp_dir)
+        if provider._accounting.level != setup.accounting_level:
+            raise SandboxError(
+                f"The isolation level {setup.accounting_level} is no longer available: "
+                f"{provider._accounting.fallback_reason}. Restart the executor."
+            )
+        if setup.features and isinstance(launcher := provider._backends.launcher, BwrapLauncher):
+            launcher.features = setup.features
+        provider._isolation = setup.isolation
+        provider._cpu_allocator = CpuAllocator(slots)
+        return provider
+
+    def select_slot(self, slot: int) -> None:
+        """Share the CPUs with the forks of the other slots; see ``from_setup``."""
+        self._cpu_allocator.select_process(slot)
+
+    def remove_stale(self) -> None:
+        """Kill and remove what is left of the sandboxes of dead processes."""
+        self._accounting.remove_stale()
 
     @property
     def backend(self) -> str:

@@ -440,7 +440,7 @@ def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
     provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     cluster.judicator.cancel(task_id)
     assert closing.wait(TIMEOUT_SECONDS)
-    assert executor._jobs.vacant_slots() == 0
+    assert executor._jobs.demand.vacant_slots() == 0
     assert cluster.judicator.get(task_id).status is Status.CANCELLING
     second = cluster.add()
     closed.set()

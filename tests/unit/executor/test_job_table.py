@@ -6,7 +6,10 @@ import pytest
 
 from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
+from accord.core.scheduling.matching import ExecutorResources
+from accord.executor.job import Activity
 from accord.executor.job_table import JobTable
+from accord.executor.slots.dispatcher import Dispatcher
 from accord.ports.reports import Assignment, FinishedReplica
 from tests.support.builders import make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
@@ -14,9 +17,24 @@ from tests.support.clock import FakeClock
 S1 = RegistrationId("s1")
 
 
+def make_table(clock: FakeClock, slots: int = 2, spool_full=lambda: False) -> JobTable:
+    return JobTable(clock, ExecutorResources(slots, slots, 0), spool_full)
+
+
+def take(dispatcher: Dispatcher) -> Activity:
+    activity = dispatcher.take()
+    assert activity is not None
+    return activity
+
+
 @pytest.fixture
 def jobs():
-    return JobTable(FakeClock(), 2)
+    return make_table(FakeClock())
+
+
+@pytest.fixture
+def dispatcher(jobs):
+    return Dispatcher(jobs, FakeClock())
 
 
 def make_assignment(number: int = 1) -> Assignment:
@@ -27,33 +45,32 @@ def finished(number: int = 1) -> FinishedReplica:
     return FinishedReplica(task=make_task_id(number), number=0, registration=S1, end=make_result())
 
 
-def test_an_assignment_that_comes_twice_is_taken_once(jobs):
+def test_an_assignment_that_comes_twice_is_taken_once(jobs, dispatcher):
     assert jobs.assign([make_assignment()]) == 1
     assert jobs.assign([make_assignment()]) == 0
-    assert jobs.vacant_slots() == 1
-    jobs.take()
+    assert jobs.demand.vacant_slots() == 1
+    take(dispatcher)
     assert jobs.assign([make_assignment()]) == 0
 
 
-def test_late_assignment_of_a_stored_replica_is_ignored(jobs):
+def test_late_assignment_of_a_stored_replica_is_ignored(jobs, dispatcher):
     jobs.assign([make_assignment()])
-    jobs.finish(jobs.take(), finished(), None)
+    dispatcher.finish(take(dispatcher), finished(), None)
     jobs.settle((make_task_id(1), 0))
     assert jobs.assign([make_assignment()]) == 0
-    assert jobs.vacant_slots() == 2
+    assert jobs.demand.vacant_slots() == 2
 
 
-def test_replicas_are_listed_until_stored(jobs):
+def test_replicas_are_listed_until_stored(jobs, dispatcher):
     jobs.assign([make_assignment(1), make_assignment(2)])
-    job = jobs.take()
-    jobs.enter_phase(job, Phase.RUNNING)
+    activity = take(dispatcher)
     assert [(h.task, h.phase) for h in jobs.held_replicas()] == [
-        (make_task_id(1), Phase.RUNNING),
+        (make_task_id(1), Phase.FETCHING),
         (make_task_id(2), None),
     ]
-    jobs.finish(job, finished(), None)
+    dispatcher.finish(activity, finished(), None)
     assert len(jobs.held_replicas()) == 2
-    jobs.settle(job.key)
+    jobs.settle(activity.job.key)
     assert [h.task for h in jobs.held_replicas()] == [make_task_id(2)]
 
 
@@ -63,7 +80,7 @@ def test_drain_hands_back_queued_and_new_assignments(jobs):
     jobs.assign([make_assignment(2)])
     ends = [job.finished for job in jobs.all_jobs()]
     assert [(e.end, e.killed, e.started) for e in ends] == [(None, False, False)] * 2
-    assert jobs.vacant_slots() == 0
+    assert jobs.demand.vacant_slots() == 0
 
 
 def test_queued_replica_is_cancelled_without_a_sandbox(jobs):
@@ -72,7 +89,7 @@ def test_queued_replica_is_cancelled_without_a_sandbox(jobs):
     assert jobs.cancel([(make_task_id(1), 0)], S1) == 0
     (job,) = jobs.all_jobs()
     assert (job.finished.killed, job.finished.started) == (True, False)
-    assert jobs.vacant_slots() == 2
+    assert jobs.demand.vacant_slots() == 2
 
 
 def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
@@ -87,7 +104,7 @@ def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
 
 def test_a_full_spool_asks_for_no_work():
     full = [True]
-    jobs = JobTable(FakeClock(), 2, lambda: full[0])
-    vacancies = [jobs.vacant_slots()]
+    jobs = make_table(FakeClock(), 2, lambda: full[0])
+    vacancies = [jobs.demand.vacant_slots()]
     full[0] = False
-    assert [*vacancies, jobs.vacant_slots()] == [0, 2]
+    assert [*vacancies, jobs.demand.vacant_slots()] == [0, 2]

@@ -10,9 +10,15 @@ import pytest
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, RegistrationId, TaskId
 from accord.core.model.result import Content
-from accord.executor.spool import Spool, decode_entry
+from accord.executor.spool import Spool, SpoolEntry, decode_entry
 from accord.ports.reports import FinishedReplica
 from tests.support.builders import make_result, make_step_result, make_task_id
+
+
+def put(spool: Spool, finished: FinishedReplica, files: dict[Digest, Path]) -> SpoolEntry:
+    entry = spool.write(finished, files)
+    spool.track(entry)
+    return entry
 
 
 def make_finished_replica(number: int = 1, replica: int = 0) -> FinishedReplica:
@@ -40,8 +46,8 @@ def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, 
 
 def test_entries_survive_a_restart(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(make_finished_replica(2), {})
-    spool.put(make_finished_replica(1), {})
+    put(spool, make_finished_replica(2), {})
+    put(spool, make_finished_replica(1), {})
     restored = Spool(tmp_path / "spool").restore()
     assert [entry.finished for entry in restored] == [
         make_finished_replica(1),
@@ -52,7 +58,7 @@ def test_entries_survive_a_restart(tmp_path):
 def test_removed_entry_leaves_no_files(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"x" * 100_000)
-    entry = spool.put(finished, files)
+    entry = put(spool, finished, files)
     spool.remove(entry.key)
     spool.remove(entry.key)
     assert Spool(tmp_path / "spool").restore() == []
@@ -62,7 +68,7 @@ def test_removed_entry_leaves_no_files(tmp_path):
 def test_long_outputs_are_kept_with_their_result(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"y" * 100_000)
-    spool.put(finished, files)
+    put(spool, finished, files)
     reopened = Spool(tmp_path / "spool")
     (entry,) = reopened.restore()
     (name,) = entry.blob_files.values()
@@ -71,8 +77,8 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
 
 def test_every_torn_prefix_of_an_entry_is_set_aside_and_the_rest_is_delivered(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(make_finished_replica(1), {})
-    spool.put(make_finished_replica(2), {})
+    put(spool, make_finished_replica(1), {})
+    put(spool, make_finished_replica(2), {})
     torn = tmp_path / "spool" / f"{make_task_id(1)}.0.result"
     whole = torn.read_bytes()
     for length in (0, 5, 40, len(whole) // 2, len(whole) - 1):
@@ -84,7 +90,7 @@ def test_every_torn_prefix_of_an_entry_is_set_aside_and_the_rest_is_delivered(tm
 
 def test_a_flipped_bit_is_noticed(tmp_path):
     spool = Spool(tmp_path / "spool")
-    spool.put(make_finished_replica(), {})
+    put(spool, make_finished_replica(), {})
     data = bytearray((tmp_path / "spool" / f"{make_task_id(1)}.0.result").read_bytes())
     data[-3] ^= 1
     with pytest.raises(Corrupt):
@@ -94,7 +100,7 @@ def test_a_flipped_bit_is_noticed(tmp_path):
 def test_an_entry_whose_file_is_missing_is_set_aside(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"z" * 100_000)
-    spool.put(finished, files)
+    put(spool, finished, files)
     for path in files.values():
         path.unlink()
     assert Spool(tmp_path / "spool").restore() == []
@@ -120,19 +126,19 @@ def test_torn_entries_do_not_pile_up(tmp_path):
 def test_it_is_full_by_count_and_by_bytes(tmp_path):
     few = Spool(tmp_path / "few", max_entries=1)
     before = few.is_full
-    few.put(make_finished_replica(), {})
+    put(few, make_finished_replica(), {})
     assert (before, few.is_full) == (False, True)
     assert Spool(tmp_path / "few", max_entries=1).restore()
     small = Spool(tmp_path / "small", max_bytes=50_000)
     finished, files = with_file(small, b"x" * 60_000)
-    entry = small.put(finished, files)
+    entry = put(small, finished, files)
     before = small.is_full
     small.remove(entry.key)
     assert (before, small.is_full) == (True, False)
 
 
 def test_restored_entries_count_toward_the_limit(tmp_path):
-    Spool(tmp_path / "spool").put(make_finished_replica(), {})
+    put(Spool(tmp_path / "spool"), make_finished_replica(), {})
     reopened = Spool(tmp_path / "spool", max_entries=1)
     reopened.restore()
     assert reopened.is_full

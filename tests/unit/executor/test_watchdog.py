@@ -14,6 +14,7 @@ from accord.executor.service import ExecutorService
 from accord.ports.reports import Report, ReportResponse
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.scripted_sandbox import ScriptedSandboxProvider
+from tests.support.thread_workers import ThreadLauncher
 
 LEASE_SECONDS = 7.25  # an unusual value that no other timer uses
 TIMEOUT_SECONDS = 30.0
@@ -130,12 +131,14 @@ class UnresponsiveJudicator:
 
 def test_executor_gives_up_after_six_leases_without_a_response(tmp_path: Path):
     clock, silent = FakeClock(), UnresponsiveJudicator()
+    provider = ScriptedSandboxProvider({})
     executor = ExecutorService(
         Settings(executor=ExecutorSettings(name="e1", slots=1, lease=LEASE_SECONDS, benchmark=1.0)),
         tmp_path,
         polls=silent,  # type: ignore[arg-type]  # the part that an executor uses
         pushes=silent,  # type: ignore[arg-type]  # as above
-        sandbox=ScriptedSandboxProvider({}),
+        sandbox=provider,
+        workers=ThreadLauncher(provider, clock, FakeIds()),
         clock=clock,
         ids=FakeIds(),
         presets={},

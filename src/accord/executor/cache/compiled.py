@@ -21,10 +21,9 @@ from accord.core.model import serialization
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.result import EMPTY_CONTENT, StepResult, Verdict
 from accord.core.model.task import Task
-from accord.executor.cache.disk import DiskCache, SharedCall, SingleFlight, read_fd_chunks
+from accord.executor.cache.disk import CallGroup, DiskCache, SharedCall, read_fd_chunks
 from accord.executor.spool import OutputCapture
 from accord.executor.toolchains import Toolchains
-from accord.ports.clock import Clock
 from accord.ports.sandbox import Sandbox
 
 MAX_WORKDIR_FILES = 10_000
@@ -103,9 +102,9 @@ class CachedCompile:
 class CompileCache:
     """The executor's cached compile steps. Thread-safe."""
 
-    def __init__(self, cache: DiskCache, clock: Clock, toolchains: Toolchains) -> None:
+    def __init__(self, cache: DiskCache, calls: CallGroup, toolchains: Toolchains) -> None:
         self._cache = cache
-        self._singleflight = SingleFlight(clock)
+        self._calls = calls
         self._toolchains = toolchains
         self._lock = threading.Lock()
         self._uncacheable: OrderedDict[str, None] = OrderedDict()
@@ -139,7 +138,7 @@ class CompileCache:
 
     def join(self, key: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
         """Join a concurrent identical compile step. The leader compiles and calls ``store``."""
-        return self._singleflight.join(key, stop)
+        return self._calls.join(key, stop)
 
     @contextmanager
     def find(self, key: str, *, waited: bool) -> Iterator[CachedCompile | None]:

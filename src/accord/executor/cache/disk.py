@@ -1,23 +1,26 @@
 """The executor's LRU disk cache for task inputs and compiler output.
 
 An item is a file that starts with the SHA-256 of the rest, which is verified on every open. If several
-runs need the same item, one fetches it and the others wait (``SingleFlight``).
+runs need the same item, one fetches it and the others wait (``SingleFlight``). Each slot worker reads and
+writes the files itself (``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
 """
 
 from __future__ import annotations
 
 import hashlib
-import itertools
 import os
 import re
+import tempfile
 import threading
 from collections import OrderedDict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from typing import Protocol
 
 from accord import logs
 from accord.ports.clock import Clock
+from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32
@@ -32,115 +35,72 @@ class CacheFull(Exception):
     """The item does not fit. Internal to this module."""
 
 
-class DiskCache:
-    """A directory of cached items. Thread-safe. A ``max_bytes`` of 0 disables caching."""
+class CacheLedger(Protocol):
+    """The bookkeeping of a cache directory. Files are given by name. Thread-safe."""
+
+    def touch(self, name: str) -> None:
+        """Note that an item was used."""
+
+    def reserve(self, temp_name: str, size: int) -> bool:
+        """Make room for ``size`` more bytes of a temporary file. Return False if there is none."""
+
+    def commit(self, temp_name: str, name: str) -> None:
+        """Turn a temporary file into an item. Raises OSError."""
+
+    def abort(self, temp_name: str) -> None:
+        """Delete a temporary file and release its room."""
+
+    def drop(self, name: str) -> None:
+        """Delete an item, if it exists."""
+
+
+class CacheIndex:
+    """The ledger of the one process that owns the directory. Evicts the least recently used items."""
 
     def __init__(self, root: Path, max_bytes: int) -> None:
         self._root = root
         self._max_bytes = max(0, max_bytes)
         self._lock = threading.Lock()
         self._sizes: OrderedDict[str, int] = OrderedDict()
+        self._reserved: dict[str, int] = {}
         self._total_bytes = 0
-        """Includes items that are still being written."""
-        self._temp_numbers = itertools.count()
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
 
     @property
-    def max_item_bytes(self) -> int:
-        return max(0, self._max_bytes // _MAX_ITEM_DIVISOR - _CHECKSUM_BYTES)
-
-    @property
     def size(self) -> int:
-        with self._lock:
-            return self._total_bytes
+        """In bytes, including items that are still being written."""
+        return self._total_bytes
 
-    def open(self, name: str) -> int | None:
-        """Return a file descriptor that the caller must close, or None if the item is missing or corrupt."""
+    def touch(self, name: str) -> None:
         with self._lock:
-            if name not in self._sizes:
-                return None
-            self._sizes.move_to_end(name)
-        try:
-            fd = os.open(self._root / name, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-        except OSError as error:
-            self._drop_corrupt(name, error.strerror or "it cannot be opened")
-            return None
-        if not _verify_checksum(fd):
-            os.close(fd)
-            self._drop_corrupt(name, "its checksum does not match")
-            return None
-        os.utime(fd)  # preserves the LRU order across restarts
-        return fd
+            if name in self._sizes:
+                self._sizes.move_to_end(name)
 
-    def add(self, name: str, chunks: Iterator[bytes]) -> bool:
-        """Store an item. Return False if it does not fit or cannot be written."""
-        temp_path = self._root / f"{next(self._temp_numbers)}.new"
-        with self._reservation() as reserved:
-            try:
-                self._write(temp_path, chunks, reserved)
-                with self._lock:
-                    self._remove(name)
-                    temp_path.rename(self._root / name)
-                    self._sizes[name], reserved.bytes = reserved.bytes, 0
-            except CacheFull:
-                return False
-            except OSError as error:
-                _log.warning(
-                    "Could not write a cache item; continuing without it",
-                    extra={"action": "cache_failed", "item": name, "reason": str(error)},
-                )
-                return False
-            else:
-                return True
-            finally:
-                temp_path.unlink(missing_ok=True)
+    def reserve(self, temp_name: str, size: int) -> bool:
+        with self._lock:
+            while self._total_bytes + size > self._max_bytes and self._sizes:
+                self._remove(next(iter(self._sizes)))
+            if self._total_bytes + size > self._max_bytes:
+                return False  # the remaining space is reserved by concurrent writers
+            self._total_bytes += size
+            self._reserved[temp_name] = self._reserved.get(temp_name, 0) + size
+            return True
+
+    def commit(self, temp_name: str, name: str) -> None:
+        with self._lock:
+            self._remove(name)
+            (self._root / temp_name).rename(self._root / name)
+            self._sizes[name] = self._reserved.pop(temp_name)
+
+    def abort(self, temp_name: str) -> None:
+        with self._lock:
+            self._total_bytes -= self._reserved.pop(temp_name, 0)
+        (self._root / temp_name).unlink(missing_ok=True)
 
     def drop(self, name: str) -> None:
         with self._lock:
             self._remove(name)
-
-    def _write(self, path: Path, chunks: Iterator[bytes], reserved: _Reservation) -> None:
-        digest = hashlib.sha256()
-        with path.open("xb") as file:
-            self._reserve(reserved, _CHECKSUM_BYTES)
-            file.write(bytes(_CHECKSUM_BYTES))
-            for chunk in chunks:
-                self._reserve(reserved, len(chunk))
-                file.write(chunk)
-                digest.update(chunk)
-            file.seek(0)
-            file.write(digest.digest())
-
-    def _reserve(self, reserved: _Reservation, size: int) -> None:
-        with self._lock:
-            if reserved.bytes + size > self.max_item_bytes + _CHECKSUM_BYTES:
-                raise CacheFull
-            while self._total_bytes + size > self._max_bytes and self._sizes:
-                self._remove(next(iter(self._sizes)))
-            if self._total_bytes + size > self._max_bytes:
-                raise CacheFull  # the remaining space is reserved by concurrent writers
-            self._total_bytes += size
-            reserved.bytes += size
-
-    @contextmanager
-    def _reservation(self) -> Iterator[_Reservation]:
-        reserved = _Reservation()
-        try:
-            yield reserved
-        finally:
-            with self._lock:
-                self._total_bytes -= reserved.bytes
-
-    def _drop_corrupt(self, name: str, reason: str) -> None:
-        with self._lock:
-            if name not in self._sizes:
-                return  # it was just evicted, not damaged
-            self._remove(name)
-        _log.warning(
-            "An item of the cache is damaged and was dropped",
-            extra={"action": "cache_corrupt", "item": name, "reason": reason},
-        )
 
     def _remove(self, name: str) -> None:
         if name in self._sizes:
@@ -162,8 +122,94 @@ class DiskCache:
             self._remove(next(iter(self._sizes)))
 
 
-class _Reservation:
-    bytes = 0
+class DiskCache:
+    """Reads and writes cached items. Thread-safe. A ``max_bytes`` of 0 disables caching.
+
+    Without a ``ledger``, this process owns the directory.
+    """
+
+    def __init__(self, root: Path, max_bytes: int, ledger: CacheLedger | None = None) -> None:
+        self._root = root
+        self._max_bytes = max(0, max_bytes)
+        self._ledger = ledger or CacheIndex(root, max_bytes)
+
+    @property
+    def max_item_bytes(self) -> int:
+        return max(0, self._max_bytes // _MAX_ITEM_DIVISOR - _CHECKSUM_BYTES)
+
+    def open(self, name: str) -> int | None:
+        """Return a file descriptor that the caller must close, or None if the item is missing or corrupt."""
+        try:
+            fd = os.open(self._root / name, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            self._drop_corrupt(name, error.strerror or "it cannot be opened")
+            return None
+        if not _verify_checksum(fd):
+            os.close(fd)
+            self._drop_corrupt(name, "its checksum does not match")
+            return None
+        os.utime(fd)  # preserves the LRU order across restarts
+        self._ledger.touch(name)
+        return fd
+
+    def add(self, name: str, chunks: Iterator[bytes]) -> bool:
+        """Store an item. Return False if it does not fit or cannot be written."""
+        try:
+            with self._create_temp_file() as (fd, temp_name):
+                self._write(fd, temp_name, chunks)
+                self._ledger.commit(temp_name, name)
+        except CacheFull:
+            return False
+        except OSError as error:
+            _log.warning(
+                "Could not write a cache item; continuing without it",
+                extra={"action": "cache_failed", "item": name, "reason": str(error)},
+            )
+            return False
+        return True
+
+    def drop(self, name: str) -> None:
+        self._ledger.drop(name)
+
+    @contextmanager
+    def _create_temp_file(self) -> Iterator[tuple[int, str]]:
+        fd, path = tempfile.mkstemp(suffix=".new", dir=self._root)
+        try:
+            yield fd, Path(path).name
+        except BaseException:
+            self._ledger.abort(Path(path).name)
+            raise
+        finally:
+            os.close(fd)
+
+    def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes]) -> None:
+        """Write the item in large blocks, because each reservation may be a call to another process."""
+        digest, block, size = hashlib.sha256(), bytearray(_CHECKSUM_BYTES), 0
+        for chunk in chunks:
+            size += len(chunk)
+            if size > self.max_item_bytes:
+                raise CacheFull
+            digest.update(chunk)
+            block += chunk
+            if len(block) >= CHUNK_BYTES:
+                self._write_block(fd, temp_name, block)
+        self._write_block(fd, temp_name, block)
+        os.pwrite(fd, digest.digest(), 0)
+
+    def _write_block(self, fd: int, temp_name: str, block: bytearray) -> None:
+        if not self._ledger.reserve(temp_name, len(block)):
+            raise CacheFull
+        write_all(fd, bytes(block))
+        block.clear()
+
+    def _drop_corrupt(self, name: str, reason: str) -> None:
+        self._ledger.drop(name)
+        _log.warning(
+            "An item of the cache is damaged and was dropped",
+            extra={"action": "cache_corrupt", "item": name, "reason": reason},
+        )
 
 
 def read_fd_chunks(fd: int, size: int | None = None) -> Iterator[bytes]:
@@ -208,8 +254,17 @@ class SharedCall:
         self.finished = threading.Event()
 
 
-class SingleFlight:
+class CallGroup(Protocol):
     """Deduplicates concurrent work by name. Thread-safe."""
+
+    def join(self, name: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
+        """Become the leader for ``name``, or wait for the leader. Raises Stopped if ``stop`` is set
+        meanwhile.
+        """
+
+
+class SingleFlight:
+    """The call group of this process."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -218,9 +273,6 @@ class SingleFlight:
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:
-        """Become the leader for ``name``, or wait for the leader. Raises Stopped if ``stop`` is set
-        meanwhile.
-        """
         while True:
             own_call = SharedCall(is_leader=True)
             with self._lock:

@@ -12,6 +12,7 @@ import threading
 from collections import Counter, OrderedDict
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from accord import logs
 from accord.core.model.errors import Invalid, SandboxError
@@ -21,7 +22,6 @@ from accord.core.model.spec import Environment
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import export_files, mount_for
-from accord.executor.job_table import Job
 from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, Mount, SandboxProvider
@@ -42,6 +42,16 @@ def environment_variables(mount: Mount, path: str) -> dict[str, str]:
     # Without the dot, a sandbox without namespaces would mistake a path under /tmp for its own /tmp.
     root = mount.target or f"/.{mount.source}"
     return {"PYTHONPATH": root, "PATH": f"{root}/.python/bin:{path}"}
+
+
+class EnvironmentSource(Protocol):
+    """Provides environments to runs: an ``EnvironmentCache``, possibly in another process."""
+
+    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:
+        """Return the mount for an environment. Call ``release`` afterwards."""
+
+    def release(self, mount: Mount) -> None:
+        """Release a mount returned by ``acquire``."""
 
 
 class EnvironmentCache:
@@ -69,7 +79,7 @@ class EnvironmentCache:
         # An earlier process may have left partly unpacked environments.
         shutil.rmtree(directory, ignore_errors=True)
 
-    def acquire(self, requested: Environment, slot: int, job: Job) -> Mount:
+    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:
         """Return the mount for an environment, fetching it if necessary. Call ``release`` afterwards.
 
         Raises Invalid if it cannot be unpacked, SandboxError if it cannot be mounted, and the errors of
@@ -83,10 +93,10 @@ class EnvironmentCache:
             )
         digest = requested.archive.digest
         while (path := self._acquire_if_cached(digest)) is None:
-            with self._singleflight.join(digest, job.stop) as call:
+            with self._singleflight.join(digest, stop) as call:
                 if call.is_leader:
                     if digest not in self._unpacked:
-                        self._fetch(requested, slot, job)
+                        self._fetch(requested, slot, stop)
                     call.has_result = True
         return Mount(source=path, target=mount.target)
 
@@ -104,7 +114,7 @@ class EnvironmentCache:
             self._ref_counts[path] += 1
             return path
 
-    def _fetch(self, requested: Environment, slot: int, job: Job) -> None:
+    def _fetch(self, requested: Environment, slot: int, stop: threading.Event) -> None:
         _log.info(
             "Fetching an environment",
             extra={"action": "environment_fetched", "environment": requested.name},
@@ -112,7 +122,7 @@ class EnvironmentCache:
         # Never reuse a path: idle sandboxes may still have the deleted directory mounted.
         directory = self._directory / f"{requested.archive.digest}-{next(self._numbers)}"
         try:
-            size = self._unpack(requested, directory, slot, job)
+            size = self._unpack(requested, directory, slot, stop)
         except BaseException:
             shutil.rmtree(directory, ignore_errors=True)
             raise
@@ -120,7 +130,9 @@ class EnvironmentCache:
             self._unpacked[requested.archive.digest] = (directory, size)
             self._evict(requested.archive.digest)
 
-    def _unpack(self, requested: Environment, directory: Path, slot: int, job: Job) -> int:
+    def _unpack(
+        self, requested: Environment, directory: Path, slot: int, stop: threading.Event
+    ) -> int:
         # No more than a task may request, because the archive's own Python is untrusted code.
         limits = Limits(
             wall=300.0, cpu=300.0, memory=1024 * MIB, file=self._max_bytes, disk=self._max_bytes
@@ -128,14 +140,14 @@ class EnvironmentCache:
         output = bytearray()
         self._directory.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryFile(buffering=0, dir=self._directory) as archive:
-            for chunk in self._inputs.chunks(requested.archive, job):
+            for chunk in self._inputs.chunks(requested.archive, stop):
                 archive.write(chunk)
             archive.seek(0)
             command = partial(Command, env=sandbox_env(), limits=limits)
             unpack = command(argv=("tar", "xz"), stdin=archive.fileno())
             sandbox = self._provider.open(slot, self._max_bytes)
             try:
-                result = sandbox.run(unpack, output.extend, output.extend, job.stop)
+                result = sandbox.run(unpack, output.extend, output.extend, stop)
                 if result.exit_code != 0:
                     reason = (
                         output[-500:].decode(errors="replace").strip() or f"limit {result.limit}"
@@ -149,7 +161,7 @@ class EnvironmentCache:
                     command(argv=("bash", "-c", _COMPILE_BYTECODE_SCRIPT)),
                     output.extend,
                     output.extend,
-                    job.stop,
+                    stop,
                 )
                 return export_files(sandbox, directory, _MAX_ENVIRONMENT_FILES, self._max_bytes)
             finally:

@@ -9,16 +9,16 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Protocol
 
 from accord.core.grading.case_pack import PackReader
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content
-from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, read_fd_chunks
-from accord.executor.job_table import Job
+from accord.executor.cache.disk import CallGroup, DiskCache, Stopped, read_fd_chunks
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import ExecutorCalls
+from accord.ports.reports import InputReadCalls
 from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
@@ -28,21 +28,33 @@ _MAX_OPEN_PACKS = 8
 """Packs stay open so that the next submission to a problem skips verifying the whole pack's checksum."""
 
 
+class BlobSource(Protocol):
+    """Serves blobs, like a judicator."""
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        """Return at most ``size`` bytes of a blob; empty at its end. Raises NotFound or Unavailable."""
+
+
 class InputFetcher:
     """Fetches input contents for an executor's runs. Thread-safe."""
 
     def __init__(
-        self, judicator: ExecutorCalls, cache: DiskCache, clock: Clock, ids: IdGenerator
+        self,
+        judicator: BlobSource,
+        cache: DiskCache,
+        calls: CallGroup,
+        clock: Clock,
+        ids: IdGenerator,
     ) -> None:
         self._judicator = judicator
         self._cache = cache
-        self._singleflight = SingleFlight(clock)
+        self._calls = calls
         self._clock = clock
         self._ids = ids
         self._lock = threading.Lock()
         self._packs: OrderedDict[Digest, PackReader] = OrderedDict()
 
-    def open_pack(self, content: Content, job: Job) -> PackReader:
+    def open_pack(self, content: Content, stop: threading.Event) -> PackReader:
         """Return the test case pack in a blob. Raises the same errors as ``chunks``."""
         with self._lock:
             if (pack := self._packs.get(content.digest)) is not None:
@@ -50,9 +62,11 @@ class InputFetcher:
                 return pack
         if (inline := content.inline) is not None:
             return PackReader(lambda offset, size: inline[offset : offset + size])
-        fd = self._open_cached(content, job)
+        fd = self._open_cached(content, stop)
         if fd is None:  # too large for the cache
-            return PackReader(lambda offset, size: self._download_chunk(content, offset, job, size))
+            return PackReader(
+                lambda offset, size: self._download_chunk(content, offset, stop, size)
+            )
         pack = _pack_from_fd(fd)
         with self._lock:
             self._packs[content.digest] = pack
@@ -60,38 +74,90 @@ class InputFetcher:
                 self._packs.popitem(last=False)
         return pack
 
-    def chunks(self, content: Content, job: Job) -> Iterator[bytes]:
-        """Yield the content's bytes.
+    def chunks(
+        self, content: Content, stop: threading.Event, pack: PackReader | None = None
+    ) -> Iterator[bytes]:
+        """Yield the content's bytes, from ``pack`` if it has them.
 
-        Raises NotFound if the blob is gone, Corrupt if its digest is wrong, or Stopped if the job is
-        stopped.
+        Raises NotFound if the blob is gone, Corrupt if its digest is wrong, or Stopped if ``stop`` is
+        set.
         """
         if content.inline is not None:
             yield content.inline
             return
-        if job.pack is not None and content in job.pack:
-            yield from job.pack.chunks(content)
+        if pack is not None and content in pack:
+            yield from pack.chunks(content)
             return
-        fd = self._open_cached(content, job)
+        fd = self._open_cached(content, stop)
         if fd is None:
-            yield from self._download(content, job)
+            yield from self._download(content, stop)
             return
         try:
             for chunk in read_fd_chunks(fd):
-                if job.stop.is_set():
+                if stop.is_set():
                     raise Stopped
                 yield chunk
         finally:
             os.close(fd)
 
+    def _open_cached(self, content: Content, stop: threading.Event) -> int | None:
+        """Return a descriptor for the cached content, fetching it if necessary; None if it cannot be
+        cached.
+        """
+        name = f"blob-{content.digest}"
+        if content.size > self._cache.max_item_bytes:
+            return None
+        if (fd := self._cache.open(name)) is not None:
+            return fd
+        with self._calls.join(name, stop) as call:
+            if not call.is_leader:
+                return self._cache.open(name)
+            fd = self._cache.open(name)  # another run may have cached it since the first lookup
+            if fd is None and self._cache.add(name, self._download(content, stop)):
+                fd = self._cache.open(name)
+            call.has_result = fd is not None
+            return fd
+
+    def _download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
+        digest, offset = hashlib.sha256(), 0
+        while offset < content.size:
+            chunk = self._download_chunk(content, offset, stop)
+            digest.update(chunk)
+            offset += len(chunk)
+            yield chunk
+        if digest.hexdigest() != content.digest:
+            raise Corrupt("An input file is damaged: its digest is wrong.")
+
+    def _download_chunk(
+        self, content: Content, offset: int, stop: threading.Event, size: int = CHUNK_BYTES
+    ) -> bytes:
+        backoff = Backoff(self._ids.jitter)
+        while not stop.is_set():
+            try:
+                chunk = self._judicator.read_blob(content.digest, offset, size)
+            except Unavailable:
+                self._clock.wait_event(stop, backoff.next())
+                continue
+            if not chunk:
+                raise Corrupt("An input file is damaged: its digest is wrong.")
+            return chunk
+        raise Stopped
+
+
+class LiveInputFeeder:
+    """Copies tasks' live input from a judicator into pipes. Thread-safe."""
+
+    def __init__(self, judicator: InputReadCalls, clock: Clock, ids: IdGenerator) -> None:
+        self._judicator = judicator
+        self._clock = clock
+        self._ids = ids
+
     @contextmanager
-    def open_live_input(self, task: TaskId) -> Iterator[int]:
+    def open(self, task: TaskId) -> Iterator[int]:
         """Yield the read end of a pipe that carries the task's live input from the beginning."""
         stop = threading.Event()
         read_fd, write_fd = os.pipe()
-        feeder = threading.Thread(
-            target=self._feed_live_input, args=(task, write_fd, stop), daemon=True
-        )
+        feeder = threading.Thread(target=self._feed, args=(task, write_fd, stop), daemon=True)
         feeder.start()
         try:
             yield read_fd
@@ -99,7 +165,7 @@ class InputFetcher:
             stop.set()
             os.close(read_fd)
 
-    def _feed_live_input(self, task: TaskId, pipe: int, stop: threading.Event) -> None:
+    def _feed(self, task: TaskId, pipe: int, stop: threading.Event) -> None:
         backoff, offset, ended = Backoff(self._ids.jitter), 0, False
         with os.fdopen(pipe, "wb", buffering=0), suppress(BrokenPipeError):  # the program exited
             while not (ended or stop.is_set()):
@@ -111,49 +177,6 @@ class InputFetcher:
                 backoff.reset()
                 write_all(pipe, chunk.data)
                 offset, ended = offset + len(chunk.data), chunk.ended
-
-    def _open_cached(self, content: Content, job: Job) -> int | None:
-        """Return a descriptor for the cached content, fetching it if necessary; None if it cannot be
-        cached.
-        """
-        name = f"blob-{content.digest}"
-        if content.size > self._cache.max_item_bytes:
-            return None
-        if (fd := self._cache.open(name)) is not None:
-            return fd
-        with self._singleflight.join(name, job.stop) as call:
-            if not call.is_leader:
-                return self._cache.open(name)
-            fd = self._cache.open(name)  # another run may have cached it since the first lookup
-            if fd is None and self._cache.add(name, self._download(content, job)):
-                fd = self._cache.open(name)
-            call.has_result = fd is not None
-            return fd
-
-    def _download(self, content: Content, job: Job) -> Iterator[bytes]:
-        digest, offset = hashlib.sha256(), 0
-        while offset < content.size:
-            chunk = self._download_chunk(content, offset, job)
-            digest.update(chunk)
-            offset += len(chunk)
-            yield chunk
-        if digest.hexdigest() != content.digest:
-            raise Corrupt("An input file is damaged: its digest is wrong.")
-
-    def _download_chunk(
-        self, content: Content, offset: int, job: Job, size: int = CHUNK_BYTES
-    ) -> bytes:
-        backoff = Backoff(self._ids.jitter)
-        while not job.stop.is_set():
-            try:
-                chunk = self._judicator.read_blob(content.digest, offset, size)
-            except Unavailable:
-                self._clock.wait_event(job.stop, backoff.next())
-                continue
-            if not chunk:
-                raise Corrupt("An input file is damaged: its digest is wrong.")
-            return chunk
-        raise Stopped
 
 
 def _pack_from_fd(fd: int) -> PackReader:

@@ -15,6 +15,7 @@ import re
 import shutil
 import threading
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -62,10 +63,29 @@ _FIXED_MTIME = 1_000_000_000
 _log = logs.get_logger("executor.libraries")
 
 
-class LibraryCache:
-    """The precompiled libraries of this host. Thread-safe."""
+class LibraryRequest(msgspec.Struct, frozen=True):
+    """A library that is missing or out of date."""
 
-    def __init__(self, directory: Path, provider: SandboxProvider, clock: Clock) -> None:
+    name: str
+    preset: Preset
+    flags: list[str]
+    toolchain: Toolchain
+
+
+class LibraryCache:
+    """The precompiled libraries of this host. Thread-safe.
+
+    ``remote_build`` replaces ``request_build`` if another process builds the libraries.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        provider: SandboxProvider,
+        clock: Clock,
+        remote_build: Callable[[LibraryRequest, threading.Event], None] | None = None,
+    ) -> None:
+        self._request_build = remote_build or self.request_build
         self._directory = directory
         self._provider = provider
         self._clock = clock
@@ -116,32 +136,43 @@ class LibraryCache:
             )
         )
         directory = self._directory / hashlib.sha256(key).hexdigest()
-        if directory.name not in self._failed and not _is_up_to_date(directory):
-            self._request_counts[directory.name] += 1
-
-            def build_once() -> None:
-                with self._singleflight.join(directory.name, stop) as call:
-                    if call.is_leader:
-                        with self._build_lock:
-                            if not _is_up_to_date(directory) and (
-                                library.wait_for_build or not self._is_full()
-                            ):
-                                self._build(directory, preset, flags, toolchain, stop)
-                        self._request_counts.pop(directory.name, None)
-                        call.has_result = True
-
-            if library.wait_for_build:
-                build_once()
-            elif (
-                self._request_counts[directory.name] == 2
-            ):  # a single program is not worth the effort
-                stop = threading.Event()
-                threading.Thread(target=build_once, name="library", daemon=True).start()
-        if not _is_up_to_date(directory) or not any(directory.iterdir()):
+        if not _is_up_to_date(directory):
+            self._request_build(LibraryRequest(directory.name, preset, flags, toolchain), stop)
+            if not _is_up_to_date(directory):
+                return None
+        if not any(directory.iterdir()):
             return None
         os.utime(directory, (self._clock.now(),) * 2)
         (mount,) = self.mounts
         return f"{mount.target or mount.source}/{directory.name}"
+
+    def request_build(self, request: LibraryRequest, stop: threading.Event) -> None:
+        """Build a library now, or in the background if programs can do without it. Raises Stopped."""
+        library = request.preset.library
+        if library is None or request.name in self._failed:
+            return
+        self._request_counts[request.name] += 1
+        if library.wait_for_build:
+            self._build_once(request, stop, is_required=True)
+        elif self._request_counts[request.name] == 2:  # a single program is not worth the effort
+            build = functools.partial(
+                self._build_once, request, threading.Event(), is_required=False
+            )
+            threading.Thread(target=build, name="library", daemon=True).start()
+
+    def _build_once(
+        self, request: LibraryRequest, stop: threading.Event, *, is_required: bool
+    ) -> None:
+        directory = self._directory / request.name
+        with self._singleflight.join(request.name, stop) as call:
+            if call.is_leader:
+                with self._build_lock:
+                    if not _is_up_to_date(directory) and (is_required or not self._is_full()):
+                        self._build(
+                            directory, request.preset, request.flags, request.toolchain, stop
+                        )
+                self._request_counts.pop(request.name, None)
+                call.has_result = True
 
     def _is_full(self) -> bool:
         """Return whether the cache is at its limit and every library was used recently."""

@@ -1,407 +1,281 @@
-"""Runs one program against several test cases, on all free slots.
+"""Runs one program against several test cases.
 
-The program is compiled once. Each test case gets its own sandbox with a copy of the prepared work
-directory. ``job_table`` assigns test cases to slots. Results and outputs are merged in test case order, so
-they do not depend on timing.
+The program is compiled once, and each test case gets a clean sandbox with a copy of the prepared work
+directory. The task's own slot runs them in order (``run_cases``), and lends chunks of them to idle slots
+(``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing.
 """
 
 from __future__ import annotations
 
-import re
+import heapq
 import threading
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
-from accord.core.grading import checks
-from accord.core.grading.case_pack import TestSet, earned_points, expand_spec, sample_indexes
+from accord.core.grading.case_pack import earned_points
 from accord.core.grading.cases import (
     combine_case_results,
     encode_case_results,
-    limits_per_run,
     make_case_result,
     max_passes,
-    number_of_cases,
-    spec_for_case,
     spill_case_results,
 )
-from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
-from accord.core.grading.checks import Check, CheckResult
-from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
+from accord.core.model import serialization
 from accord.core.model.replica import Phase
-from accord.core.model.result import (
-    EMPTY_CONTENT,
-    CaseResult,
-    Content,
-    ErrorClass,
-    Result,
-    StepResult,
-    Verdict,
+from accord.core.model.result import CaseResult, Content, Failure, Result, StepResult, Verdict
+from accord.core.model.spec import MAX_INLINE_CASES, Spec
+from accord.executor.cache.disk import CHUNK_BYTES
+from accord.executor.run.case import (
+    CaseOutcome,
+    CasePlan,
+    SpilledStream,
+    create_case_workspace,
+    load_cases,
+    run_case,
 )
-from accord.core.model.spec import MAX_INLINE_CASES, CasePackRef, Spec, Step
-from accord.executor.job_table import CaseJob, Job
-from accord.executor.run.checked import (
-    CHECKER_SNAPSHOT_PREFIX,
-    CheckedRun,
-    ignore_output,
-    save_snapshot,
-)
-from accord.executor.run.replica import (
-    MAX_OUTPUT_NAME_BYTES,
-    ReplicaRun,
-    RunContext,
-    write_blob_file,
-)
-from accord.executor.spool import OutputCapture
-from accord.ports.reports import Assignment
-from accord.ports.sandbox import OutputFile, Sandbox
-from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
+from accord.executor.run.checker import CHECKER_SNAPSHOT_PREFIX
+from accord.executor.run.context import CaseChunk, Run
+from accord.executor.run.failures import RunFailed, failure_from, internal_failure
+from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
+from accord.executor.run.workspace import MAX_OUTPUT_NAME_BYTES, Workspace
+from accord.executor.spool import read_file_chunks
 
-_STREAM_NAMES = ("stdout", "stderr")
 _MAX_STREAM_BYTES = 1 << 30
 """Per stream, for all test cases together."""
-_USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
-_OUTPUT_NUMBER_STRIDE = 1_000_000
-"""Keeps the output file numbers of different test cases from colliding."""
-
-_PYTHON_MAIN_FILE = "main.py"
-_NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
-"""Never matches across lines, which would take hours on a program full of empty lines."""
-_MIN_CASES_FOR_PRELOAD = 3
+_MAX_CHUNK_CASES = 32
+"""A chunk's outputs are in memory until it ends, and users see them only then."""
+_CHUNKS_PER_SLOT = 2
+"""A chunk is this fraction of a slot's even share, so chunks shrink and the slots end at the same time."""
 _SMALL_SOURCE_BYTES, _FEW_CASES = 64 << 10, 30
 """Up to these sizes, writing the source for each test case is faster than using a snapshot."""
 
 replace = msgspec.structs.replace
 
 
-def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
-    """Return ``numpy`` if the program imports it and has several test cases, otherwise an empty string.
+class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What became of a chunk: its finished test cases, and the failure that ended it, if any."""
 
-    The import takes longer than most test cases. The task may have no other file, which could shadow one
-    of the modules that numpy imports. ``read`` returns the bytes of a content.
-    """
-    source = spec.source
-    if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
-        return ""
-    if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
-        return ""
-    if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
-        return ""
-    return (
-        "numpy"
-        if _NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE])))
-        else ""
-    )
+    outcomes: tuple[CaseOutcome, ...] = ()
+    failure: Failure | None = None
 
 
-def _is_cheap_to_rewrite(spec: Spec) -> bool:
-    """Return whether the task has few test cases and at most one small source file."""
-    if (
-        spec.compile
-        or spec.data
-        or (spec.source and spec.source.zip)
-        or len(spec.cases) > _FEW_CASES
-    ):
+_decode_chunk_report = serialization.Decoder(ChunkReport)
+
+
+def run_cases(run: Run, outputs: Outputs) -> Result:
+    """Prepare the program and run all test cases. Raises if one of them cannot be run."""
+    plan = load_cases(run)
+    with create_case_workspace(run, plan) as workspace:
+        workspace.open()
+        compiled, verdict = workspace.prepare(outputs)
+        compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
+        if verdict is not Verdict.OK:
+            return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
+        if _needs_snapshot(plan.spec):
+            snapshot = run.directory / "prepared"
+            workspace.save_snapshot(snapshot)
+            plan = replace(plan, snapshot=snapshot)
+        merger = CaseMerger(run, plan, outputs)
+        queue = CaseQueue(run, plan, merger)
+        run.started = True
+        run.enter_phase(Phase.RUNNING)
+        while (index := queue.take()) is not None:
+            queue.record(_try_case(run, workspace, plan, index))
+    merger.discard_unmerged()
+    for path in filter(None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))):
+        path.unlink(missing_ok=True)
+    if queue.failure is not None:
+        raise RunFailed(queue.failure)
+    run.raise_if_stopped()
+    return merger.build_result(compiled)
+
+
+def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
+    """Run test cases that another slot has lent, until one is no longer needed. Never raises."""
+    outcomes: list[CaseOutcome] = []
+    run.started = True
+    try:
+        plan = replace(load_cases(run), snapshot=Path(chunk.snapshot) if chunk.snapshot else None)
+        with create_case_workspace(run, plan) as workspace:
+            for index in filter(run.control.needs_case, chunk.indexes):
+                report = _try_case(run, workspace, plan, index)
+                outcomes += report.outcomes
+                if not report.outcomes or _ends_task(plan.spec, outcomes[-1].result.verdict):
+                    return replace(report, outcomes=tuple(outcomes))
+    except Exception as error:  # noqa: BLE001 - every error becomes the chunk's outcome
+        if run.control.needs_case(chunk.indexes[0]):
+            return ChunkReport(failure=failure_from(run, error))
+    return ChunkReport(outcomes=tuple(outcomes))
+
+
+def _try_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> ChunkReport:
+    """Run one test case. The report is empty if the test case was stopped."""
+    with run.control.running_case(index):
+        try:
+            report = ChunkReport(outcomes=(run_case(run, workspace, plan, index),))
+        except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
+            is_stopped = run.control.stop.is_set()
+            report = ChunkReport(failure=None if is_stopped else failure_from(run, error))
+    if run.cleanup_error is not None:
+        return ChunkReport(failure=internal_failure(run.cleanup_error))
+    return report
+
+
+def _ends_task(spec: Spec, verdict: Verdict) -> bool:
+    return spec.stop_at_failure and verdict is not Verdict.OK
+
+
+def _needs_snapshot(spec: Spec) -> bool:
+    """Return False for a single run, and for few test cases of one small source file."""
+    if len(spec.cases) * max_passes(spec) == 1:
         return False
+    if spec.compile or spec.data or (spec.source and spec.source.zip):
+        return True
     sizes = [file.size for file in spec.source.files.values()] if spec.source else []
-    return len(sizes) <= 1 and sum(sizes) <= _SMALL_SOURCE_BYTES
+    return len(spec.cases) > _FEW_CASES or len(sizes) > 1 or sum(sizes) > _SMALL_SOURCE_BYTES
 
 
-class CaseRun(CheckedRun):
-    """The run of one test case. Call ``run_case`` once, then ``discard_files``."""
+class CaseQueue:
+    """Hands out a task's test cases, lowest index first, and collects their outcomes. Thread-safe."""
 
-    def __init__(self, parent: MultiCaseRun, case_job: CaseJob, slot: int) -> None:
-        task = parent.assignment.task
-        case = task.spec.cases[case_job.index]
-        task = replace(task, spec=spec_for_case(task.spec, case))
-        super().__init__(parent.context, slot, case_job, replace(parent.assignment, task=task))
-        self._disk_bytes = parent.disk_bytes
-        self._points = case.points
-        self._snapshot_checkers = len(parent.assignment.task.spec.cases) > 1
-        self._restore_from = parent.snapshot_path
-        self.preload_module = parent.preload_module
-        self._index = case_job.index
-        self._hidden = case_job.index in parent.hidden_indexes
-        self._checker_validated = parent.is_problem
-        self.cleanup_error: str | None = None
-        """Why a sandbox could not be cleaned up, or None."""
+    def __init__(self, run: Run, plan: CasePlan, merger: CaseMerger) -> None:
+        self._run = run
+        self._plan = plan
+        self._merger = merger
+        self._changed = threading.Condition()
+        self._pending = list(range(len(plan.spec.cases)))
+        """A heap."""
+        self._loans = 0
+        self.failure: Failure | None = None
+        """The first failure that kept a test case from running."""
 
-    def _open_sandbox(self) -> Sandbox:
-        self._sandbox = sandbox = super()._open_sandbox()
-        if self._restore_from is None:
-            self._write_source(sandbox)
-        return sandbox
+    @property
+    def has_pending(self) -> bool:
+        with self._changed:
+            return bool(self._pending) and self._run.control.needs_case(self._pending[0])
 
-    def run_case(self, sandbox: Sandbox | None) -> Result:
-        """Run the test case, in ``sandbox`` if a prepared one is given. Raises if it cannot be run."""
-        try:
-            self._sandbox = sandbox
-            if sandbox is None:
-                sandbox = self._open_sandbox()
-            else:
-                self._context.jobs.attach_sandbox(self._job, sandbox)
-            result = self._run_steps(sandbox)
-            while result.verdict is Verdict.OK and (next_input := self._checker_runner.next_input):
-                result = self._run_next_pass(result, next_input)
-            return result
-        finally:
-            self.cleanup_error = self._clean_up(self._sandbox)
+    def take(self) -> int | None:
+        """Return a test case for the task's own slot, or None when all have finished.
 
-    def _run_next_pass(self, previous: Result, stdin: Content) -> Result:
-        """Rerun the program in a new sandbox, with the input that the checker asked for.
-
-        Limits apply to each pass, so the result reports the highest usage of any pass.
+        If none is pending, wait for the lent ones: those that were preempted must be rerun.
         """
-        sandbox, self._sandbox = self._sandbox, None
-        if (cleanup_error := self._clean_up(sandbox)) is not None:
-            self._cleanup_error = cleanup_error
-            raise SandboxError(cleanup_error)
-        self.discard_files()
-        self._blob_paths.clear()
-        sandbox = self._open_sandbox()
-        self._spec = replace(self._spec, execute=replace(self._spec.execute, stdin=stdin))
-        result = self._run_steps(sandbox)
-        previous_step, current_step = previous.execute, result.execute
-        if previous_step is None or current_step is None:
-            return result
-        peak_usage = {
-            name: max(getattr(previous_step, name), getattr(current_step, name))
-            for name in _USAGE_FIELDS
-        }
-        return replace(result, execute=replace(current_step, **peak_usage))
+        with self._changed:
+            while not self.has_pending and self._loans:
+                self._run.context.clock.wait(self._changed, None)
+            index = heapq.heappop(self._pending) if self.has_pending else None
+            has_more = self.has_pending
+        if has_more:
+            self._run.observer.offer_cases(self)
+        return index
 
-    def stream(self, name: str) -> OutputCapture:
-        """Return the capture of stdout or stderr."""
-        return self._streams[name]
+    def lend(self, slots: int) -> CaseChunk | None:
+        with self._changed:
+            size = min(_MAX_CHUNK_CASES, max(1, len(self._pending) // (_CHUNKS_PER_SLOT * slots)))
+            indexes = tuple(heapq.heappop(self._pending) for _ in range(size) if self.has_pending)
+            if not indexes:
+                return None
+            self._loans += 1
+        snapshot = self._plan.snapshot
+        return CaseChunk(indexes=indexes, snapshot=str(snapshot) if snapshot else None)
 
-    def output_path(self, content: Content) -> Path | None:
-        """Return the file that holds an output file's content, or None if it is empty."""
-        return self._blob_paths.get(content.digest)
+    def take_back(self, chunk: CaseChunk, report: bytes) -> None:
+        decoded = _decode_chunk_report(report)
+        self.record(decoded)
+        with self._changed:
+            for index in {*chunk.indexes} - {outcome.index for outcome in decoded.outcomes}:
+                heapq.heappush(self._pending, index)
+            self._loans -= 1
+            self._changed.notify()
 
-    def discard_files(self, in_use: Container[Path] = ()) -> None:
-        """Delete the run's files, except those ``in_use``."""
-        for capture in self._streams.values():
-            capture.remove()
-        for path in self._blob_paths.values():
-            if path not in in_use:
-                path.unlink(missing_ok=True)
+    def record(self, report: ChunkReport) -> None:
+        """Merge finished test cases, and cancel those that a failure has made unnecessary."""
+        failure = report.failure
+        for outcome in report.outcomes:
+            if _ends_task(self._plan.spec, outcome.result.verdict):
+                self._cancel_from(outcome.index + 1)
+            try:
+                self._merger.add(outcome)
+            except OSError as error:
+                failure = failure or failure_from(self._run, error)
+        if failure is not None:
+            self.failure = self.failure or failure
+            self._cancel_from(0)
 
-    def _prepare(self, sandbox: Sandbox) -> tuple[StepResult | None, Verdict]:  # noqa: ARG002 - prepared
-        return None, Verdict.OK
-
-    def _enter_phase(self, phase: Phase) -> None:
-        """Do nothing: the task stays in the running phase."""
-
-    def _should_record_exceptions(self, step: Step) -> bool:
-        return not self._hidden and super()._should_record_exceptions(step)
-
-    def _check_output(
-        self, requested: Sequence[Check], output_files: Mapping[str, Content]
-    ) -> CheckResult | None:
-        try:
-            return super()._check_output(requested, output_files)
-        except (Invalid, SandboxError) as error:
-            if not self._hidden:
-                raise
-            message = f"The output of test case {self._index + 1} could not be checked."
-            raise type(error)(message) from error  # the checker's message may leak hidden data
-
-    def _handle_checker_error(self, error: Invalid) -> CheckResult:
-        """Handle a checker failure.
-
-        A problem's checker was validated when the problem was created. So the host is blamed first and the
-        replica retried; if the checker fails again, the output is blamed.
-        """
-        if not self._checker_validated:
-            raise error
-        if not is_checker_bug(error):
-            raise SandboxError("The problem's checker cannot be run on this executor.") from error
-        if not any(run.error_class is ErrorClass.CHECKER_FAIL for run in self._task.replicas):
-            raise CheckerFailed(
-                f"The checker failed on the output of test case {self._index + 1}."
-            ) from error
-        return checker_failure_result(error)
-
-    def _open_capture(self, name: str) -> OutputCapture:
-        """Capture into a separate buffer until all earlier test cases are merged."""
-        file_name = f"case-{self._index}-{name}"
-        capture = self._streams[name] = OutputCapture(self._spool_dir, file_name, ignore_output)
-        return capture
-
-    def _finish_capture(self, capture: OutputCapture) -> Content:  # noqa: ARG002 - the parent run stores it
-        return EMPTY_CONTENT
-
-    def _save_output_file(self, item: OutputFile, number: int) -> Content:
-        return super()._save_output_file(item, number + _OUTPUT_NUMBER_STRIDE * self._index)
+    def _cancel_from(self, index: int) -> None:
+        with self._changed:
+            self._run.control.cancel_cases_from(index)
+            has_loans = self._loans > 0
+        if has_loans:
+            self._run.observer.cancel_cases_from(index)
 
 
-class _FinishedCase(NamedTuple):
-    run: CaseRun
-    result: Result
+class CaseMerger:
+    """Combines finished test cases into the task's streams, files and result. ``add`` is thread-safe."""
 
-
-class MultiCaseRun(ReplicaRun):
-    """Runs a program against all test cases of a task."""
-
-    def __init__(self, context: RunContext, slot: int, job: Job, assignment: Assignment) -> None:
-        super().__init__(context, slot, job, assignment)
-        self.context, self.assignment = context, assignment
-        self.snapshot_path: Path | None = None
-        """The snapshot of the prepared work directory, if one was saved."""
-        self.is_problem = False
-        """True if the test cases belong to a problem."""
-        self.hidden_indexes: frozenset[int] = frozenset()
-        """The hidden test cases, whose outputs must not be disclosed."""
-        self._test_set: TestSet | None = None
-        """The test cases from the task's pack, if it has one."""
-        self._cleanup_error: str | None = None
-        self._error: Exception | None = None
-        """The first error that kept a test case from running."""
+    def __init__(self, run: Run, plan: CasePlan, outputs: Outputs) -> None:
+        self._settings = run.context.settings
+        self._plan = plan
+        self._outputs = outputs
+        self._streams = outputs.open_streams()
         self._lock = threading.Lock()
-        self._unmerged: dict[int, _FinishedCase] = {}
+        self._unmerged: dict[int, CaseOutcome] = {}
         """Finished test cases that wait for an earlier one, by index."""
         self._results: list[CaseResult] = []
-        self._step_results: list[StepResult] = []
+        self._steps: list[StepResult] = []
         self._output_files: dict[str, Content] = {}
         self._dropped_paths: list[str] = []
 
-    @property
-    def disk_bytes(self) -> int:
-        """The size limit of each work directory."""
-        return self._disk_bytes
+    def add(self, outcome: CaseOutcome) -> None:
+        """Merge a test case once all earlier ones are merged. Raises OSError."""
+        with self._lock:
+            self._unmerged[outcome.index] = outcome
+            results = self._results
+            while len(results) in self._unmerged and not (
+                results and _ends_task(self._plan.spec, results[-1].verdict)
+            ):
+                self._merge(self._unmerged.pop(len(results)))
 
-    def _open_sandbox(self) -> Sandbox:
-        if self._spec.case_pack is not None:
-            self._load_pack(self._spec.case_pack)
-        self._disk_bytes = max(
-            self._disk_bytes, *(limits.disk for limits in limits_per_run(self._spec))
-        )
-        self.preload_module = module_to_preload(self._spec, self._read_input)
-        return super()._open_sandbox()
+    def discard_unmerged(self) -> None:
+        """Delete the files of the test cases that follow the first failed one."""
+        for outcome in self._unmerged.values():
+            self._discard_files(outcome)
 
-    def _load_pack(self, pack_ref: CasePackRef) -> None:
-        """Fetch the test case pack and inline its test cases into the spec."""
-        self._job.pack = self._context.inputs.open_pack(pack_ref.pack, self._job)
-        self._test_set = self._job.pack.tests
-        self.is_problem = bool(pack_ref.problem)
-        if self.is_problem:
-            self.hidden_indexes = frozenset(range(pack_ref.case_count)) - sample_indexes(
-                self._test_set
-            )
-        self._spec = expand_spec(self._spec, self._test_set)
-        self._task = replace(self._task, spec=self._spec)
-        self.assignment = replace(self.assignment, task=self._task)
-
-    def _run_steps(self, sandbox: Sandbox) -> Result:
-        compiled, verdict = self._prepare(sandbox)
-        if verdict is not Verdict.OK:
-            return Result(verdict=verdict, compile=compiled, points=0.0 if self._test_set else None)
-        case_count = len(self._spec.cases)
-        if case_count * max_passes(self._spec) > 1 and not _is_cheap_to_rewrite(self._spec):
-            self.snapshot_path = self._spool_dir / "prepared"
-            save_snapshot(sandbox, self.snapshot_path, self._disk_bytes)
-        streams = [self._open_capture(name) for name in _STREAM_NAMES]
-        self._started = True
-        self._enter_phase(Phase.RUNNING)
-        self._context.jobs.split_into_cases(self._job, case_count, self._run_case)
-        while (case_job := self._context.jobs.next_case(self._job)) is not None:
-            self._run_case(case_job, self._slot)
-        for finished in self._unmerged.values():  # these follow the first failed test case
-            finished.run.discard_files()
-        for path in filter(
-            None, (self.snapshot_path, *self._spool_dir.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))
-        ):
-            path.unlink(missing_ok=True)
-        if self._error is not None:
-            raise self._error
-        self._raise_if_stopped()
-        stream_contents = map(self._finish_capture, streams)
-        result = combine_case_results(compiled, self._results, self._step_results, *stream_contents)
-        if len(self._results) > MAX_INLINE_CASES:
-            result = spill_case_results(result, self._results, self._write_case_results())
-        points = earned_points(self._test_set, self._results) if self._test_set else None
+    def build_result(self, compiled: StepResult | None) -> Result:
+        """Return the task's result. Raises OSError."""
+        results, tests = self._results, self._plan.test_set
+        streams = map(self._outputs.finish_stream, STREAM_NAMES)
+        result = combine_case_results(compiled, results, self._steps, *streams)
+        if len(results) > MAX_INLINE_CASES:
+            file = self._outputs.save_file("cases", [encode_case_results(results)])
+            result = spill_case_results(result, results, file)
         return replace(
             result,
             output_files=self._output_files,
             dropped_output_files=tuple(self._dropped_paths),
-            points=points,
+            points=earned_points(tests, results) if tests else None,
         )
 
-    def _write_case_results(self) -> Content:
-        """Write all test case results to a file and return its content."""
-        path = self._spool_dir / "cases"
-        content = write_blob_file([encode_case_results(self._results)], path)
-        self._blob_paths[content.digest] = path
-        return content
+    def _merge(self, outcome: CaseOutcome) -> None:
+        step, ranges = outcome.result.execute or StepResult(), {}
+        for name, merged, stream in zip(STREAM_NAMES, self._streams, outcome.streams, strict=True):
+            start = merged.size
+            size = len(stream) if isinstance(stream, bytes) else stream.size
+            if start + size > _MAX_STREAM_BYTES:
+                step = replace(step, **{f"{name}_truncated": True})
+            elif size:
+                for chunk in _read_stream(stream):
+                    merged.append(chunk)
+            ranges[name] = start, merged.size
+        self._merge_output_files(outcome)
+        self._results.append(make_case_result(outcome.result, outcome.share, **ranges))
+        self._steps.append(step)
+        self._discard_files(outcome)
 
-    def _run_case(self, case_job: CaseJob, slot: int) -> bool:
-        """Run a test case on a slot. Return False if the slot must not be reused."""
-        sandbox = None
-        if not case_job.on_helper_slot and self._sandbox is not None:
-            sandbox, self._sandbox = (
-                self._sandbox,
-                None,
-            )  # the first test case reuses the prepared sandbox
-            self._context.jobs.detach_sandbox(self._job, sandbox)
-        run, done = CaseRun(self, case_job, slot), False
-        try:
-            result = run.run_case(sandbox)
-            with self._lock:
-                self._unmerged[case_job.index] = _FinishedCase(run, result)
-                self._merge_finished_cases()
-            if self._should_stop_after(result.verdict):
-                self._context.jobs.cancel_cases_from(self._job, case_job.index + 1)
-            done = True
-        except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
-            run.discard_files()
-            if not case_job.stop.is_set():
-                self._fail(error)
-        finally:
-            if run.cleanup_error is not None:
-                self._cleanup_error = run.cleanup_error
-                self._fail(SandboxError(run.cleanup_error))
-            self._context.jobs.finish_case(case_job, done=done, reusable=run.cleanup_error is None)
-        return run.cleanup_error is None
-
-    def _should_stop_after(self, verdict: Verdict) -> bool:
-        return self._spec.stop_at_failure and verdict is not Verdict.OK
-
-    def _fail(self, error: Exception) -> None:
-        self._error = self._error or error
-        self._context.jobs.cancel_cases_from(self._job, 0)
-
-    def _clean_up(self, sandbox: Sandbox | None) -> str | None:
-        return super()._clean_up(sandbox) or self._cleanup_error
-
-    def _merge_finished_cases(self) -> None:
-        """Merge finished test cases in index order. The caller holds the lock."""
-        while not (self._results and self._should_stop_after(self._results[-1].verdict)):
-            if (finished := self._unmerged.pop(len(self._results), None)) is None:
-                break
-            run, result = finished
-            hidden, step = len(self._results) in self.hidden_indexes, result.execute or StepResult()
-            ranges = {}
-            for name in _STREAM_NAMES:
-                merged, case_stream = self._streams[name], run.stream(name)
-                start = merged.size
-                if start + case_stream.size > _MAX_STREAM_BYTES:
-                    step = replace(step, **{f"{name}_truncated": True})
-                elif not hidden:
-                    for chunk in case_stream.chunks():
-                        merged.append(chunk)
-                ranges[name] = start, merged.size
-            if not hidden:
-                self._merge_output_files(run, result)
-            self._results.append(make_case_result(result, run.score_fraction, **ranges))
-            self._step_results.append(step)
-            run.discard_files(frozenset(self._blob_paths.values()))
-
-    def _merge_output_files(self, run: CaseRun, result: Result) -> None:
+    def _merge_output_files(self, outcome: CaseOutcome) -> None:
         """Add a test case's output files under its own directory, within the limits for the whole task."""
-        settings, prefix = self._context.settings, f"{len(self._results) + 1}/"
-        output_files, dropped = self._output_files, self._dropped_paths
+        result, files, dropped = outcome.result, self._output_files, self._dropped_paths
         entries = (
             *result.output_files.items(),
             *((path, None) for path in result.dropped_output_files),
@@ -409,28 +283,36 @@ class MultiCaseRun(ReplicaRun):
         if not entries:
             return
         name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(
-            len(path.encode(errors="replace")) for path in (*output_files, *dropped)
+            len(path.encode(errors="replace")) for path in (*files, *dropped)
         )
-        size = sum(content.size for content in output_files.values())
-        for path, content in entries:
-            path = prefix + path
+        size = sum(content.size for content in files.values())
+        for case_path, content in entries:
+            path = f"{outcome.index + 1}/{case_path}"
             name_bytes_left -= len(path.encode(errors="replace"))
             if name_bytes_left < 0:
                 return
             if (
                 content is None
-                or len(output_files) >= settings.max_output_files
-                or size + content.size > settings.max_output_bytes
+                or len(files) >= self._settings.max_output_files
+                or size + content.size > self._settings.max_output_bytes
             ):
                 dropped.append(path)
                 continue
-            output_files[path] = content
+            files[path] = content
             size += content.size
-            if (file := run.output_path(content)) is not None:
-                self._blob_paths[content.digest] = file
+            if (file := outcome.file_paths.get(content.digest)) is not None:
+                self._outputs.blob_paths.setdefault(content.digest, Path(file))
+
+    def _discard_files(self, outcome: CaseOutcome) -> None:
+        for stream in outcome.streams:
+            if isinstance(stream, SpilledStream):
+                Path(stream.path).unlink(missing_ok=True)
+        for digest, file in outcome.file_paths.items():
+            if self._outputs.blob_paths.get(digest) != Path(file):
+                Path(file).unlink(missing_ok=True)
 
 
-def run_class_for(spec: Spec) -> type[ReplicaRun]:
-    if number_of_cases(spec):
-        return MultiCaseRun
-    return CheckedRun if spec.interactor or checks.plan_checks(spec) else ReplicaRun
+def _read_stream(stream: bytes | SpilledStream) -> Iterator[bytes]:
+    if isinstance(stream, bytes):
+        return iter((stream,))
+    return read_file_chunks(Path(stream.path), CHUNK_BYTES)

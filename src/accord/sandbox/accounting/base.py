@@ -110,5 +110,8 @@ class Accounting(Protocol):
     def create_account(self, name: str, init_pid: int) -> Account:
         """Return an account for the sandbox whose init has this host pid. Raises SandboxError."""
 
+    def remove_stale(self) -> None:
+        """Kill and remove what dead processes have left of their accounts."""
+
     def close(self) -> None:
         """Release any remaining resources."""

@@ -120,8 +120,10 @@ class CgroupManager:
     def __init__(self, clock: Clock, bases: Sequence[Path]) -> None:
         self._clock = clock
         self._bases = bases
-        self._owner = unique_process_name()
         self._retry_condition = threading.Condition()
+        self.remove_stale()
+
+    def remove_stale(self) -> None:
         for group in self._stale_groups():
             _kill_all(group)
             self._remove_dir(group)
@@ -136,9 +138,10 @@ class CgroupManager:
 
     def create_groups(self, name: str) -> list[_Cgroup]:
         created: list[_Cgroup] = []
+        owner = unique_process_name()  # not cached: slot workers inherit this object
         try:
             for base in self._bases:
-                created.append(_Cgroup(base / f"{CGROUP_PREFIX}{self._owner}-{name}"))
+                created.append(_Cgroup(base / f"{CGROUP_PREFIX}{owner}-{name}"))
         except OSError as error:
             self.remove_groups(created)
             raise SandboxError(f"Cannot create a cgroup: {error.strerror}.") from error

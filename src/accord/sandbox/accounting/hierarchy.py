@@ -279,9 +279,10 @@ def pid_namespace() -> int:
 
 
 def process_start_time(pid: int) -> str | None:
-    """Return a process's start time in ticks since boot, or None if it does not exist."""
+    """Return a process's start time in ticks since boot, or None if it has exited."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return None
-    return text.rpartition(")")[2].split()[19]
+    state, *fields = text.rpartition(")")[2].split()
+    return None if state in "ZX" else fields[18]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import mmap
 import os
 import signal
 import threading
@@ -38,6 +39,9 @@ class ProcAccounting:
 
     def create_account(self, name: str, init_pid: int) -> Account:  # noqa: ARG002 - protocol
         return _ProcAccount(init_pid)
+
+    def remove_stale(self) -> None:
+        """Do nothing: sandboxes die with the process that started them."""
 
     def close(self) -> None:
         """Do nothing: there is nothing to remove."""
@@ -299,14 +303,31 @@ def _running_threads(pid: int) -> Iterator[tuple[int, int]]:
 
 
 class CpuAllocator:
-    """Distributes this machine's CPUs among the running commands."""
+    """Distributes this machine's CPUs among the running commands, also those of forked processes.
 
-    def __init__(self) -> None:
+    Each of up to ``processes`` processes marks the CPUs that it uses in its own column of a shared table.
+    There is no lock between them, which a process could hold when it is killed.
+    """
+
+    def __init__(self, processes: int = 1) -> None:
         self._lock = threading.Lock()
         allowed = os.sched_getaffinity(0)
         # Rotate by pid, so that executors on the same machine start with different CPUs.
-        rotated = sorted(allowed, key=lambda cpu: (cpu + os.getpid()) % len(allowed))
-        self._commands_per_cpu = dict.fromkeys(rotated, 0)
+        self._cpus = sorted(allowed, key=lambda cpu: (cpu + os.getpid()) % len(allowed))
+        self._rows = {cpu: number * processes for number, cpu in enumerate(self._cpus)}
+        self._row_length = processes
+        self._commands = mmap.mmap(-1, len(allowed) * processes)
+        """One byte for each CPU and process: the number of its commands on that CPU."""
+        self._column = 0
+
+    def select_process(self, number: int) -> None:
+        """Act as process ``number`` from now on, and forget the commands of its predecessor."""
+        self._column = number
+        for row in self._rows.values():
+            self._commands[row + number] = 0
+        # Processes that choose at the same moment then choose different CPUs.
+        start = number * max(1, len(self._cpus) // self._row_length) % len(self._cpus)
+        self._cpus = self._cpus[start:] + self._cpus[:start]
 
     def acquire(self, init_pid: int, count: int, preferred: Sequence[int] = ()) -> list[int]:
         """Pin the init, and so its future children, to ``count`` CPUs (0: all), and return them.
@@ -314,18 +335,28 @@ class CpuAllocator:
         The least loaded CPUs are chosen. Ties go to ``preferred``, whose caches are still warm.
         """
         with self._lock:
-            load = self._commands_per_cpu
-            chosen = sorted(dict.fromkeys((*preferred, *load)), key=load.__getitem__)
-            chosen = chosen[: count or None]
-            for cpu in chosen:
-                load[cpu] += 1
+            if count and len(preferred) == count and not any(map(self._load, preferred)):
+                chosen = list(preferred)
+            else:
+                chosen = sorted(dict.fromkeys((*preferred, *self._cpus)), key=self._load)
+                chosen = chosen[: count or None]
+            self._add(chosen, 1)
         _set_affinity(init_pid, chosen)
         return chosen
 
     def release(self, cpus: Sequence[int]) -> None:
         with self._lock:
-            for cpu in cpus:
-                self._commands_per_cpu[cpu] -= 1
+            self._add(cpus, -1)
+
+    def _load(self, cpu: int) -> int:
+        """Return the commands of this process on a CPU, plus the other processes that use it."""
+        row = self._commands[self._rows[cpu] : self._rows[cpu] + self._row_length]
+        return len(row) - row.count(0) + max(0, row[self._column] - 1)
+
+    def _add(self, cpus: Sequence[int], change: int) -> None:
+        for cpu in cpus:
+            index = self._rows[cpu] + self._column
+            self._commands[index] = min(255, max(0, self._commands[index] + change))
 
 
 def _set_affinity(init_pid: int, cpus: list[int]) -> None:

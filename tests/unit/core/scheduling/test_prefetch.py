@@ -6,12 +6,13 @@ import msgspec
 import pytest
 
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, PrefetchController
-from accord.executor.job_table import RESULT_DELAY_SECONDS, Job, JobTable
 from accord.executor.report_loop import Outbox
-from accord.executor.spool import OutputCapture, Spool
+from accord.executor.slots.dispatcher import RESULT_DELAY_SECONDS, Dispatcher
+from accord.executor.spool import Spool
+from accord.executor.workers.messages import Progress
 from accord.ports.reports import ReportResponse
 from tests.support.clock import FakeClock
-from tests.unit.executor.test_job_table import finished, make_assignment
+from tests.unit.executor.test_job_table import finished, make_assignment, make_table, take
 
 
 def test_no_prefetch_until_run_time_and_round_trip_are_known():
@@ -74,129 +75,129 @@ def clock():
 
 
 @pytest.fixture
-def jobs(clock):
+def table(clock):
+    return make_table(clock)
+
+
+@pytest.fixture
+def dispatcher(table, clock):
+    return Dispatcher(table, clock)
+
+
+@pytest.fixture
+def jobs(table, dispatcher, clock):
     """A job table with two slots, a round trip of one second and one short finished run."""
-    table = JobTable(clock, 2)
-    table.record_round_trip(1.0)
-    _run(table, clock, 1, 1.0)
+    table.demand.prefetch.record_round_trip(1.0)
+    table.assign([make_assignment(1)])
+    activity = take(dispatcher)
+    clock.advance(1.0)
+    dispatcher.finish(activity, finished(1))
+    table.settle(activity.job.key)
     return table
 
 
-def _take_job(jobs: JobTable) -> Job:
-    job = jobs.take()
-    assert job is not None
-    return job
-
-
-def _run(jobs: JobTable, clock: FakeClock, number: int, seconds: float) -> None:
-    jobs.assign([make_assignment(number)])
-    job = _take_job(jobs)
-    clock.advance(seconds)
-    jobs.finish(job, finished(number), None)
-    jobs.settle(job.key)
-
-
-def test_each_slot_prefetches_four_round_trips_of_work(jobs):
-    assert (jobs.vacant_slots(), jobs.tasks_to_request()) == (2, 10)
+def test_each_slot_prefetches_four_round_trips_of_work(jobs, dispatcher):
+    assert (jobs.demand.vacant_slots(), jobs.demand.tasks_to_request()) == (2, 10)
     jobs.assign([make_assignment(n) for n in range(2, 12)])
-    assert (jobs.vacant_slots(), jobs.tasks_to_request()) == (0, 0)
-    jobs.take()
-    jobs.take()
-    assert (jobs.vacant_slots(), jobs.tasks_to_request()) == (0, 0)
+    assert (jobs.demand.vacant_slots(), jobs.demand.tasks_to_request()) == (0, 0)
+    take(dispatcher)
+    take(dispatcher)
+    assert (jobs.demand.vacant_slots(), jobs.demand.tasks_to_request()) == (0, 0)
     assert len(jobs.held_replicas()) == 10
 
 
-def test_refill_starts_when_half_of_the_queue_is_used(jobs):
+def test_refill_starts_when_half_of_the_queue_is_used(jobs, dispatcher):
     jobs.assign([make_assignment(n) for n in range(2, 12)])
-    jobs.take()
-    jobs.take()
+    take(dispatcher)
+    take(dispatcher)
     for _ in range(4):
-        assert not jobs.needs_work()
-        jobs.take()
-    assert jobs.needs_work()
+        assert not jobs.demand.needs_work()
+        take(dispatcher)
+    assert jobs.demand.needs_work()
 
 
-def test_no_prefetch_for_a_slot_with_a_long_run(jobs, clock):
+def test_no_prefetch_for_a_slot_with_a_long_run(jobs, dispatcher, clock):
     jobs.assign([make_assignment(n) for n in (2, 3)])
-    jobs.take()
+    take(dispatcher)
     clock.advance(3.0)
-    jobs.take()
-    assert jobs.tasks_to_request() == 4
+    take(dispatcher)
+    assert jobs.demand.tasks_to_request() == 4
 
 
-def test_results_are_batched_while_more_jobs_are_queued(jobs, clock, tmp_path):
+def test_results_are_batched_while_more_jobs_are_queued(jobs, dispatcher, clock, tmp_path):
     outbox = Outbox(jobs, Spool(tmp_path), clock)
     jobs.assign([make_assignment(n) for n in (2, 3)])
-    first, second = _take_job(jobs), _take_job(jobs)
+    first, second = take(dispatcher), take(dispatcher)
     jobs.assign([make_assignment(4)])
-    jobs.finish(first, finished(2), None)
+    dispatcher.finish(first, finished(2), None)
     assert outbox.next_due_at() == clock.monotonic() + RESULT_DELAY_SECONDS
-    _take_job(jobs)
-    jobs.finish(second, finished(3), None)  # nothing waits any more
+    take(dispatcher)
+    dispatcher.finish(second, finished(3), None)  # nothing waits any more
     assert outbox.next_due_at() <= clock.monotonic()
-    assert [done.task for done in outbox.collect().complete] == [first.key[0], second.key[0]]
+    assert [done.task for done in outbox.collect().complete] == [
+        first.job.key[0],
+        second.job.key[0],
+    ]
 
 
 def test_a_draining_or_full_executor_asks_for_nothing(jobs):
     jobs.drain()
-    assert (jobs.tasks_to_request(), jobs.needs_work()) == (0, False)
-    full = JobTable(FakeClock(), 2, lambda: True)
-    full.record_round_trip(1.0)
-    assert (full.tasks_to_request(), full.needs_work()) == (0, False)
+    assert (jobs.demand.tasks_to_request(), jobs.demand.needs_work()) == (0, False)
+    full = make_table(FakeClock(), 2, lambda: True)
+    full.demand.prefetch.record_round_trip(1.0)
+    assert (full.demand.tasks_to_request(), full.demand.needs_work()) == (0, False)
 
 
-def test_stale_prefetched_job_is_handed_back(jobs, clock):
+def test_stale_prefetched_job_is_handed_back(jobs, dispatcher, clock):
     jobs.assign([make_assignment(n) for n in (2, 3, 4)])
-    running = [jobs.take(), jobs.take()]
-    clock.advance(jobs.queue_timeout - 0.1)
+    running = [take(dispatcher), take(dispatcher)]
+    clock.advance(jobs.demand.prefetch.prefetch_timeout - 0.1)
     jobs.hand_back_stale()
     assert not any(job.finished for job in jobs.all_jobs())
     clock.advance(0.1)
     jobs.hand_back_stale()
     (stale,) = [job for job in jobs.all_jobs() if job.finished]
-    assert stale not in running
+    assert stale not in [activity.job for activity in running]
     assert (stale.finished.started, stale.finished.killed) == (False, False)
 
 
 def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
-    jobs = JobTable(clock, 1)
-    jobs.record_round_trip(1.0)
+    jobs = make_table(clock, 1)
+    dispatcher = Dispatcher(jobs, clock)
+    jobs.demand.prefetch.record_round_trip(1.0)
     jobs.assign([make_assignment(1)])
-    job = _take_job(jobs)
-    jobs.finish(job, msgspec.structs.replace(finished(1), end=None), None)
-    assert jobs.tasks_to_request() == 1
+    activity = take(dispatcher)
+    dispatcher.finish(activity, msgspec.structs.replace(finished(1), end=None), None)
+    assert jobs.demand.tasks_to_request() == 1
 
 
-def test_push_is_due_when_a_prefetched_job_goes_stale(jobs, clock, tmp_path):
+def test_push_is_due_when_a_prefetched_job_goes_stale(jobs, dispatcher, clock, tmp_path):
     outbox = Outbox(jobs, Spool(tmp_path), clock)
     jobs.assign([make_assignment(n) for n in (2, 3, 4)])
-    running = [_take_job(jobs), _take_job(jobs)]
-    for job in running:
-        job.reported_phase = job.phase
+    running = [take(dispatcher), take(dispatcher)]
     due = outbox.next_due_at()
-    assert due == clock.monotonic() + jobs.queue_timeout
-    clock.advance(jobs.queue_timeout)
+    assert due == clock.monotonic() + jobs.demand.prefetch.prefetch_timeout
+    clock.advance(jobs.demand.prefetch.prefetch_timeout)
     (returned,) = outbox.collect().complete
     assert (returned.started, returned.end) == (False, None)
-    assert returned.task not in {job.key[0] for job in running}
+    assert returned.task not in {activity.job.key[0] for activity in running}
 
 
 def test_live_output_is_pushed_within_100_ms(clock, tmp_path):
-    jobs = JobTable(clock, 1)
+    jobs = make_table(clock, 1)
+    dispatcher = Dispatcher(jobs, clock)
     outbox = Outbox(jobs, Spool(tmp_path), clock)
     jobs.assign([make_assignment(1)])
-    job = _take_job(jobs)
-    job.reported_phase = job.phase
-    stream = job.streams["stdout"] = OutputCapture(
-        tmp_path, "stdout", lambda: jobs.notify_output(job)
-    )
+    activity = take(dispatcher)
+    size = 0
     for text in (b"one", b"two", b"three"):  # one right after the other is sent
-        written = clock.monotonic()
-        stream.append(text)
+        written, size = clock.monotonic(), size + len(text)
+        progress = Progress(None, {"stdout": (text, size)}, offers_cases=False)
+        dispatcher.record_progress(activity.job, progress, tmp_path)
         due = outbox.next_due_at()
         assert due is not None
-        assert written < due <= written + 0.1
-        clock.advance(due - written)
+        assert due <= written + 0.1
+        clock.advance(max(0.0, due - written))
         batch = outbox.collect()
         assert [chunk.data for chunk in batch.output] == [text]
         outbox.handle_response(batch, ReportResponse(sequence=1, output_stored=True))

@@ -12,16 +12,13 @@ import pytest
 
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
-from accord.core.model.ids import RegistrationId, UserName
+from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
 from accord.core.model.result import Content, ErrorClass, Verdict, inline_content
 from accord.core.model.spec import Source, Spec
 from accord.executor.cache.compiled import FIELDS_NOT_IN_KEY, CompileCache
 from accord.executor.cache.disk import DiskCache, Stopped
-from accord.executor.job_table import Job
-from accord.executor.run.replica import ReplicaRun
 from accord.executor.toolchains import Toolchain, Toolchains
-from accord.ports.reports import Assignment
 from accord.ports.sandbox import Command, Mount
 from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id
 from tests.support.scripted_sandbox import ScriptedProgram
@@ -54,13 +51,8 @@ def compile_count(bench: Bench) -> int:
 
 def run(bench: Bench, user: str = "alice", **changes: Any):
     fields: dict[str, Any] = {"source": SOURCE, "compile": make_compile_step()}
-    bench.tasks += 1
-    spec = make_spec(**fields | changes)
-    task = make_task(id=make_task_id(bench.tasks), user=UserName(user), spec=spec)
-    bench.jobs.assign([Assignment(task=task, number=0, registration=RegistrationId("s1"))])
-    job = bench.job = bench.jobs.take()
-    assert job is not None
-    return ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    bench.user = UserName(user)
+    return bench.run(**fields | changes)
 
 
 def test_second_run_reuses_the_compiled_files(bench):
@@ -173,7 +165,7 @@ class OneToolchain(Toolchains):
 
 def test_every_field_that_the_compile_step_can_see_is_in_the_key(bench, tmp_path):
     tools = OneToolchain((), tmp_path)
-    compile_cache = CompileCache(bench.cache, bench.clock, tools)
+    compile_cache = CompileCache(bench.cache, bench.calls, tools)
     task = make_task(
         spec=make_spec(source=SOURCE, compile=make_compile_step(stdin=inline_content(b"x")))
     )
@@ -211,14 +203,14 @@ def test_fields_excluded_from_the_key_exist():
 def test_another_toolchain_compiles_again(bench, tmp_path):
     spec = make_spec(source=SOURCE, compile=make_compile_step())
     task, tools = make_task(spec=spec), Toolchains((), tmp_path)
-    compile_cache = CompileCache(bench.cache, bench.clock, tools)
+    compile_cache = CompileCache(bench.cache, bench.calls, tools)
     before = compile_cache.key(task, 1)
     tools._versions = {"c": "gcc 13"}
     assert before != compile_cache.key(task, 1)
     mounted = Toolchains((Mount(source="/opt/tool"),), tmp_path)
-    assert CompileCache(bench.cache, bench.clock, mounted).key(task, 1) != before
+    assert CompileCache(bench.cache, bench.calls, mounted).key(task, 1) != before
     shared = Toolchains((Mount(source="/srv", writable=True),), tmp_path)
-    assert CompileCache(bench.cache, bench.clock, shared).key(task, 1) is None
+    assert CompileCache(bench.cache, bench.calls, shared).key(task, 1) is None
 
 
 @pytest.mark.parametrize(
@@ -263,7 +255,7 @@ def test_oversized_work_directory_is_not_cached(bench, act):
 
 def test_disabled_cache_stores_nothing(bench):
     off = DiskCache(bench.spool.replica_directory((make_task_id(1), 0)).parent / "off", 0)
-    compile_cache = CompileCache(off, bench.clock, bench.tools.toolchains)
+    compile_cache = CompileCache(off, bench.calls, bench.tools.toolchains)
     bench.tools = msgspec.structs.replace(bench.tools, compile_cache=compile_cache)
     run(bench)
     run(bench)
@@ -282,7 +274,7 @@ def test_a_damaged_entry_is_compiled_again(bench, tmp_path):
 def test_cache_survives_a_restart(bench, tmp_path):
     run(bench)
     cache = DiskCache(tmp_path / "cache", 1 << 20)
-    compile_cache = CompileCache(cache, bench.clock, bench.tools.toolchains)
+    compile_cache = CompileCache(cache, bench.calls, bench.tools.toolchains)
     bench.tools = msgspec.structs.replace(bench.tools, compile_cache=compile_cache)
     run(bench)
     assert compile_count(bench) == 1
@@ -366,7 +358,7 @@ def test_uncacheable_input_goes_straight_to_the_sandbox(bench):
     blob = bench.blobs.put(data)
     result(bench.run(source=Source(files={"a": blob})))
     assert bench.sandbox.files["a"] == data
-    assert bench.cache.size == 0
+    assert bench.cache_index.size == 0
 
 
 def test_a_damaged_input_is_fetched_again(bench, tmp_path):
@@ -384,16 +376,18 @@ def test_input_with_wrong_digest_is_not_cached(bench):
     blob = bench.blobs.put(b"right" * 2000)
     bench.blobs.data[blob.digest] = b"wrong" * 2000
     failure(bench.run(source=Source(files={"a": blob})))
-    assert bench.cache.size == 0
+    assert bench.cache_index.size == 0
 
 
-def start_fetch(bench: Bench, blob: Content, job: Job) -> tuple[threading.Thread, list[bytes]]:
-    """Read a blob for a job in a new thread. Return the thread and its result list."""
+def start_fetch(
+    bench: Bench, blob: Content, stop: threading.Event
+) -> tuple[threading.Thread, list[bytes]]:
+    """Read a blob in a new thread. Return the thread and its result list."""
     results: list[bytes] = []
 
     def read() -> None:
         try:
-            results.append(b"".join(bench.tools.inputs.chunks(blob, job)))
+            results.append(b"".join(bench.tools.inputs.chunks(blob, stop)))
         except Stopped:
             results.append(b"stopped")
 
@@ -402,21 +396,17 @@ def start_fetch(bench: Bench, blob: Content, job: Job) -> tuple[threading.Thread
     return thread, results
 
 
-def make_job() -> Job:
-    return Job((make_task_id(1), 0), RegistrationId("s1"))
-
-
 def test_concurrent_runs_fetch_an_input_once(bench):
     data = bytes(range(256)) * 40
     blob = bench.blobs.put(data)
     bench.blobs.gate.clear()
-    first, first_results = start_fetch(bench, blob, make_job())
+    first, first_results = start_fetch(bench, blob, threading.Event())
     bench.blobs.requested.wait()
-    others = [start_fetch(bench, blob, make_job()) for _ in range(3)]
-    stopped = make_job()
+    others = [start_fetch(bench, blob, threading.Event()) for _ in range(3)]
+    stopped = threading.Event()
     last, stopped_results = start_fetch(bench, blob, stopped)
     bench.clock.wait_for_waiters(4)
-    stopped.stop.set()
+    stopped.set()
     bench.clock.advance(1)
     last.join()
     assert stopped_results == [b"stopped"]

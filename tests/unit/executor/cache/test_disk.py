@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.executor.cache.disk import DiskCache, SingleFlight, Stopped, read_fd_chunks
+from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight, Stopped, read_fd_chunks
 from tests.support.clock import FakeClock
 
 HEADER_BYTES = 32
@@ -28,32 +28,40 @@ def read(cache: DiskCache, item: str) -> bytes | None:
         os.close(fd)
 
 
+class OwnCache(DiskCache):
+    """A cache whose ledger the test can read."""
+
+    def __init__(self, root, max_bytes: int) -> None:
+        self.index = CacheIndex(root, max_bytes)
+        super().__init__(root, max_bytes, self.index)
+
+
 def disk_usage(root) -> int:
     return sum(path.stat().st_size for path in root.iterdir())
 
 
 def test_added_item_is_read_back(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 10_000)
+    cache = OwnCache(tmp_path / "cache", 10_000)
     assert cache.add(name(1), iter([b"ab", b"c"]))
     assert read(cache, name(1)) == b"abc"
     assert read(cache, name(2)) is None
-    assert cache.size == disk_usage(tmp_path / "cache") == 3 + HEADER_BYTES
+    assert cache.index.size == disk_usage(tmp_path / "cache") == 3 + HEADER_BYTES
 
 
 def test_least_recently_used_item_is_evicted(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 1000)
+    cache = OwnCache(tmp_path / "cache", 1000)
     for number in range(5):
         assert cache.add(name(number), iter([bytes(160)]))
     assert read(cache, name(0)) is not None
     assert cache.add(name(5), iter([bytes(160)]))
     assert read(cache, name(1)) is None
     assert read(cache, name(0)) is not None
-    assert cache.size == disk_usage(tmp_path / "cache") <= 1000
+    assert cache.index.size == disk_usage(tmp_path / "cache") <= 1000
 
 
 def test_size_limit_holds_during_concurrent_adds(tmp_path):
     root = tmp_path / "cache"
-    cache = DiskCache(root, 1000)
+    cache = OwnCache(root, 1000)
     cache.add(name(0), iter([bytes(200)]))
 
     def growing() -> Iterator[bytes]:
@@ -62,15 +70,15 @@ def test_size_limit_holds_during_concurrent_adds(tmp_path):
             assert disk_usage(root) <= 1000
         for number in range(3, 6):
             assert cache.add(name(number), iter([bytes(200)]))
-            assert cache.size <= 1000
+            assert cache.index.size <= 1000
 
     assert cache.add(name(1), growing())
     assert read(cache, name(1)) == bytes(200)
-    assert cache.size == disk_usage(root) <= 1000
+    assert cache.index.size == disk_usage(root) <= 1000
 
 
 def test_oversized_item_is_not_cached(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 1000)
+    cache = OwnCache(tmp_path / "cache", 1000)
     assert cache.max_item_bytes == 250 - HEADER_BYTES
     assert not cache.add(name(1), iter([bytes(cache.max_item_bytes + 1)]))
     assert cache.add(name(1), iter([bytes(cache.max_item_bytes)]))
@@ -78,7 +86,7 @@ def test_oversized_item_is_not_cached(tmp_path):
 
 
 def test_a_cache_of_no_bytes_keeps_nothing(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 0)
+    cache = OwnCache(tmp_path / "cache", 0)
     assert cache.max_item_bytes == 0
     assert not cache.add(name(1), iter([b"x"]))
     assert disk_usage(tmp_path / "cache") == 0
@@ -86,36 +94,36 @@ def test_a_cache_of_no_bytes_keeps_nothing(tmp_path):
 
 def test_lru_order_survives_a_restart(tmp_path):
     root = tmp_path / "cache"
-    cache = DiskCache(root, 1000)
+    cache = OwnCache(root, 1000)
     for number in range(5):
         cache.add(name(number), iter([bytes(160)]))
         os.utime(root / name(number), ns=(number, number))
     read(cache, name(0))
     (root / "7.new").write_bytes(b"torn")
-    reopened = DiskCache(root, 1000)
+    reopened = OwnCache(root, 1000)
     assert not (root / "7.new").exists()
-    assert reopened.size == cache.size
+    assert reopened.index.size == cache.index.size
     reopened.add(name(9), iter([bytes(160)]))
     assert [read(reopened, name(n)) is None for n in range(5)] == [False, True, False, False, False]
-    assert DiskCache(root, 500).size <= 500
+    assert OwnCache(root, 500).index.size <= 500
 
 
 @pytest.mark.parametrize("damage", [b"", b"short", b"x" * (3 + HEADER_BYTES)])
 def test_a_damaged_item_is_dropped_and_never_given_out(tmp_path, damage):
     root = tmp_path / "cache"
-    DiskCache(root, 1000).add(name(1), iter([b"abc"]))
+    OwnCache(root, 1000).add(name(1), iter([b"abc"]))
     (root / name(1)).write_bytes(damage)
-    cache = DiskCache(root, 1000)
+    cache = OwnCache(root, 1000)
     assert read(cache, name(1)) is None
     assert not (root / name(1)).exists()
-    assert cache.size == 0
+    assert cache.index.size == 0
     cache.add(name(2), iter([b"abc"]))
     (root / name(2)).unlink()
     assert read(cache, name(2)) is None
 
 
 def test_failed_add_leaves_no_file(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 1000)
+    cache = OwnCache(tmp_path / "cache", 1000)
 
     def failing() -> Iterator[bytes]:
         yield b"some"
@@ -123,11 +131,11 @@ def test_failed_add_leaves_no_file(tmp_path):
 
     with pytest.raises(LookupError):
         cache.add(name(1), failing())
-    assert (cache.size, disk_usage(tmp_path / "cache")) == (0, 0)
+    assert (cache.index.size, disk_usage(tmp_path / "cache")) == (0, 0)
 
 
 def test_open_item_stays_readable_after_drop(tmp_path):
-    cache = DiskCache(tmp_path / "cache", 1000)
+    cache = OwnCache(tmp_path / "cache", 1000)
     cache.add(name(1), iter([b"abc"]))
     fd = cache.open(name(1))
     assert fd is not None

@@ -8,22 +8,28 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
+from accord.config import Settings
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.result import Failure, Result, Verdict, inline_content
 from accord.core.model.spec import Case, ExpectedLines, Source
-from accord.executor.job_table import NEXT_TASK_GRACE_SECONDS, Job, JobTable
-from accord.executor.run.cases import module_to_preload
-from accord.executor.service import Slot
+from accord.executor.job import Job
+from accord.executor.run.case import module_to_preload
+from accord.executor.slots.dispatcher import NEXT_TASK_GRACE_SECONDS, Dispatcher
+from accord.executor.slots.slot import Slot, SlotParts
+from accord.executor.workers.messages import WorkerSetup
+from accord.executor.workers.shared import SharedParts
 from accord.ports.reports import Assignment, FinishedReplica
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from tests.support.builders import make_spec, make_step, make_task, make_task_id
+from tests.support.clock import FakeIds
 from tests.support.scripted_sandbox import ScriptedProgram
+from tests.support.thread_workers import ThreadLauncher
 from tests.unit.executor.run.test_replica import Bench
+from tests.unit.executor.test_job_table import make_table
 
 S1 = RegistrationId("s1")
 SLOTS = 3
@@ -33,12 +39,22 @@ class Slots:
     """An executor's slots, each in its own thread."""
 
     def __init__(self, root: Path) -> None:
-        self.bench = Bench(root)
-        self.provider = self.bench.provider
-        self.jobs = JobTable(self.bench.clock, SLOTS)
-        tools = msgspec.structs.replace(self.bench.tools, jobs=self.jobs)
-        slots = [Slot(number, tools, lambda: None) for number in range(SLOTS)]
-        self.threads = [threading.Thread(target=slot.run) for slot in slots]
+        self.bench = bench = Bench(root)
+        self.provider = bench.provider
+        self.jobs = make_table(bench.clock, SLOTS)
+        self.launcher = ThreadLauncher(self.provider, bench.clock, FakeIds())
+        self.launcher.configure(WorkerSetup(Settings(), root, bench.tools.toolchains, SLOTS))
+        shared = SharedParts(
+            blobs=bench.blobs,
+            live_input=bench.live_input,
+            ledger=bench.cache_index,
+            calls=bench.calls,
+            libraries=bench.tools.libraries,
+            environments=bench.tools.environments,
+        )
+        dispatcher = Dispatcher(self.jobs, bench.clock)
+        parts = SlotParts(self.jobs, dispatcher, self.launcher, shared, bench.spool, lambda: None)
+        self.threads = [threading.Thread(target=Slot(n, parts).run) for n in range(SLOTS)]
 
     def assign(self, number: int, **spec: Any) -> None:
         task = make_task(id=make_task_id(number), spec=make_spec(**spec))
@@ -84,6 +100,7 @@ def slots(tmp_path: Path) -> Iterator[Slots]:
     instance = Slots(tmp_path)
     for thread in instance.threads:
         thread.start()
+    instance.bench.clock.wait_for_waiters(SLOTS)
     yield instance
     instance.jobs.stop_all()
     instance.jobs.close()
@@ -107,7 +124,7 @@ def test_cases_use_the_free_slots_and_their_results_keep_the_order(slots: Slots)
     }
     slots.cases(acts)
     slots.running("cat", "cat", "cat")
-    assert slots.jobs.vacant_slots() == SLOTS - 1, "the others are free for tasks"
+    assert slots.jobs.demand.vacant_slots() == SLOTS - 1, "the others are free for tasks"
     others.set()
     slots.running("cat")
     first.set()

@@ -34,11 +34,10 @@ from accord.core.model.spec import (
     Source,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
-from accord.executor.run import cases, checked
-from accord.executor.run.cases import run_class_for
-from accord.executor.run.checked import CheckedRun
+from accord.executor.run import cases, workspace
 from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
-from accord.executor.run.replica import RunOutcome
+from accord.executor.run.context import StopReason
+from accord.executor.run.replica import RunOutcome, run_replica
 from tests.support.builders import make_compile_step, make_spec, make_step
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandbox
 from tests.support.virtual_cluster import VirtualCluster
@@ -54,10 +53,7 @@ def bench(tmp_path):
 
 
 def run(bench: Bench, **spec: Any) -> RunOutcome:
-    job = bench.assign(**spec)
-    return run_class_for(job.required_assignment.task.spec)(
-        bench.tools, 0, job, job.required_assignment
-    ).run()
+    return bench.run(**spec)
 
 
 def lines(text: bytes) -> ExpectedLines:
@@ -94,7 +90,10 @@ def test_regex_check_runs_in_a_separate_sandbox(bench):
     assert [check["type"] for check in requested] == ["regex", "lines"]
     assert checker.files[requested[1]["expected"]] == b"hello"
     assert all(sandbox.closed for sandbox in bench.provider.sandboxes)
-    assert [*bench.job.streams] == ["stdout", "stderr"]  # the checker's streams are not exposed
+    assert [*bench.recorder.streams] == [
+        "stdout",
+        "stderr",
+    ]  # the checker's streams are not exposed
 
 
 def test_large_output_reaches_the_checker_complete(bench):
@@ -168,17 +167,13 @@ def test_checker_compile_error_is_bad_input(bench):
 
 def test_cancel_kills_a_running_checker(bench):
     bench.provider.acts["python3"] = ScriptedProgram(until=threading.Event())
-    job = bench.assign(check=(REGEX,))
+    bench.assign(check=(REGEX,))
     run_end: list[RunOutcome] = []
-    thread = threading.Thread(
-        target=lambda: run_end.append(
-            CheckedRun(bench.tools, 0, job, job.required_assignment).run()
-        )
-    )
+    thread = threading.Thread(target=lambda: run_end.append(run_replica(bench.current)))
     thread.start()
     bench.provider.wait_for(lambda provider: len(provider.runs) == 2)
-    assert job.phase is Phase.CHECKING
-    bench.jobs.cancel([job.key], job.registration)
+    assert bench.recorder.phases[-1] is Phase.CHECKING
+    bench.current.control.cancel(StopReason.CANCELLED)
     thread.join(30)
     assert run_end[0].finished.killed
     assert all(sandbox.closed for sandbox in bench.provider.sandboxes)
@@ -228,7 +223,7 @@ def test_cases_get_separate_sandboxes_and_compile_once(bench):
 
 def test_cases_never_share_a_sandbox(bench, monkeypatch):
     bench.provider.acts["gcc"] = ScriptedProgram(files={"a": b"", "b": b""})
-    monkeypatch.setattr(checked, "_MAX_SNAPSHOT_FILES", 1)
+    monkeypatch.setattr(workspace, "_MAX_SNAPSHOT_FILES", 1)
     outcome = failure(run(bench, cases=CASES, compile=make_compile_step()))
     assert outcome.error_class is ErrorClass.BAD_INPUT
     assert "cannot be copied" in outcome.message
@@ -342,8 +337,8 @@ def test_output_of_a_hidden_case_is_discarded(bench):
     assert [case.stdout for case in outcome.cases] == [(0, 1), (1, 1), (1, 1)]
     assert [*outcome.output_files] == ["1/out"]
     assert len(run_end.files) == 1
-    assert [capture.size for capture in bench.job.streams.values()] == [1, 3]
-    directory = bench.spool.replica_directory(bench.job.key)
+    assert [capture.size for capture in bench.recorder.streams.values()] == [1, 3]
+    directory = bench.current.directory
     assert [path.name for path in directory.iterdir()] == [next(iter(run_end.files.values())).name]
 
 

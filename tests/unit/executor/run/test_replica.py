@@ -22,13 +22,14 @@ from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdi
 from accord.core.model.spec import Secret, Source
 from accord.core.model.user import AUDIT_USER
 from accord.executor.cache.compiled import CompileCache
-from accord.executor.cache.disk import DiskCache
+from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
-from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.job_table import Job, JobTable
-from accord.executor.run.replica import ReplicaRun, RunContext, RunOutcome, verdict_of
-from accord.executor.spool import Spool
+from accord.executor.run.context import Run, RunContext, RunObserver, StopReason
+from accord.executor.run.replica import RunOutcome, run_replica
+from accord.executor.run.step import verdict_of
+from accord.executor.spool import OutputCapture, Spool
 from accord.executor.toolchains import Toolchains
 from accord.ports.reports import Assignment, FinishedReplica
 from accord.ports.sandbox import Command, CommandResult
@@ -71,48 +72,68 @@ class Blobs:
         return self.data[digest][offset : offset + min(size, 1000)]
 
 
+class Recorder(RunObserver):
+    """Keeps the phases and streams that users would see."""
+
+    def __init__(self) -> None:
+        self.phases: list[Phase] = []
+        self.streams: dict[str, OutputCapture] = {}
+
+    def enter_phase(self, phase: Phase) -> None:
+        self.phases.append(phase)
+
+    def add_stream(self, name: str, capture: OutputCapture) -> None:
+        self.streams[name] = capture
+
+
 class Bench:
     """Everything a run needs, with a scripted sandbox and a fake clock."""
 
     user = UserName("alice")
+    current: Run
+    """The last run that was created."""
 
     def __init__(self, root: Path) -> None:
         self.clock = FakeClock()
         self.blobs = Blobs()
         self.provider = ScriptedSandboxProvider(ACTS)
-        self.jobs = JobTable(self.clock, 1)
         self.spool = Spool(root / "spool")
-        self.cache = DiskCache(root / "cache", 1 << 20)
+        self.cache_index = CacheIndex(root / "cache", 1 << 20)
+        self.cache = DiskCache(root / "cache", 1 << 20, self.cache_index)
+        self.calls = SingleFlight(self.clock)
+        self.live_input = LiveInputFeeder(self.blobs, self.clock, FakeIds())  # type: ignore[arg-type]  # never used
         toolchains = Toolchains((), root)
-        inputs = InputFetcher(self.blobs, self.cache, self.clock, FakeIds())  # type: ignore[arg-type]  # it only reads blobs
+        inputs = InputFetcher(self.blobs, self.cache, self.calls, self.clock, FakeIds())
         self.tools = RunContext(
             sandbox_provider=self.provider,
             inputs=inputs,
             environments=EnvironmentCache(
                 root / "environments", 1 << 20, self.provider, inputs, self.clock
             ),
-            compile_cache=CompileCache(self.cache, self.clock, toolchains),
-            spool=self.spool,
+            compile_cache=CompileCache(self.cache, self.calls, toolchains),
             toolchains=toolchains,
             libraries=LibraryCache(root / "libraries", self.provider, self.clock),
-            jobs=self.jobs,
             settings=SandboxSettings(max_output_files=3, max_output_bytes=1 << 20),
+            clock=self.clock,
+            open_live_input=self.live_input.open,
         )
         self.tasks = 0
-        self.job: Job | None = None
+        self.recorder = Recorder()
 
-    def assign(self, **spec: Any) -> Job:
+    def assign(self, **spec: Any) -> Run:
         self.tasks += 1
         task = make_task(id=make_task_id(self.tasks), spec=make_spec(**spec), user=self.user)
-        self.jobs.assign([Assignment(task=task, number=0, registration=RegistrationId("s1"))])
-        job = self.jobs.take()
-        assert job is not None
-        self.job = job
-        return job
+        self.recorder = Recorder()
+        self.current = Run(
+            context=self.tools,
+            assignment=Assignment(task=task, number=0, registration=RegistrationId("s1")),
+            directory=self.spool.replica_directory((task.id, 0)),
+            observer=self.recorder,
+        )
+        return self.current
 
     def run(self, **spec: Any) -> RunOutcome:
-        job = self.assign(**spec)
-        return ReplicaRun(self.tools, 0, job, job.required_assignment).run()
+        return run_replica(self.assign(**spec))
 
     @property
     def sandbox(self) -> ScriptedSandbox:
@@ -257,7 +278,7 @@ def test_environment_combines_defaults_preset_and_task(bench, monkeypatch):
     monkeypatch.setenv("SECRET_OF_THE_HOST", "1")
     bench.run(execute=make_step(env={"LANG": "de_DE", "MINE": "1"}), language="go")
     env = bench.sandbox.commands[0].env
-    assert env["ACCORD_TASK"] == bench.job.key[0]
+    assert env["ACCORD_TASK"] == make_task_id(1)
     assert env["ACCORD_REPLICA"] == "0"
     assert (env["HOME"], env["TMPDIR"], env["LANG"], env["MINE"]) == ("/box", "/tmp", "de_DE", "1")
     assert env["GOCACHE"] == "/tmp/go-build"
@@ -420,11 +441,9 @@ def test_missing_or_corrupt_input_is_never_used(bench):
 def test_brief_judicator_outage_only_delays_the_inputs(bench):
     blob = bench.blobs.put(b"x" * 3000)
     bench.blobs.away = 3
-    job = bench.assign(source=Source(files={"a": blob}))
+    run = bench.assign(source=Source(files={"a": blob}))
     ended: list[RunOutcome] = []
-    thread = threading.Thread(
-        target=lambda: ended.append(ReplicaRun(bench.tools, 0, job, job.required_assignment).run())
-    )
+    thread = threading.Thread(target=lambda: ended.append(run_replica(run)))
     thread.start()
     for _ in range(3):
         bench.clock.wait_for_waiters(1)
@@ -437,20 +456,19 @@ def test_brief_judicator_outage_only_delays_the_inputs(bench):
 # -- being stopped -----------------------------------------------------------------------
 
 
-def cancel_job(bench: Bench) -> None:
-    assert bench.job is not None
-    bench.jobs.cancel([bench.job.key], RegistrationId("s1"))
+def cancel_run(bench: Bench) -> None:
+    bench.current.control.cancel(StopReason.CANCELLED)
 
 
 def test_a_cancel_between_compile_and_execute_runs_nothing_more(bench):
     def compiler(command: Command) -> ScriptedProgram:
-        cancel_job(bench)
+        cancel_run(bench)
         return ScriptedProgram()
 
     bench.provider.acts["gcc"] = compiler
     ended = bench.run(compile=make_compile_step())
     assert ended.finished == FinishedReplica(
-        task=bench.job.key[0], number=0, registration=RegistrationId("s1"), end=None, killed=True
+        task=make_task_id(1), number=0, registration=RegistrationId("s1"), end=None, killed=True
     )
     assert [argv[0] for argv in bench.provider.runs] == ["gcc"]
     assert bench.sandbox.closed
@@ -458,9 +476,9 @@ def test_a_cancel_between_compile_and_execute_runs_nothing_more(bench):
 
 
 def test_cancel_before_the_sandbox_opens_starts_nothing(bench):
-    job = bench.assign(source=Source(files={"a": inline_content(b"1")}))
-    cancel_job(bench)
-    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    run = bench.assign(source=Source(files={"a": inline_content(b"1")}))
+    cancel_run(bench)
+    ended = run_replica(run)
     assert ended.finished.killed
     assert ended.finished.end is None
     assert not ended.finished.started
@@ -469,20 +487,20 @@ def test_cancel_before_the_sandbox_opens_starts_nothing(bench):
 
 def test_cancel_is_not_confirmed_if_sandbox_cleanup_fails(bench):
     bench.provider.close_fails = SandboxError("A process does not die.")
-    job = bench.assign()
-    cancel_job(bench)
-    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    run = bench.assign()
+    cancel_run(bench)
+    ended = run_replica(run)
     assert not ended.reusable
     assert failure(ended).error_class is ErrorClass.INTERNAL_FAIL
     assert not ended.finished.killed
 
 
 def test_shutdown_hands_back_unstarted_replicas(bench):
-    job = bench.assign()
-    bench.jobs.stop_all()
-    ended = ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
+    run = bench.assign()
+    bench.current.control.cancel(StopReason.HANDED_BACK)
+    ended = run_replica(run)
     assert ended.finished == FinishedReplica(
-        task=job.key[0],
+        task=make_task_id(1),
         number=0,
         registration=RegistrationId("s1"),
         end=None,
@@ -493,7 +511,7 @@ def test_shutdown_hands_back_unstarted_replicas(bench):
 
 def test_shutdown_aborts_a_running_replica_for_retry(bench):
     def program(command: Command) -> ScriptedProgram:
-        bench.jobs.stop_all()
+        bench.current.control.cancel(StopReason.HANDED_BACK)
         return ScriptedProgram()
 
     bench.provider.acts["/bin/echo"] = program
@@ -502,18 +520,8 @@ def test_shutdown_aborts_a_running_replica_for_retry(bench):
 
 
 def test_phases_are_reported_in_order(bench):
-    phases: list[Phase | None] = []
-
-    def record_phase(command: Command) -> ScriptedProgram:
-        assert bench.job is not None
-        phases.append(bench.job.phase)
-        return ScriptedProgram()
-
-    bench.provider.acts |= {"gcc": record_phase, "/bin/echo": record_phase}
-    job = bench.assign(compile=make_compile_step())
-    phases.append(job.phase)
-    ReplicaRun(bench.tools, 0, job, job.required_assignment).run()
-    assert phases == [Phase.FETCHING, Phase.COMPILING, Phase.RUNNING]
+    bench.run(compile=make_compile_step())
+    assert bench.recorder.phases == [Phase.COMPILING, Phase.RUNNING]
 
 
 def make_zip(files: dict[str, bytes]) -> bytes:

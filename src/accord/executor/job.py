@@ -1,0 +1,123 @@
+"""A replica on this executor, and the activities that run it on slots."""
+
+from __future__ import annotations
+
+import threading
+
+from accord.core.model.ids import RegistrationId
+from accord.core.model.replica import Phase
+from accord.core.model.result import Failure
+from accord.core.scheduling.matching import Resources
+from accord.executor.run.context import NO_CASE_CUTOFF, StopReason
+from accord.executor.spool import ReplicaKey, SpoolEntry, StreamMirror
+from accord.executor.workers.handle import WorkerHandle
+from accord.executor.workers.messages import Interrupt
+from accord.ports.reports import Assignment, FinishedReplica
+
+
+class Activity:
+    """What one slot does for a job: run it, or help with its test cases. Guarded by the table's lock."""
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.stop = threading.Event()
+        self.stop_reason: StopReason | None = None
+        self.worker: WorkerHandle | None = None
+        """Set while a worker runs it."""
+        self._case_cutoff = NO_CASE_CUTOFF
+
+    @property
+    def is_helper(self) -> bool:
+        return self is not self.job.activity
+
+    def bind(self, worker: WorkerHandle | None) -> None:
+        """Set the worker that gets its interrupts, including those that came earlier."""
+        self.worker = worker
+        self._interrupt()
+
+    def cancel(self, reason: StopReason) -> None:
+        if self.stop_reason is None:
+            self.stop_reason = reason
+            self.stop.set()
+            self._interrupt()
+
+    def cancel_cases_from(self, index: int) -> None:
+        if index < self._case_cutoff:
+            self._case_cutoff = index
+            self._interrupt()
+
+    def _interrupt(self) -> None:
+        if self.worker and (self.stop_reason or self._case_cutoff != NO_CASE_CUTOFF):
+            message = Interrupt(self.worker.sequence, self.stop_reason, self._case_cutoff)
+            self.worker.interrupt(message)
+
+
+class Job:
+    """A replica on this executor. The job table's lock guards all fields."""
+
+    def __init__(
+        self, key: ReplicaKey, registration: RegistrationId, assignment: Assignment | None = None
+    ) -> None:
+        self.key = key
+        self.registration = registration
+        self.assignment = assignment
+        """None if the job was restored from the spool, or cancelled before its assignment arrived."""
+        self.resources = Resources(1, 0)
+        """The slots and memory that the job occupies."""
+        self.since = 0.0
+        """When (monotonic) the job was queued or, once it runs, entered its slot."""
+        self.activity: Activity | None = None
+        """Set while it runs."""
+        self.helpers: list[Activity] = []
+        """The other slots that run its test cases."""
+        self.phase: Phase | None = None
+        self.unsent_phase: Phase | None = None
+        """The phase to push, until a judicator has it."""
+        self.streams: dict[str, StreamMirror] = {}
+        self.acknowledged_bytes: dict[str, int] = {}
+        """How much live output a judicator has received, by stream."""
+        self.next_output_at = 0.0
+        """The earliest time (monotonic) for the next push of live output."""
+        self.finished: FinishedReplica | None = None
+        self.spooled: SpoolEntry | None = None
+        self.uploaded_at: float | None = None
+        self.refusals = 0
+        self.retry_at = 0.0
+
+    @property
+    def required_assignment(self) -> Assignment:
+        if self.assignment is None:
+            raise ValueError("This replica was never assigned here.")
+        return self.assignment
+
+    @property
+    def has_unsent_output(self) -> bool:
+        return any(
+            stream.size > self.acknowledged_bytes.get(name, 0)
+            for name, stream in self.streams.items()
+        )
+
+    @property
+    def needs_upload(self) -> bool:
+        """True if the result's blobs must be uploaded before the result is pushed."""
+        return (
+            self.spooled is not None and bool(self.spooled.blob_files) and self.uploaded_at is None
+        )
+
+    @property
+    def is_ready_to_push(self) -> bool:
+        return self.finished is not None and not self.needs_upload
+
+    def failed_with(self, failure: Failure) -> FinishedReplica:
+        """Return the report that this replica has failed."""
+        task, number = self.key
+        return FinishedReplica(
+            task=task, number=number, registration=self.registration, end=failure
+        )
+
+    def ended_unstarted(self, *, killed: bool) -> FinishedReplica:
+        """Return the report that this replica was cancelled (``killed``) or handed back before it ran."""
+        task, number = self.key
+        return FinishedReplica(
+            task=task, number=number, registration=self.registration, killed=killed, started=False
+        )

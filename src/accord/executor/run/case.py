@@ -1,0 +1,303 @@
+"""One test case. ``judge`` is the whole of it: launch the program, interact with it, check its output.
+
+A task without test cases is judged by the same function. ``cases`` decides which test case runs where.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from accord.core.grading import checks
+from accord.core.grading.case_pack import TestSet, expand_spec, sample_indexes
+from accord.core.grading.cases import spec_for_case
+from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
+from accord.core.grading.checks import CheckResult
+from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
+from accord.core.model.ids import Digest
+from accord.core.model.replica import Phase, is_comparison_number
+from accord.core.model.result import Content, ErrorClass, Result, Verdict
+from accord.core.model.spec import Spec
+from accord.executor.run.checker import run_checker
+from accord.executor.run.checker_runner import CheckerRunner, RunOutput
+from accord.executor.run.context import Run
+from accord.executor.run.interactor import Pipes
+from accord.executor.run.outputs import STREAM_NAMES, Outputs
+from accord.executor.run.workspace import StepOutcome, Workspace
+from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
+
+_USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
+_PYTHON_MAIN_FILE = "main.py"
+_NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
+"""Never matches across lines, which would take hours on a program full of empty lines."""
+_MIN_CASES_FOR_PRELOAD = 3
+
+replace = msgspec.structs.replace
+
+
+class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The test cases of a task."""
+
+    spec: Spec
+    """With the test cases, checks and files of the pack inlined."""
+    test_set: TestSet | None = None
+    """The header of the pack, if there is one."""
+    is_problem: bool = False
+    hidden_indexes: frozenset[int] = frozenset()
+    """The hidden test cases, whose outputs must not be disclosed."""
+    snapshot: Path | None = None
+    """The prepared work directory; None if the source is written for each test case."""
+
+
+class SpilledStream(msgspec.Struct, frozen=True):
+    """A test case's stream that is too long for memory."""
+
+    path: str
+    size: int
+
+
+class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
+    """A finished test case, in a form that can travel between slots. A hidden one has no outputs."""
+
+    index: int
+    result: Result
+    share: float
+    """The fraction of its points that it earned."""
+    streams: tuple[bytes | SpilledStream, ...] = (b"", b"")
+    """stdout and stderr."""
+    file_paths: dict[Digest, str] = {}
+    """The files that hold the result's output files."""
+
+
+def judge(
+    run: Run,
+    workspace: Workspace,
+    spec: Spec,
+    outputs: Outputs,
+    checker: CheckerRunner,
+    *,
+    points: float = 1.0,
+    hidden_index: int | None = None,
+) -> tuple[Result, float]:
+    """Run the prepared program once and check it. Return its result and the share of ``points`` it earned.
+
+    ``hidden_index`` is the test case's index if it is hidden. The streams stay in ``outputs``. Raises if
+    the program or a checker cannot be run.
+    """
+    execute = partial(
+        workspace.execute, spec.execute, outputs, record_exceptions=hidden_index is None
+    )
+    interactor_output = None
+    if spec.interactor is not None:
+
+        def launch(pipes: Pipes) -> StepOutcome:
+            return execute(pipes=pipes)
+
+        step, check, interactor_output = checker.interact(spec.interactor, points, spec, launch)
+    else:
+        with (
+            run.context.open_live_input(run.assignment.task.id)
+            if spec.live_input
+            else workspace.open_stdin(spec.execute.stdin)
+        ) as stdin:
+            step, verdict = execute(stdin=stdin)
+        check = CheckResult(verdict)
+    files, dropped = workspace.collect(outputs)
+    requested = checks.plan_checks(spec, points)
+    if (
+        check.verdict is Verdict.OK
+        and requested
+        and not is_comparison_number(run.assignment.number)
+    ):
+        outputs.enter_phase(Phase.CHECKING)
+        output = _output_to_check(spec, outputs, files, interactor_output)
+        try:
+            check = checker.check(requested, output) or check
+        except (Invalid, SandboxError) as error:
+            if hidden_index is None:
+                raise
+            message = f"The output of test case {hidden_index + 1} could not be checked."
+            raise type(error)(message) from error  # the checker's message may leak hidden data
+    result = Result(
+        verdict=check.verdict,
+        feedback=check.feedback,
+        execute=step,
+        output_files=files,
+        dropped_output_files=dropped,
+    )
+    return result, check.share
+
+
+def _output_to_check(
+    spec: Spec, outputs: Outputs, files: dict[str, Content], interactor_output: bytes | None
+) -> RunOutput:
+    """Return what the checks read. What an interactor wrote for the checker replaces stdout."""
+    stdout = outputs.streams["stdout"]
+    return RunOutput(
+        stdin=spec.execute.stdin,
+        stdout=stdout.chunks if interactor_output is None else lambda: (interactor_output,),
+        stdout_size=stdout.size if interactor_output is None else len(interactor_output),
+        output_files=files,
+    )
+
+
+def _reraise(error: Invalid) -> CheckResult:
+    raise error
+
+
+def create_checker_runner(
+    run: Run,
+    outputs: Outputs,
+    *,
+    keep_prepared: bool = False,
+    on_error: Callable[[Invalid], CheckResult] = _reraise,
+) -> CheckerRunner:
+    """Return the checker of the program that writes ``outputs``. ``on_error`` decides if a check fails."""
+    run_in_sandbox = partial(run_checker, run, keep_prepared=keep_prepared)
+    python = run.context.sandbox_provider.python
+    return CheckerRunner(python, outputs.read, run_in_sandbox, on_error)
+
+
+def run_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> CaseOutcome:
+    """Run all passes of a test case, each in a clean sandbox. Raises if it cannot be run.
+
+    If the workspace is open, it must be prepared and unused. It is cleaned up afterwards.
+    """
+    case, is_hidden = plan.spec.cases[index], index in plan.hidden_indexes
+    outputs = Outputs(run, f"case-{index}-")
+    checker = create_checker_runner(
+        run,
+        outputs,
+        keep_prepared=len(plan.spec.cases) > 1,
+        on_error=partial(_blame_checker_error, run, index) if plan.is_problem else _reraise,
+    )
+
+    def run_pass(spec: Spec) -> tuple[Result, float]:
+        outputs.discard()
+        try:
+            _open_prepared(run, workspace, plan)
+            hidden_index = index if is_hidden else None
+            return judge(
+                run,
+                workspace,
+                spec,
+                outputs,
+                checker,
+                points=case.points,
+                hidden_index=hidden_index,
+            )
+        finally:
+            workspace.clean_up()
+
+    try:
+        spec = spec_for_case(plan.spec, case)
+        result, share = run_pass(spec)
+        while result.verdict is Verdict.OK and (stdin := checker.next_input):
+            previous = result
+            result, share = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
+            result = _with_peak_usage(result, previous)
+    except BaseException:
+        outputs.discard()
+        raise
+    if is_hidden:
+        outputs.discard()
+        result = replace(result, output_files={}, dropped_output_files=())
+        return CaseOutcome(index=index, result=result, share=share)
+    return CaseOutcome(
+        index=index,
+        result=result,
+        share=share,
+        streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
+        file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},
+    )
+
+
+def _open_prepared(run: Run, workspace: Workspace, plan: CasePlan) -> None:
+    if run.cleanup_error is not None:
+        raise SandboxError(run.cleanup_error)
+    if not workspace.is_open:
+        workspace.open(plan.snapshot)
+        if plan.snapshot is None:
+            workspace.write_source()
+
+
+def _detach_stream(outputs: Outputs, name: str) -> bytes | SpilledStream:
+    capture = outputs.streams.get(name)
+    if capture is None:  # the interactor failed before the program started
+        return b""
+    path = capture.spilled_path
+    stream = SpilledStream(str(path), capture.size) if path else capture.read(0, capture.size)
+    capture.close()
+    return stream
+
+
+def _with_peak_usage(result: Result, previous: Result) -> Result:
+    """Limits apply to each pass, so a test case reports the highest usage of any pass."""
+    if previous.execute is None or result.execute is None:
+        return result
+    peak_usage = {
+        name: max(getattr(previous.execute, name), getattr(result.execute, name))
+        for name in _USAGE_FIELDS
+    }
+    return replace(result, execute=replace(result.execute, **peak_usage))
+
+
+def _blame_checker_error(run: Run, index: int, error: Invalid) -> CheckResult:
+    """Handle the failure of a problem's checker, which was validated when the problem was created.
+
+    So the host is blamed first and the replica retried; if the checker fails again, the output is blamed.
+    """
+    if not is_checker_bug(error):
+        raise SandboxError("The problem's checker cannot be run on this executor.") from error
+    replicas = run.assignment.task.replicas
+    if not any(replica.error_class is ErrorClass.CHECKER_FAIL for replica in replicas):
+        message = f"The checker failed on the output of test case {index + 1}."
+        raise CheckerFailed(message) from error
+    return checker_failure_result(error)
+
+
+def load_cases(run: Run) -> CasePlan:
+    """Return the task's test cases, fetching their pack if there is one."""
+    spec = run.assignment.task.spec
+    pack_ref = spec.case_pack
+    if pack_ref is None:
+        return CasePlan(spec=spec)
+    run.pack = run.context.inputs.open_pack(pack_ref.pack, run.control.stop)
+    tests = run.pack.tests
+    hidden_indexes: frozenset[int] = frozenset()
+    if pack_ref.problem:
+        hidden_indexes = frozenset(range(pack_ref.case_count)) - sample_indexes(tests)
+    return CasePlan(
+        spec=expand_spec(spec, tests),
+        test_set=tests,
+        is_problem=bool(pack_ref.problem),
+        hidden_indexes=hidden_indexes,
+    )
+
+
+def create_case_workspace(run: Run, plan: CasePlan) -> Workspace:
+    return Workspace(run, plan.spec, preload_module=module_to_preload(plan.spec, run.read))
+
+
+def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
+    """Return ``numpy`` if the program imports it and has several test cases, otherwise an empty string.
+
+    The import takes longer than most test cases. The task may have no other file, which could shadow one
+    of the modules that numpy imports. ``read`` returns the bytes of a content.
+    """
+    source = spec.source
+    if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
+        return ""
+    if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
+        return ""
+    if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
+        return ""
+    return (
+        "numpy"
+        if _NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE])))
+        else ""
+    )

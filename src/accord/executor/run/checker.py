@@ -1,0 +1,111 @@
+"""Runs a checker or interactor in a workspace of its own.
+
+A checker runs right after the program. The program's sandbox still exists then, but nothing runs in it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import msgspec
+
+from accord.core.grading.checker_protocols import (
+    FEEDBACK_DIR,
+    MAX_FEEDBACK_DIR_BYTES,
+    NEXT_PASS_INPUT_PATH,
+    CheckerOutput,
+)
+from accord.core.grading.checks import MAX_CHECKER_OUTPUT_BYTES
+from accord.core.model.errors import Invalid
+from accord.core.model.result import Verdict
+from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT, CheckerRequest
+from accord.executor.run.context import Run
+from accord.executor.run.outputs import Outputs
+from accord.executor.run.step import open_anonymous_file
+from accord.executor.run.workspace import Workspace
+from accord.ports.sandbox import OutputFile
+
+CHECKER_SNAPSHOT_PREFIX = "prepared-checker-"
+_MAX_FEEDBACK_FILES = 100
+
+
+def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> CheckerOutput:
+    """Prepare and run a checker, and clean up its sandbox. Raises if it cannot be run.
+
+    With ``keep_prepared``, it is prepared only once for all test cases of the replica.
+    """
+    spec, slot = request.spec, run.slot + FIRST_CHECKER_SLOT
+    outputs = Outputs(run, f"checker-{slot}-")
+    snapshot = _snapshot_path(run, request) if keep_prepared else None
+    try:
+        with Workspace(run, spec, slot=slot, mounts=request.mounts) as workspace:
+            verdict = _open_prepared(workspace, outputs, snapshot)
+            if verdict is not Verdict.OK:
+                stderr = _read_start(outputs, "compile_stderr")
+                return CheckerOutput(verdict=verdict, step=None, stdout=b"", stderr=stderr)
+            for path, chunks in request.files.items():
+                run.raise_if_stopped()
+                workspace.sandbox.write(path, chunks())
+            request.on_start()
+            with _open_stdin(run, workspace, request) as stdin:
+                step, verdict = workspace.execute(
+                    spec.execute, outputs, stdin=stdin, pipes=request.pipes
+                )
+            return CheckerOutput(
+                verdict=verdict,
+                step=step,
+                stdout=_read_start(outputs, "stdout"),
+                stderr=_read_start(outputs, "stderr"),
+                feedback_files=_collect_feedback_files(workspace),
+            )
+    finally:
+        outputs.discard()
+
+
+def _snapshot_path(run: Run, request: CheckerRequest) -> Path | None:
+    if request.spec.source is None:
+        return None
+    program = msgspec.json.encode((request.spec.source, request.spec.compile))
+    return run.directory / f"{CHECKER_SNAPSHOT_PREFIX}{hashlib.sha256(program).hexdigest()}"
+
+
+def _open_prepared(workspace: Workspace, outputs: Outputs, snapshot: Path | None) -> Verdict:
+    """Open the workspace with the checker in it, and return the verdict of compiling it."""
+    if snapshot is not None and snapshot.exists():
+        workspace.open(snapshot)
+        return Verdict.OK
+    workspace.open()
+    _, verdict = workspace.prepare(outputs)
+    if verdict is Verdict.OK and snapshot is not None:
+        workspace.save_snapshot(snapshot)
+    return verdict
+
+
+def _open_stdin(
+    run: Run, workspace: Workspace, request: CheckerRequest
+) -> AbstractContextManager[int | None]:
+    if request.stdin is None:
+        return workspace.open_stdin(request.spec.execute.stdin)
+    return open_anonymous_file(request.max_stdin_bytes, request.stdin(), run.directory.parent)
+
+
+def _read_start(outputs: Outputs, name: str) -> bytes:
+    return outputs.streams[name].read(0, MAX_CHECKER_OUTPUT_BYTES)
+
+
+def _collect_feedback_files(workspace: Workspace) -> dict[str, bytes]:
+    """Return the checker's output files by path. Raises Invalid if the next input exceeds the limit."""
+    files: dict[str, bytes] = {}
+    for item in workspace.list_output_files(_MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES):
+        if isinstance(item, OutputFile):
+            files[item.path] = b"".join(item.chunks)
+        elif item == NEXT_PASS_INPUT_PATH:
+            # Dropping it would accept the program before its last pass.
+            raise Invalid(
+                f"The files in {FEEDBACK_DIR} are larger than {MAX_FEEDBACK_DIR_BYTES >> 20} MiB "
+                "together. Write less.",
+                field="expected",
+            )
+    return files

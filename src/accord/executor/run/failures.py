@@ -1,0 +1,79 @@
+"""Turns the error that ended a run into a Failure, which says whose fault it was."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+
+from accord import logs
+from accord.core.model.errors import CheckerFailed, Corrupt, Invalid, NotFound, SandboxError
+from accord.core.model.result import ErrorClass, Failure
+from accord.executor.cache.disk import Stopped
+from accord.executor.run.context import Run
+
+_RESOURCE_ERRNOS = frozenset(
+    {errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
+)
+
+_log = logs.get_logger("executor.run")
+
+
+class RunFailed(Exception):
+    """Ends a run with a failure that was classified elsewhere, such as on another slot."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
+
+
+def failure_from(run: Run, error: Exception) -> Failure:
+    """Classify an error, and log it if the executor is at fault."""
+    if isinstance(error, RunFailed):
+        return error.failure
+    error_class, message = _classify_error(error)
+    if error_class is ErrorClass.INTERNAL_FAIL and not run.control.stop.is_set():
+        _log.error(
+            "A replica could not be run",
+            extra={"action": "run_failed", "task": run.assignment.task.id, "slot": run.slot},
+            exc_info=error,
+        )
+    return Failure(error_class=error_class, message=message, started=run.started)
+
+
+def internal_failure(message: str, *, started: bool = True) -> Failure:
+    return Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=started)
+
+
+def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
+    if isinstance(error, Invalid):
+        return ErrorClass.BAD_INPUT, error.message
+    if isinstance(error, MemoryError):
+        return ErrorClass.RESOURCE_FAIL, "The executor has too little memory."
+    resource_error = next(
+        (
+            e
+            for e in _exception_chain(error)
+            if isinstance(e, OSError) and e.errno in _RESOURCE_ERRNOS
+        ),
+        None,
+    )
+    if resource_error is not None:
+        return (
+            ErrorClass.RESOURCE_FAIL,
+            f"The executor ran out of a resource: {resource_error.strerror}.",
+        )
+    if isinstance(error, NotFound):
+        return ErrorClass.INTERNAL_FAIL, "An input file of the task no longer exists."
+    if isinstance(error, Stopped):
+        return ErrorClass.INTERNAL_FAIL, "The run was stopped."
+    if isinstance(error, CheckerFailed):
+        return ErrorClass.CHECKER_FAIL, error.message
+    if isinstance(error, (SandboxError, Corrupt)):
+        return ErrorClass.INTERNAL_FAIL, error.message
+    return ErrorClass.INTERNAL_FAIL, f"The run failed: {type(error).__name__}: {error}"
+
+
+def _exception_chain(error: BaseException | None) -> Iterator[BaseException]:
+    while error is not None:
+        yield error
+        error = error.__cause__ or error.__context__

@@ -1,0 +1,133 @@
+"""One step of a task: its command line, its input, and the verdict on how it ended."""
+
+from __future__ import annotations
+
+import functools
+import os
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from threading import Event
+
+from accord import syscalls
+from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
+from accord.core.model.masking import SecretMasker
+from accord.core.model.result import StepResult, Verdict
+from accord.core.model.spec import Step
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES
+from accord.executor.spool import OutputCapture
+from accord.executor.toolchains import add_runtime_flags
+from accord.ports.sandbox import Command, CommandResult, Sandbox
+from accord.sandbox.guest.unzip import write_all
+from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
+
+_MAX_MEMORY_STDIN_BYTES = 64 << 20
+"""Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""
+_UNBUFFERED_ENV = {"PYTHONUNBUFFERED": "1", "PERL5OPT": "-M5;$|=1"}
+"""Makes interpreters flush every line."""
+_STDBUF_ENV = {"_STDBUF_O": "L"}
+"""Makes libc flush every line, if the ``stdbuf`` library is preloaded."""
+
+
+def build_argv(step: Step, recorder_dir: str, prefix: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return a step's command line. ``prefix`` is a wrapper that runs it."""
+    argv: tuple[str, ...]
+    if isinstance(step.command, str):
+        argv = ("bash", "-c", step.command, "accord", *step.args)
+    else:
+        argv = add_runtime_flags((*step.command, *step.args), step.limits, recorder_dir)
+    argv = (*prefix, *argv)
+    if step.umask is None:
+        return argv
+    mask = step.umask if isinstance(step.umask, str) else f"{step.umask:o}"
+    return ("bash", "-c", 'umask "$0" && exec "$@"', mask, *argv)
+
+
+@functools.cache
+def live_output_env() -> dict[str, str]:
+    """Return the variables that make programs flush every line, as far as this host supports it."""
+    candidates = (f"/usr/{directory}/coreutils/libstdbuf.so" for directory in ("libexec", "lib"))
+    library = next((path for path in candidates if Path(path).exists()), None)
+    return _UNBUFFERED_ENV | ({"LD_PRELOAD": library, **_STDBUF_ENV} if library else {})
+
+
+@contextmanager
+def open_anonymous_file(size: int, chunks: Iterable[bytes], temp_dir: Path) -> Iterator[int]:
+    """Yield a read-only descriptor of a sealed memfd or an unlinked file with at most ``size`` bytes.
+
+    The file has no path, inside or outside the sandbox, and the program cannot modify it.
+    """
+    in_memory = size <= _MAX_MEMORY_STDIN_BYTES
+    if in_memory:
+        fd = syscalls.memfd_create(STDIN_MEMFD_NAME)
+    else:
+        fd, path = tempfile.mkstemp(prefix="stdin-", dir=temp_dir)
+        Path(path).unlink()
+    try:
+        for chunk in chunks:
+            write_all(fd, chunk)
+        if in_memory:
+            syscalls.seal(fd)
+        readonly_fd = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
+    finally:
+        os.close(fd)
+    try:
+        yield readonly_fd
+    finally:
+        os.close(readonly_fd)
+
+
+def run_command(
+    sandbox: Sandbox,
+    command: Command,
+    streams: Sequence[OutputCapture],
+    secrets: Sequence[str],
+    stop: Event,
+) -> CommandResult:
+    """Run a command, masking the secrets in its output."""
+    stdout, stderr = (stream.append for stream in streams)
+    if not secrets:
+        return sandbox.run(command, stdout, stderr, stop)
+    maskers = SecretMasker(secrets, stdout), SecretMasker(secrets, stderr)
+    result = sandbox.run(command, *maskers, stop)
+    maskers[0].end(truncated=result.stdout_truncated)
+    maskers[1].end(truncated=result.stderr_truncated)
+    return result
+
+
+def verdict_of(result: CommandResult, failure_verdict: Verdict) -> Verdict:
+    """Return a step's verdict; ``failure_verdict`` if it exits nonzero or is killed by a signal.
+
+    An exceeded limit takes precedence: a program whose children were OOM-killed may still exit 0. Limits
+    on processes and open files only explain a failure and have no verdict of their own.
+    """
+    if result.limit is not None and result.limit in VERDICT_BY_LIMIT:
+        return VERDICT_BY_LIMIT[result.limit]
+    return Verdict.OK if result.exit_code == 0 else failure_verdict
+
+
+def hit_file_limit(stderr: OutputCapture) -> bool:
+    """Return whether the compiler reported an oversized file. It deletes the file and exits as for a
+    compile error.
+    """
+    head = stderr.read(0, MAX_INLINE_STREAM_BYTES)
+    return b"File size limit exceeded" in head or b"File too large" in head
+
+
+def step_result(result: CommandResult, secrets: Sequence[str]) -> StepResult:
+    """Return a step's result, still without its streams."""
+    has_exception = result.crash_record and result.exit_code
+    return StepResult(
+        exit_code=result.exit_code,
+        signal=result.signal,
+        wall_time=result.wall_time,
+        cpu_time=result.cpu_time,
+        peak_memory=result.peak_memory,
+        processes=result.processes,
+        bytes_written=result.bytes_written,
+        limit=result.limit,
+        exception=parse_exception_info(result.crash_record, secrets) if has_exception else None,
+        stdout_truncated=result.stdout_truncated,
+        stderr_truncated=result.stderr_truncated,
+    )

@@ -1,0 +1,392 @@
+"""A workspace: the sandbox in which one program is prepared and run, be it a submission or a checker."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+
+import msgspec
+
+from accord import logs
+from accord.core.grading.cases import limits_per_run
+from accord.core.lifecycle.admission import active_preset
+from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.languages import HELPER_DIR, PRESETS
+from accord.core.model.replica import Phase, is_comparison_number
+from accord.core.model.result import Content, StepResult, Verdict
+from accord.core.model.spec import Spec, Step, env_of, secrets_of
+from accord.core.model.task import quorum_of
+from accord.core.model.user import AUDIT_USER
+from accord.core.scheduling.executor import toolchain_language
+from accord.executor.cache.disk import SharedCall
+from accord.executor.cache.environments import environment_variables
+from accord.executor.cache.precompiled import read_support_file
+from accord.executor.run.context import Run
+from accord.executor.run.interactor import Pipes
+from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
+from accord.executor.run.step import (
+    build_argv,
+    hit_file_limit,
+    live_output_env,
+    open_anonymous_file,
+    run_command,
+    step_result,
+    verdict_of,
+)
+from accord.executor.toolchains import go_memory_env, sandbox_env
+from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, ProgramFiles, Sandbox
+from accord.sandbox.guest.unzip import MAX_TEXT_BYTES, looks_executable, normalize_if_source
+
+MAX_OUTPUT_NAME_BYTES = 128 << 10
+"""The total for all output file names, including dropped ones, because the task document stores them.
+Further files are dropped and listed as ``…``.
+"""
+_MAX_SNAPSHOT_FILES = 100_000
+"""Includes directories."""
+
+StepOutcome = tuple[StepResult, Verdict]
+"""A step's result without its streams, which stay in the ``Outputs``, and its verdict."""
+
+replace = msgspec.structs.replace
+
+_log = logs.get_logger("executor.run")
+
+
+class Workspace:
+    """Runs the program of ``spec``: ``open``, ``prepare``, ``execute``, ``collect``, ``clean_up``.
+
+    After ``clean_up`` it can be opened again, with a clean sandbox. Use it as a context manager.
+
+    Args:
+        slot: the sandbox slot; the run's own if None.
+        mounts: in addition to those of the toolchain and the environment.
+        preload_module: a Python module that may be imported before the program starts.
+    """
+
+    def __init__(
+        self,
+        run: Run,
+        spec: Spec,
+        *,
+        slot: int | None = None,
+        mounts: Sequence[Mount] = (),
+        preload_module: str = "",
+    ) -> None:
+        self._run = run
+        self._context = run.context
+        self._spec = spec
+        self._task = replace(run.assignment.task, spec=spec)
+        self._slot = run.slot if slot is None else slot
+        toolchain = run.context.toolchains.for_task(spec)
+        self._toolchain = replace(toolchain, mounts=(*toolchain.mounts, *mounts))
+        self._preload_module = preload_module
+        step_limits = (step.limits for step in (spec.compile, spec.execute) if step)
+        self._disk_bytes = max(limits.disk for limits in (*step_limits, *limits_per_run(spec)))
+        self._sandbox: Sandbox | None = None
+        self._environment_mount: Mount | None = None
+
+    def __enter__(self) -> Workspace:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clean_up()
+        if self._environment_mount is not None:
+            self._context.environments.release(self._environment_mount)
+            self._environment_mount = None
+
+    @property
+    def is_open(self) -> bool:
+        return self._sandbox is not None
+
+    @property
+    def sandbox(self) -> Sandbox:
+        if self._sandbox is None:
+            raise SandboxError("The sandbox has been closed.")
+        return self._sandbox
+
+    # -- open and clean up ---------------------------------------------------------------
+
+    def open(self, snapshot: Path | None = None) -> None:
+        """Open a clean sandbox, with the work directory of ``snapshot`` if given.
+
+        Raises Invalid if the source cannot fit, and SandboxError.
+        """
+        spec, context = self._spec, self._context
+        files = spec.source.files if spec.source else {}
+        if sum(content.size for content in files.values()) > self._disk_bytes:
+            raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
+        if spec.network and not context.settings.network:
+            raise SandboxError(
+                "The task needs the network, but the network is off on this executor."
+            )
+        if spec.environment is not None and self._environment_mount is None:
+            self._environment_mount = context.environments.acquire(
+                spec.environment, self._slot, self._run.control.stop
+            )
+        environment_mounts = (self._environment_mount,) if self._environment_mount else ()
+        # Audits run programs of any user, so they must not reuse each other's sandboxes.
+        user = "" if self._task.user == AUDIT_USER else self._task.user
+        with snapshot.open("rb", buffering=0) if snapshot else nullcontext() as file:
+            self._sandbox = context.sandbox_provider.open(
+                self._slot,
+                self._disk_bytes,
+                (*self._toolchain.mounts, *context.libraries.mounts, *environment_mounts),
+                user,
+                network=spec.network,
+                snapshot_fd=file.fileno() if file else None,
+                preload_module=self._preload_module,
+            )
+        self._run.control.attach(self._sandbox)
+
+    def clean_up(self) -> None:
+        """Close the sandbox, if one is open. Never raises: a failure sets the run's ``cleanup_error``."""
+        sandbox, self._sandbox = self._sandbox, None
+        if sandbox is None:
+            return
+        self._run.control.detach(sandbox)
+        try:
+            sandbox.close()
+        except Exception as error:  # noqa: BLE001 - any error may leave processes running
+            _log.exception(
+                "A sandbox could not be cleaned up; its slot is out of service until a restart",
+                extra={"action": "slot_lost", "task": self._task.id, "slot": self._slot},
+            )
+            self._run.cleanup_error = f"The sandbox could not be cleaned up: {error}"
+
+    # -- prepare -------------------------------------------------------------------------
+
+    def prepare(self, outputs: Outputs) -> tuple[StepResult | None, Verdict]:
+        """Write the source, compile it and unpack the data. Return the compile step's outcome, if any."""
+        compiled, verdict = None, Verdict.OK
+        if self._spec.compile is None:
+            self.write_source()
+        else:
+            compiled, verdict = self._compile_with_cache(self._spec.compile, outputs)
+        if self._spec.data is not None and verdict is Verdict.OK:
+            self.sandbox.unpack(self._run.read(self._spec.data), "data")
+        return compiled, verdict
+
+    def write_source(self) -> None:
+        source = self._spec.source
+        if source is None:
+            return
+        preset = active_preset(self._spec)
+        suffixes = preset.suffixes if preset else ()
+        if source.zip is not None:
+            program_in_zip = preset is None or bool(preset.missing_file(source.files))
+            file = preset.file if preset and not preset.compile_all else ""
+            program = ProgramFiles(file=file, suffixes=suffixes) if program_in_zip else None
+            self.sandbox.unpack(self._run.read(source.zip), program=program)
+        for path, content in source.files.items():
+            self._run.raise_if_stopped()
+            self._write_source_file(path, content, tuple(map(str.encode, suffixes)))
+        if preset and preset.helper_file:
+            self.sandbox.write(
+                f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)]
+            )
+
+    def _write_source_file(self, path: str, content: Content, suffixes: tuple[bytes, ...]) -> None:
+        """Write one source file. Files sent individually have no mode, so it is inferred from the content."""
+        chunks = self._run.read(content)
+        if content.size <= MAX_TEXT_BYTES:
+            chunks = iter([normalize_if_source(b"".join(chunks), path.encode(), suffixes)])
+        first_chunk = next(chunks, b"")
+        self.sandbox.write(
+            path,
+            itertools.chain([first_chunk], chunks),
+            0o755 if looks_executable(first_chunk) else 0o644,
+        )
+
+    def save_snapshot(self, path: Path) -> None:
+        """Save the work directory for ``open``.
+
+        Raises Invalid if it has too many files or exceeds the disk limit: a sparse file can have any length.
+        """
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        fd, temp_path = tempfile.mkstemp(dir=path.parent)  # slots may save a checker concurrently
+        with os.fdopen(fd, "wb") as file:
+            file.writelines(self.sandbox.save(_MAX_SNAPSHOT_FILES, self._disk_bytes))
+        Path(temp_path).rename(path)
+
+    def _compile_with_cache(self, step: Step, outputs: Outputs) -> StepOutcome:
+        """Compile, unless an identical compile step is cached or in progress."""
+        compile_cache = self._context.compile_cache
+        key = compile_cache.key(self._task, self._disk_bytes)
+        if key is None:
+            return self._compile(step, outputs)
+        if (cached := self._restore_compile(key, outputs, waited=False)) is not None:
+            return cached
+        with compile_cache.join(key, self._run.control.stop) as call:
+            if call.is_leader:
+                return self._compile_and_cache(step, outputs, key, call)
+        cached = self._restore_compile(key, outputs, waited=True) if call.has_result else None
+        return cached or self._compile(step, outputs)
+
+    def _compile_and_cache(
+        self, step: Step, outputs: Outputs, key: str, call: SharedCall
+    ) -> StepOutcome:
+        if (cached := self._restore_compile(key, outputs, waited=False)) is not None:
+            call.has_result = True  # another run cached it since the first lookup
+            return cached
+        result, verdict = self._compile(step, outputs)
+        streams = (outputs.streams["compile_stdout"], outputs.streams["compile_stderr"])
+        call.has_result = self._context.compile_cache.store(
+            key, self.sandbox, verdict, result, streams
+        )
+        return result, verdict
+
+    def _restore_compile(self, key: str, outputs: Outputs, *, waited: bool) -> StepOutcome | None:
+        """Restore a cached compile step and its files into the sandbox. Return None on a cache miss."""
+        with self._context.compile_cache.find(key, waited=waited) as cached:
+            if cached is None:
+                return None
+            outputs.enter_phase(Phase.COMPILING)
+            streams = outputs.open_streams(COMPILE_PREFIX)
+            for capture, chunks in zip(streams, cached.streams(), strict=True):
+                for chunk in chunks:
+                    capture.append(chunk)
+            if cached.entry.verdict is Verdict.OK:  # a failed compile caches no files
+                cached.restore_into(self.sandbox)
+            return replace(cached.entry.step, cached=True), cached.entry.verdict
+
+    def _compile(self, step: Step, outputs: Outputs) -> StepOutcome:
+        self.write_source()
+        wrapper = self._library_wrapper(step)
+        with self.open_stdin(step.stdin) as stdin:
+            command = self._build_command(step, stdin, wrapper, record_exceptions=outputs.is_live)
+            result = self._run_step(step, command, outputs, Phase.COMPILING)
+        if (
+            result.exit_code
+            and not result.limit
+            and hit_file_limit(outputs.streams["compile_stderr"])
+        ):
+            result = replace(result, limit="file")
+        secrets = secrets_of(step, self._spec.compile)
+        return step_result(result, secrets), verdict_of(result, Verdict.COMPILE_ERROR)
+
+    def _library_wrapper(self, step: Step) -> tuple[str, ...]:
+        """Return the command that makes the compiler use a precompiled library; empty if there is none."""
+        preset = PRESETS.get(self._spec.language or "")
+        if preset is None or preset.library is None:
+            return ()
+        version = self._context.toolchains.version_for(self._spec)
+        path = self._context.libraries.get_or_build(
+            preset, step.command, self._toolchain, version, self._run.control.stop
+        )
+        return ("bash", "-c", preset.library.wrapper_script, path) if path else ()
+
+    # -- run a step ----------------------------------------------------------------------
+
+    def open_stdin(self, content: Content | None) -> AbstractContextManager[int | None]:
+        """Return a context with a descriptor of the content, or with None if it is empty."""
+        if content is None or not content.size:
+            return nullcontext()
+        chunks = self._run.read(content)
+        return open_anonymous_file(content.size, chunks, self._run.directory.parent)
+
+    def execute(
+        self,
+        step: Step,
+        outputs: Outputs,
+        *,
+        stdin: int | None = None,
+        pipes: Pipes | None = None,
+        record_exceptions: bool = False,
+    ) -> StepOutcome:
+        """Run the prepared program. ``pipes`` connect it to another one, instead of stdin and stdout.
+
+        Raises Stopped, SandboxError, or OSError if its output cannot be kept.
+        """
+        command = replace(
+            self._build_command(step, stdin, (), record_exceptions=record_exceptions),
+            pipes=pipes,
+            processors=self._run.cpu_count,
+            is_last=not self._spec.outputs,
+        )
+        is_comparison = is_comparison_number(self._run.assignment.number)
+        phase = Phase.CHECKING if is_comparison else Phase.RUNNING
+        result = self._run_step(step, command, outputs, phase)
+        secrets = secrets_of(step, self._spec.compile)
+        return step_result(result, secrets), verdict_of(result, Verdict.RUNTIME_ERROR)
+
+    def _run_step(
+        self, step: Step, command: Command, outputs: Outputs, phase: Phase
+    ) -> CommandResult:
+        streams = outputs.open_streams(COMPILE_PREFIX if phase is Phase.COMPILING else "")
+        self._run.raise_if_stopped()
+        outputs.enter_phase(phase)
+        self._run.started = True
+        secrets = secrets_of(step, self._spec.compile)
+        result = run_command(self.sandbox, command, streams, secrets, self._run.control.stop)
+        if result.killed:
+            self._run.raise_if_stopped()
+            raise SandboxError("Another program on the machine killed the run.")
+        for stream in streams:
+            stream.raise_write_error()  # an incomplete output must not be judged
+        return result
+
+    def _build_command(
+        self, step: Step, stdin: int | None, wrapper: Sequence[str], *, record_exceptions: bool
+    ) -> Command:
+        recorder = self._context.sandbox_provider.recorder_dir
+        argv = build_argv(step, recorder, wrapper)
+        path, mount = self._toolchain.env["PATH"], self._environment_mount
+        env = sandbox_env(
+            self._toolchain.env,
+            go_memory_env(step.limits),
+            live_output_env() if step.live or self._spec.live_input else {},
+            {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._run.assignment.number)},
+            environment_variables(mount, path) if mount else {},
+            env_of(step),
+        )
+        recorded = record_exceptions and bool(recorder) and self._can_record_exceptions(step)
+        if recorded:
+            python_path = env.get("PYTHONPATH")
+            env["PYTHONPATH"] = f"{recorder}:{python_path}" if python_path else recorder
+        return Command(
+            argv=argv,
+            env=env,
+            limits=step.limits,
+            stdin=stdin,
+            record_crash=recorded or argv[0] in ("perl", "ruby"),  # for the signal at a time limit
+            fresh_interpreter=max(self._spec.redundancy.min_quorum, quorum_of(self._task)) > 1,
+        )
+
+    def _can_record_exceptions(self, step: Step) -> bool:
+        """Return True for Python programs, but not for comparison runs or scripts, which may run several."""
+        return (
+            toolchain_language(self._spec.language or "") == "python"
+            and not isinstance(step.command, str)
+            and not is_comparison_number(self._run.assignment.number)
+        )
+
+    # -- collect -------------------------------------------------------------------------
+
+    def collect(self, outputs: Outputs) -> tuple[dict[str, Content], tuple[str, ...]]:
+        """Save the output files. Return their contents by path, and the paths that exceeded a limit."""
+        files: dict[str, Content] = {}
+        dropped: list[str] = []
+        name_bytes_left = MAX_OUTPUT_NAME_BYTES
+        settings = self._context.settings
+        items = self.list_output_files(settings.max_output_files, settings.max_output_bytes)
+        for number, item in enumerate(items):
+            self._run.raise_if_stopped()
+            path = item.path if isinstance(item, OutputFile) else item
+            name_bytes_left -= len(path.encode(errors="replace"))
+            if name_bytes_left < 0:
+                dropped.append("…")
+                break
+            if isinstance(item, OutputFile):
+                files[path] = outputs.save_file(f"kept-{number}", item.chunks)
+            else:
+                dropped.append(path)
+        return files, tuple(dropped)
+
+    def list_output_files(self, max_files: int, max_bytes: int) -> Iterator[OutputFile | str]:
+        """Yield the files that match the spec's ``outputs``, like ``Sandbox.collect``."""
+        globs = self._spec.outputs
+        return self.sandbox.collect(globs, max_files, max_bytes) if globs else iter(())

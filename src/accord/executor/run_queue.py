@@ -1,0 +1,145 @@
+"""Which jobs wait and which run, and how much more work the executor should ask for. Not thread-safe."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from accord.core.scheduling.executor import PrefetchController
+from accord.core.scheduling.matching import ExecutorResources, Resources
+from accord.executor.job import Activity, Job
+from accord.ports.clock import Clock
+
+
+class RunQueue:
+    """Accounts for slots and memory.
+
+    Jobs start in FIFO order: one that needs several slots or much memory blocks later ones until the
+    machine has the capacity.
+    """
+
+    def __init__(self, machine: ExecutorResources) -> None:
+        self.machine = machine
+        self.slots = machine.slots
+        """Excludes those that are out of service."""
+        self.waiting: deque[Job] = deque()
+        self.running: dict[Job, None] = {}
+        """In the order in which they started."""
+        self.reserved = Resources(0, 0)
+        """Resources of running and waiting jobs."""
+        self._in_use = Resources(0, 0)
+        """Resources of running jobs and helpers."""
+        self._helpers: list[Activity] = []
+        """These use otherwise idle slots, which count as free: a waiting job preempts them."""
+
+    def add(self, job: Job) -> None:
+        job.resources = self.machine.required_by(job.required_assignment.task.spec)
+        self.reserved = self.reserved.plus(job.resources)
+        self.waiting.append(job)
+
+    def withdraw(self, job: Job) -> None:
+        """Remove a job that has not started."""
+        self.waiting.remove(job)
+        self.reserved = self.reserved.minus(job.resources)
+
+    def can_start_next(self) -> bool:
+        """Return whether a free slot may start the first waiting job."""
+        if not self.waiting or not self.running:
+            return bool(self.waiting)
+        needed = self._in_use.plus(self.waiting[0].resources)
+        # The caller is a free slot, so single-slot jobs need no slot check.
+        all_single_slot = needed.slots == len(self.running) + len(self._helpers) + 1
+        return needed.memory <= self.machine.memory and (
+            all_single_slot or needed.slots <= self.slots
+        )
+
+    def start_next(self) -> Activity:
+        job = self.waiting.popleft()
+        self.running[job] = None
+        self._in_use = self._in_use.plus(job.resources)
+        job.activity = Activity(job)
+        return job.activity
+
+    def can_help(self, job: Job) -> bool:
+        """Return whether a free slot may run test cases of a running job."""
+        return not self.waiting and self._fits(self._in_use.plus(job.resources))
+
+    def start_helper(self, job: Job) -> Activity:
+        helper = Activity(job)
+        job.helpers.append(helper)
+        self._helpers.append(helper)
+        self._in_use = self._in_use.plus(job.resources)
+        return helper
+
+    def finish(self, activity: Activity, *, reusable: bool) -> None:
+        """Free an activity's resources. Its slot goes out of service unless it is ``reusable``."""
+        job = activity.job
+        self._in_use = self._in_use.minus(job.resources)
+        self.slots -= not reusable
+        if activity.is_helper:
+            job.helpers.remove(activity)
+            self._helpers.remove(activity)
+        else:
+            del self.running[job]
+            job.activity = None
+            self.reserved = self.reserved.minus(job.resources)
+
+    def helpers_to_preempt(self) -> list[Activity]:
+        """Return the helpers that must stop for the waiting jobs to fit."""
+        usage, surplus = self.reserved, []
+        for helper in self._helpers:  # the most recently started lose the least work
+            usage = usage.plus(helper.job.resources)
+            if not self._fits(usage):
+                surplus.append(helper)
+        return surplus
+
+    def _fits(self, usage: Resources) -> bool:
+        return usage.slots <= self.slots and usage.memory <= self.machine.memory
+
+
+class Demand:
+    """What a poll asks for. Nothing is requested while ``is_paused`` returns True."""
+
+    def __init__(self, queue: RunQueue, clock: Clock, is_paused: Callable[[], bool]) -> None:
+        self._queue = queue
+        self._clock = clock
+        self._is_paused = is_paused
+        self.prefetch = PrefetchController()
+
+    def vacant_slots(self) -> int:
+        """Return the number of slots free for new work. A slot whose run is being killed is not free."""
+        return max(0, self._free_slots())
+
+    def tasks_to_request(self) -> int:
+        """Return the number of vacant slots, plus the tasks to prefetch if runs are short."""
+        return max(0, self._free_slots() + self._prefetch_count())
+
+    def memory_to_offer(self) -> int:
+        """Return the total bytes of memory available to new tasks."""
+        machine = self._queue.machine
+        prefetch_bytes = self._prefetch_count() * (machine.memory // machine.slots)
+        return max(0, machine.memory - self._queue.reserved.memory + prefetch_bytes)
+
+    def needs_work(self) -> bool:
+        """Return whether a slot is free or the prefetch queue is running low."""
+        return self._free_slots() > 0 or self.is_queue_low()
+
+    def is_queue_low(self) -> bool:
+        waiting = len(self._queue.waiting)
+        low_watermark = self.prefetch.low_watermark * self._queue.slots
+        return waiting <= low_watermark and waiting < self._prefetch_count()
+
+    def _free_slots(self) -> int:
+        return 0 if self._is_paused() else self._queue.slots - self._queue.reserved.slots
+
+    def _prefetch_count(self) -> int:
+        per_slot = self.prefetch.prefetch_per_slot
+        if not per_slot or self._is_paused():
+            return 0
+        # Do not prefetch for slots that are busy with a long run.
+        slots, cutoff = self._queue.slots, self._clock.monotonic() - self.prefetch.short_run_seconds
+        for job in self._queue.running:
+            if job.since >= cutoff:
+                break
+            slots -= 1
+        return per_slot * slots

@@ -1,0 +1,170 @@
+"""Gives jobs to free slots, lets idle slots help with test cases, and records what slots report."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+
+from prometheus_client import CollectorRegistry
+
+from accord.core.model.replica import Phase
+from accord.core.model.result import Result
+from accord.executor.job import Activity, Job
+from accord.executor.job_table import JobTable
+from accord.executor.run.context import StopReason
+from accord.executor.spool import SpoolEntry, StreamMirror
+from accord.executor.workers.messages import Progress
+from accord.metrics import catalog
+from accord.metrics.catalog import Sample
+from accord.metrics.counters import SlotMetrics
+from accord.ports.clock import Clock
+from accord.ports.reports import FinishedReplica
+
+RESULT_DELAY_SECONDS = 0.03
+"""While more jobs are queued, a result waits this long to share a push with theirs."""
+NEXT_TASK_GRACE_SECONDS = 0.1
+"""After a task ends, free slots wait this long for the next one before they help with another task's test
+cases. Preempting a test case would cost more than the help gains.
+"""
+
+
+class Dispatcher:
+    """The slots' side of the job table. Thread-safe."""
+
+    def __init__(self, jobs: JobTable, clock: Clock) -> None:
+        self._jobs = jobs
+        self._queue = jobs.queue
+        self._clock = clock
+        self._offers: dict[Job, None] = {}
+        """Running jobs that may have test cases to lend. The slot that asks removes the offer."""
+        self._last_finished_at = -math.inf
+        self.metrics_registry = CollectorRegistry()
+        self._run_metrics = SlotMetrics(self.metrics_registry)
+
+    def take(self, timeout: float | None = None) -> Activity | None:
+        """Block until there is work for the calling slot. Return None if the table is closed.
+
+        A slot with a running worker passes a ``timeout``, after which it gets None too.
+        """
+        deadline = math.inf if timeout is None else self._clock.monotonic() + timeout
+        with self._jobs.lock:
+            while not self._jobs.closed:
+                if self._queue.can_start_next():
+                    return self._start_next()
+                now, wake_at = self._clock.monotonic(), deadline
+                if self._offers:
+                    help_at = self._last_finished_at + NEXT_TASK_GRACE_SECONDS
+                    if help_at > now:
+                        wake_at = min(wake_at, help_at)
+                    elif (helper := self._start_helper()) is not None:
+                        return helper
+                if now >= deadline:
+                    break
+                seconds = None if wake_at == math.inf else wake_at - now
+                self._jobs.idle_slots.wait(seconds, is_warm=timeout is not None)
+        return None
+
+    def _start_next(self) -> Activity:
+        activity = self._queue.start_next()
+        activity.job.phase, activity.job.since = Phase.FETCHING, self._clock.monotonic()
+        # The finished job may have freed capacity for several, or this slot was woken to help.
+        if self._queue.can_start_next() or self._offers:
+            self._jobs.idle_slots.wake()
+        if self._jobs.demand.is_queue_low():
+            self._jobs.changed.notify_all()
+        return activity
+
+    def _start_helper(self) -> Activity | None:
+        job = next(filter(self._queue.can_help, self._offers), None)
+        if job is None:
+            return None
+        del self._offers[job]
+        if self._offers:
+            self._jobs.idle_slots.wake()
+        helper = self._queue.start_helper(job)
+        if job.activity is not None and job.activity.stop_reason is not None:
+            helper.cancel(job.activity.stop_reason)
+        return helper
+
+    def offer_cases(self, job: Job) -> None:
+        """Let an idle slot ask a job for test cases."""
+        with self._jobs.lock:
+            if job.activity is not None and job.activity.worker is not None:
+                self._offers[job] = None
+                self._jobs.idle_slots.wake()
+
+    def cancel_cases_from(self, job: Job, index: int) -> None:
+        """Stop the test cases from ``index`` on that other slots have borrowed."""
+        with self._jobs.lock:
+            for helper in job.helpers:
+                helper.cancel_cases_from(index)
+
+    def record_progress(self, job: Job, progress: Progress, directory: Path) -> None:
+        """Queue a job's phase and live output for the next push. Its files are in ``directory``."""
+        with self._jobs.lock:
+            if progress.offers_cases:
+                self.offer_cases(job)
+            for name, (head, size) in progress.streams.items():
+                if name not in job.streams:
+                    job.streams[name] = StreamMirror(directory / name)
+                job.streams[name].extend(head, size)
+            if progress.phase is not None:
+                job.phase = job.unsent_phase = progress.phase
+            if progress.phase is not None or progress.streams:
+                self._jobs.outgoing[job.key] = job
+                self._jobs.schedule_push(job.next_output_at if progress.phase is None else 0.0)
+
+    def dismiss_helpers(self, job: Job) -> None:
+        """Once a job's own worker is done or dead, stop its helpers and wait for them."""
+        with self._jobs.lock:
+            self._offers.pop(job, None)
+            for helper in job.helpers:
+                helper.cancel(StopReason.HANDED_BACK)
+            while job.helpers:
+                self._clock.wait(self._jobs.job_done, None)
+
+    def finish_helper(self, helper: Activity, *, reusable: bool) -> None:
+        with self._jobs.lock:
+            self._release(helper, reusable=reusable)
+
+    def finish(
+        self,
+        activity: Activity,
+        finished: FinishedReplica,
+        spooled: SpoolEntry | None = None,
+        *,
+        reusable: bool = True,
+    ) -> None:
+        """Record the end of a run. Its slot becomes free, or is taken out of service unless ``reusable``."""
+        job = activity.job
+        with self._jobs.lock:
+            self._release(activity, reusable=reusable)
+            now = self._last_finished_at = self._clock.monotonic()
+            self._run_metrics.observe_run(finished.end, now - job.since)
+            if isinstance(finished.end, Result):
+                self._jobs.demand.prefetch.record_run(now - job.since)
+            if self._queue.waiting:  # more results will follow: batch them into one push
+                job.retry_at = now + RESULT_DELAY_SECONDS
+            job.streams.clear()
+            self._jobs.record_outcome(job, finished, spooled)
+            if self._jobs.demand.vacant_slots():
+                self._jobs.changed.notify_all()
+
+    def _release(self, activity: Activity, *, reusable: bool) -> None:
+        self._queue.finish(activity, reusable=reusable)
+        if not reusable:  # this slot's thread exits, so another must check the queue
+            self._jobs.idle_slots.wake()
+        self._jobs.job_done.notify_all()
+
+    def samples(self) -> list[Sample]:
+        """Return the Prometheus samples for slots and jobs."""
+        with self._jobs.lock:
+            states = {
+                "pending": len(self._queue.waiting),
+                "running": len(self._queue.running),
+                "undelivered": sum(
+                    job.finished is not None for job in self._jobs.outgoing.values()
+                ),
+            }
+        replicas = (Sample(catalog.EXECUTOR_REPLICAS, n, (state,)) for state, n in states.items())
+        return [Sample(catalog.EXECUTOR_SLOTS, self._queue.slots), *replicas]

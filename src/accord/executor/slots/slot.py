@@ -1,0 +1,192 @@
+"""A slot's thread in the executor: hands work to the slot's worker and serves it until the work is done.
+
+The worker is started when it is needed, and exits after a while without work. If it dies, the replica that
+it worked on fails, and the next work gets a new worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import NamedTuple
+
+from accord import logs
+from accord.core.model import serialization
+from accord.core.model.errors import SandboxError
+from accord.core.model.result import ErrorClass, Failure
+from accord.executor.job import Activity, Job
+from accord.executor.job_table import JobTable
+from accord.executor.run.cases import ChunkReport
+from accord.executor.run.context import CaseChunk
+from accord.executor.run.failures import internal_failure
+from accord.executor.run.replica import RunOutcome
+from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.spool import Spool, SpoolEntry
+from accord.executor.workers.handle import WorkerHandle
+from accord.executor.workers.launcher import WorkerLauncher
+from accord.executor.workers.messages import Borrow, CaseCutoff, GiveBack, Progress, Work, WorkDone
+from accord.executor.workers.progress import progress_delay
+from accord.executor.workers.shared import SharedCalls, SharedParts
+from accord.executor.workers.worker import spool_outcome
+from accord.sandbox.pool import IDLE_TTL_SECONDS
+
+WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
+"""An idle worker is worth its memory only while it has warm sandboxes."""
+
+_decode_entry = serialization.Decoder(SpoolEntry)
+
+_log = logs.get_logger("executor.slots")
+
+
+class SlotParts(NamedTuple):
+    """What all slots have in common."""
+
+    jobs: JobTable
+    dispatcher: Dispatcher
+    launcher: WorkerLauncher
+    shared: SharedParts
+    spool: Spool
+    on_no_slots: Callable[[], None]
+    """Called when the last slot goes out of service."""
+
+
+class Slot:
+    """Runs one activity at a time. Its thread calls ``run``."""
+
+    def __init__(self, number: int, parts: SlotParts) -> None:
+        self._number = number
+        self._parts = parts
+        self._jobs = parts.jobs
+        self._dispatcher = parts.dispatcher
+        self._worker: WorkerHandle | None = None
+
+    def run(self) -> None:
+        """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
+        reusable = True
+        while reusable and not self._jobs.closed:
+            activity = self._dispatcher.take(WORKER_IDLE_TTL_SECONDS if self._worker else None)
+            if activity is None:
+                self._close_worker()
+            else:
+                reusable = self._help(activity) if activity.is_helper else self._run_job(activity)
+        if self._jobs.queue.slots == 0:
+            self._parts.on_no_slots()
+        self._close_worker()
+
+    def _run_job(self, activity: Activity) -> bool:
+        """Run a job and record its outcome. Return whether the slot can be reused."""
+        job, spool = activity.job, self._parts.spool
+        done = self._run_work(activity)
+        self._dispatcher.dismiss_helpers(job)
+        if isinstance(done, Failure):
+            entry, is_spooled = spool_outcome(spool, RunOutcome(finished=job.failed_with(done)))
+            reusable = True
+        else:
+            entry, is_spooled, reusable = (
+                _decode_entry(done.outcome),
+                done.is_spooled,
+                done.reusable,
+            )
+        if is_spooled:
+            spool.track(entry)
+        self._dispatcher.finish(
+            activity, entry.finished, entry if is_spooled else None, reusable=reusable
+        )
+        return reusable
+
+    def _help(self, helper: Activity) -> bool:
+        """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
+        job, reusable = helper.job, True
+        with self._jobs.lock:
+            lender = job.activity.worker if job.activity else None
+            sequence = lender.sequence if lender else 0
+            slots = len(self._jobs.idle_slots) + len(job.helpers) + 1
+        if lender and (chunk := self._trade(job, lender, Borrow(sequence, slots))):
+            done = self._run_work(helper, chunk)
+            if isinstance(done, Failure):
+                report = serialization.encode(ChunkReport(failure=done))
+            else:
+                report, reusable = done.outcome, done.reusable
+            self._trade(job, lender, GiveBack(sequence, chunk, report))
+        self._dispatcher.finish_helper(helper, reusable=reusable)
+        return reusable
+
+    def _trade(
+        self, job: Job, lender: WorkerHandle, request: Borrow | GiveBack
+    ) -> CaseChunk | None:
+        loan = lender.request_loan(request)
+        if loan.has_more:
+            self._dispatcher.offer_cases(job)
+        return loan.chunk
+
+    def _run_work(self, activity: Activity, chunk: CaseChunk | None = None) -> WorkDone | Failure:
+        """Have the worker run an activity. Return a Failure if it cannot start or dies."""
+        try:
+            worker = self._send_work(activity.job, chunk)
+        except (SandboxError, OSError) as error:
+            self._log_failure("A slot worker could not be started", activity, error)
+            reason = error.message if isinstance(error, SandboxError) else error.strerror
+            message = f"The executor could not start a slot worker: {reason}"
+            return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
+        with closing(SharedCalls(self._parts.shared, worker.work, activity.stop)) as calls:
+            try:
+                return self._serve_worker(activity, worker, calls)
+            except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
+                self._log_failure("A slot worker died; its replica fails", activity, error)
+                self._close_worker(kill=True)
+                return internal_failure("The executor's worker process for the slot died.")
+
+    def _send_work(self, job: Job, chunk: CaseChunk | None) -> WorkerHandle:
+        work = Work(
+            sequence=0,
+            assignment=serialization.encode(job.required_assignment),
+            cpu_count=self._jobs.queue.machine.cpus_for(job.resources),
+            progress_delay=progress_delay(job.required_assignment.task),
+            has_idle_slots=len(self._jobs.idle_slots) > 0,
+            chunk=chunk,
+        )
+        if self._worker is not None:
+            try:
+                return _start_work(self._worker, work)
+            except ConnectionError:  # it died while it was idle, which is no replica's failure
+                self._close_worker(kill=True)
+        self._worker = WorkerHandle(self._parts.launcher, self._number)
+        return _start_work(self._worker, work)
+
+    def _serve_worker(
+        self, activity: Activity, worker: WorkerHandle, calls: SharedCalls
+    ) -> WorkDone:
+        job = activity.job
+        with self._jobs.lock:
+            activity.bind(worker)
+        try:
+            while not isinstance(message := worker.work.recv(), WorkDone):
+                if isinstance(message, Progress):
+                    directory = self._parts.spool.replica_directory(job.key)
+                    self._dispatcher.record_progress(job, message, directory)
+                elif isinstance(message, CaseCutoff):
+                    self._dispatcher.cancel_cases_from(job, message.case_index)
+                else:
+                    calls.serve(message)
+        finally:
+            with self._jobs.lock:
+                activity.bind(None)
+            worker.end_work()
+        for name in message.used_items:
+            self._parts.shared.ledger.touch(name)
+        return message
+
+    def _close_worker(self, *, kill: bool = False) -> None:
+        worker, self._worker = self._worker, None
+        if worker is not None:
+            worker.close(kill=kill)
+
+    def _log_failure(self, message: str, activity: Activity, error: Exception) -> None:
+        fields = {"task": activity.job.key[0], "slot": self._number, "reason": repr(error)}
+        _log.error(message, extra={"action": "worker_failed", **fields})
+
+
+def _start_work(worker: WorkerHandle, work: Work) -> WorkerHandle:
+    worker.sequence += 1
+    worker.work.send(work._replace(sequence=worker.sequence))
+    return worker

@@ -1,0 +1,156 @@
+"""Starts slot workers, as forks of the template process."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from multiprocessing import reduction
+from multiprocessing.connection import Connection, Pipe
+from typing import Protocol
+
+from accord import syscalls
+from accord.core.model.errors import SandboxError
+from accord.executor.workers.messages import Connections, WorkerSetup
+from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.pool import wait_for_exit
+
+_EXIT_TIMEOUT_SECONDS = 10.0
+"""For a worker to destroy its pooled sandboxes, and again for it to die if it has to be killed."""
+_TEMPLATE_TIMEOUT_SECONDS = 120.0
+"""The template responds within a second, but an overloaded machine takes much longer to start it."""
+_TEMPLATE_MAIN = (
+    "import sys; sys.path[:] = sys.argv[2:]; "
+    "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
+)
+
+
+class WorkerProcess(Protocol):
+    """A started worker."""
+
+    def kill(self) -> None:
+        """End it without waiting. Thread-safe, and harmless after ``reap``."""
+
+    def reap(self) -> None:
+        """Once its connections are closed, wait until it and its sandboxes are gone. Call once."""
+
+
+class WorkerLauncher(Protocol):
+    """Starts the workers of one executor."""
+
+    def warm_up(self) -> None:
+        """Begin any preparation that does not need the setup. Does not block."""
+
+    def configure(self, setup: WorkerSetup) -> None:
+        """Call once, before ``launch``."""
+
+    def launch(self, slot: int, connections: Connections) -> WorkerProcess:
+        """Start a worker, and hand it these ends. Thread-safe. Raises SandboxError or OSError."""
+
+    def close(self) -> None:
+        """Kill the remaining workers. Idempotent."""
+
+
+class ProcessLauncher:
+    """Starts worker processes that create the same sandboxes as ``provider``."""
+
+    def __init__(self, provider: LinuxSandboxProvider) -> None:
+        self._provider = provider
+        self._lock = threading.Lock()
+        self._setup: WorkerSetup | None = None
+        self._template: tuple[subprocess.Popen[bytes], Connection] | None = None
+        self._closed = False
+
+    def warm_up(self) -> None:
+        self._connect()
+
+    def configure(self, setup: WorkerSetup) -> None:
+        self._setup = setup
+        if self._template is not None:
+            with suppress(ConnectionError):  # the first launch starts it again
+                self._template[1].send((setup, self._provider.export_setup()))
+
+    def launch(self, slot: int, connections: Connections) -> WorkerProcess:
+        try:
+            with self._lock:
+                return _ForkedWorker(self._fork(slot, connections), self._provider)
+        finally:
+            connections.close()
+
+    def _fork(self, slot: int, connections: Connections) -> int:
+        """Return the new worker's pidfd."""
+        template = self._connect()
+        try:
+            template.send(slot)
+            for connection in connections:
+                reduction.send_handle(template, connection.fileno(), os.getpid())
+            if not template.poll(_TEMPLATE_TIMEOUT_SECONDS):
+                raise TimeoutError("it does not respond")
+            if (reason := template.recv()) is None:
+                pidfd = reduction.recv_handle(template)
+                os.set_inheritable(pidfd, False)
+                return pidfd
+        except (EOFError, OSError) as error:
+            self._stop_template()
+            reason = f"its template process has failed: {str(error) or 'it has exited'}"
+        raise SandboxError(f"{reason.rstrip('.')}.")
+
+    def _connect(self) -> Connection:
+        """Return the connection to the template, which is started if it is not running."""
+        if self._closed:
+            raise SandboxError("The executor is stopping.")
+        # It sends nothing unasked, so a readable connection means that it has exited.
+        if self._template is not None and not self._template[1].poll():
+            return self._template[1]
+        self._stop_template()
+        connection, child_end = Pipe()
+        with child_end:
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-c", _TEMPLATE_MAIN, str(child_end.fileno()), *sys.path],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=(child_end.fileno(),),
+                start_new_session=True,  # Ctrl-C drains the executor, and must not reach its workers
+            )
+        self._template = process, connection
+        if self._setup is not None:
+            self.configure(self._setup)
+        return connection
+
+    def _stop_template(self) -> None:
+        if self._template is not None:
+            (process, connection), self._template = self._template, None
+            connection.close()
+            process.kill()
+            process.wait()
+
+    def close(self) -> None:
+        with self._lock:
+            self._closed = True
+            self._stop_template()
+
+
+class _ForkedWorker:
+    def __init__(self, pidfd: int, provider: LinuxSandboxProvider) -> None:
+        self._pidfd: int | None = pidfd
+        self._provider = provider
+        self._lock = threading.Lock()
+
+    def kill(self) -> None:
+        with self._lock, suppress(ProcessLookupError):
+            if self._pidfd is not None:
+                syscalls.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+
+    def reap(self) -> None:
+        if (pidfd := self._pidfd) is None:
+            return
+        if not wait_for_exit(pidfd, _EXIT_TIMEOUT_SECONDS):
+            self.kill()
+            wait_for_exit(pidfd, _EXIT_TIMEOUT_SECONDS)
+        with self._lock:
+            self._pidfd = None
+            os.close(pidfd)
+        self._provider.remove_stale()

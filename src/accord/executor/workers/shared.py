@@ -1,0 +1,185 @@
+"""What workers share through the executor's process: the caches' bookkeeping and the judicator's data.
+
+``SharedCalls`` serves the calls in a slot's thread. The other classes stand in for it in a worker. A task
+whose inputs and compiler output are cached makes no call.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from multiprocessing import reduction
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
+
+from accord.core.model.ids import Digest, TaskId
+from accord.core.model.spec import Environment
+from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
+from accord.executor.cache.environments import EnvironmentSource
+from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
+from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
+from accord.executor.workers.messages import Call, Reply
+from accord.ports.sandbox import Mount
+
+
+class SharedParts(NamedTuple):
+    """The components that exist once, in the executor's process."""
+
+    blobs: BlobSource
+    live_input: LiveInputFeeder
+    ledger: CacheLedger
+    calls: CallGroup
+    libraries: LibraryCache
+    environments: EnvironmentSource
+
+
+class SharedCalls:
+    """Serves the calls of one work. ``close`` releases all that it holds, even if its worker has died."""
+
+    def __init__(self, parts: SharedParts, connection: Connection, stop: threading.Event) -> None:
+        self._parts = parts
+        self._connection = connection
+        self._stop = stop
+        self._held = ExitStack()
+        self._led_calls: dict[str, tuple[ExitStack, SharedCall]] = {}
+        self._temp_names: set[str] = set()
+
+    def serve(self, call: Call) -> None:
+        """Make a call and send its reply. Raises OSError if the worker is gone."""
+        try:
+            reply = Reply(getattr(self, call.method)(*call.args))
+        except Exception as error:  # noqa: BLE001 - it is raised in the worker
+            reply = Reply(error=error)
+        self._connection.send(reply)
+        if call.method == "open_live_input" and reply.error is None:
+            reduction.send_handle(self._connection, reply.value, os.getpid())
+
+    def close(self) -> None:
+        for temp_name in self._temp_names:
+            self._parts.ledger.abort(temp_name)
+        self._held.close()
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        return self._parts.blobs.read_blob(digest, offset, size)
+
+    def open_live_input(self, task: TaskId) -> int:
+        return self._held.enter_context(self._parts.live_input.open(task))
+
+    def reserve(self, temp_name: str, size: int) -> bool:
+        self._temp_names.add(temp_name)
+        return self._parts.ledger.reserve(temp_name, size)
+
+    def commit(self, temp_name: str, name: str) -> None:
+        self._parts.ledger.commit(temp_name, name)
+        self._temp_names.discard(temp_name)
+
+    def abort(self, temp_name: str) -> None:
+        self._parts.ledger.abort(temp_name)
+
+    def drop(self, name: str) -> None:
+        self._parts.ledger.drop(name)
+
+    def join(self, name: str) -> tuple[bool, bool | None]:
+        """Return whether the worker leads the call, and else whether its leader had a result."""
+        with ExitStack() as stack:
+            call = stack.enter_context(self._parts.calls.join(name, self._stop))
+            if call.is_leader:
+                self._led_calls[name] = self._held.enter_context(stack.pop_all()), call
+            return call.is_leader, call.has_result
+
+    def leave(self, name: str, has_result: bool | None) -> None:  # noqa: FBT001 - a remote call
+        stack, call = self._led_calls.pop(name)
+        call.has_result = has_result
+        stack.close()
+
+    def request_library(self, request: LibraryRequest) -> None:
+        self._parts.libraries.request_build(request, self._stop)
+
+    def acquire_environment(self, requested: Environment, slot: int) -> Mount:
+        mount = self._parts.environments.acquire(requested, slot, self._stop)
+        self._held.callback(self._parts.environments.release, mount)
+        return mount
+
+
+class ExecutorLink:
+    """A worker's ``work`` connection, and its stand-in for the ``SharedParts``. Thread-safe.
+
+    Methods raise OSError or EOFError if the executor is gone. They ignore ``stop``, because the executor
+    knows when it has stopped a work.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._send_lock = threading.Lock()
+        self._call_lock = threading.RLock()
+        self._used_items: dict[str, None] = {}
+
+    def send(self, message: object) -> None:
+        with self._send_lock:
+            self._connection.send(message)
+
+    def _call(self, method: str, *args: Any) -> Any:
+        with self._call_lock:
+            self.send(Call(method, args))
+            reply: Reply = self._connection.recv()
+        if reply.error is not None:
+            raise reply.error
+        return reply.value
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        data: bytes = self._call("read_blob", digest, offset, size)
+        return data
+
+    @contextmanager
+    def open_live_input(self, task: TaskId) -> Iterator[int]:
+        with self._call_lock:
+            self._call("open_live_input", task)
+            fd = reduction.recv_handle(self._connection)
+        os.set_inheritable(fd, False)
+        try:
+            yield fd
+        finally:
+            os.close(fd)
+
+    def touch(self, name: str) -> None:
+        self._used_items[name] = None
+
+    def pop_used_items(self) -> tuple[str, ...]:
+        """Return the cache items that were read since the last call."""
+        names, self._used_items = self._used_items, {}
+        return tuple(names)
+
+    def reserve(self, temp_name: str, size: int) -> bool:
+        return bool(self._call("reserve", temp_name, size))
+
+    def commit(self, temp_name: str, name: str) -> None:
+        self._call("commit", temp_name, name)
+
+    def abort(self, temp_name: str) -> None:
+        self._call("abort", temp_name)
+
+    def drop(self, name: str) -> None:
+        self._call("drop", name)
+
+    @contextmanager
+    def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:  # noqa: ARG002 - see the class
+        is_leader, has_result = self._call("join", name)
+        call = SharedCall(is_leader=is_leader)
+        call.has_result = has_result
+        try:
+            yield call
+        finally:
+            if is_leader:
+                self._call("leave", name, call.has_result)
+
+    def request_library(self, request: LibraryRequest, stop: threading.Event) -> None:  # noqa: ARG002 - see the class
+        self._call("request_library", request)
+
+    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:  # noqa: ARG002 - see the class
+        mount: Mount = self._call("acquire_environment", requested, slot)
+        return mount
+
+    def release(self, mount: Mount) -> None:
+        """Do nothing: the executor releases environments when the work is done."""

@@ -1,0 +1,107 @@
+"""The process that workers are forked from, so that they start in milliseconds and share their memory.
+
+It has no threads, and none of the executor's connections or keys. It exits when the executor disconnects,
+and the kernel then kills the workers. A worker's sandboxes die with it (see ``sandbox.launch.spawner``).
+
+It receives the setup once, and then for each worker a slot number and the descriptors of its
+``Connections``. It responds with None and the worker's pidfd, or with an error message.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import gc
+import os
+import signal
+from contextlib import suppress
+from multiprocessing import reduction
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import NoReturn
+
+from accord import logs, syscalls
+from accord.clock import SystemClock, SystemIds
+from accord.core.model.errors import SandboxError
+from accord.executor.workers.messages import Connections, WorkerSetup
+from accord.executor.workers.worker import Worker
+from accord.sandbox.linux import LinuxSandboxProvider
+
+WORKER_NAME_PREFIX = "accord-slot-"
+"""Followed by the slot's number, it is a worker's name in ``ps`` and ``top``."""
+_PR_SET_PDEATHSIG = 1
+
+_log = logs.get_logger("executor.worker")
+
+
+def main(fd: int) -> NoReturn:
+    """Serve the executor at the other end of the socket ``fd``."""
+    os.set_inheritable(fd, False)
+    faulthandler.enable()
+    with suppress(EOFError, ConnectionError):
+        _serve(Connection(fd))
+    os._exit(0)
+
+
+def _serve(executor: Connection) -> None:
+    setup, sandbox_setup = executor.recv()
+    logs.configure("executor", setup.settings.log_level)
+    provider: LinuxSandboxProvider | SandboxError
+    try:
+        provider = LinuxSandboxProvider.from_setup(sandbox_setup, SystemClock(), setup.slots)
+    except SandboxError as error:
+        provider = error
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps the workers
+    gc.freeze()  # a collection in a worker would copy every page that has an object
+    while True:
+        slot = executor.recv()
+        connections = Connections(*(_receive_connection(executor) for _ in Connections._fields))
+        if isinstance(provider, SandboxError):
+            executor.send(provider.message)
+            return
+        template_pid = os.getpid()
+        try:
+            if (pid := os.fork()) == 0:
+                executor.close()
+                _run_worker(slot, connections, setup, provider, template_pid)
+            pidfd = syscalls.pidfd_open(pid)
+        except OSError as error:
+            executor.send(error.strerror)
+        else:
+            executor.send(None)
+            reduction.send_handle(executor, pidfd, os.getppid())
+            os.close(pidfd)
+        connections.close()
+
+
+def _receive_connection(executor: Connection) -> Connection:
+    fd = reduction.recv_handle(executor)
+    os.set_inheritable(fd, False)
+    return Connection(fd)
+
+
+def _run_worker(
+    slot: int,
+    connections: Connections,
+    setup: WorkerSetup,
+    provider: LinuxSandboxProvider,
+    template_pid: int,
+) -> NoReturn:
+    try:
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if os.getppid() == template_pid:  # it may have died before prctl took effect
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            with suppress(OSError):  # the name is only a convenience
+                Path("/proc/self/comm").write_text(f"{WORKER_NAME_PREFIX}{slot}")
+            provider.select_slot(slot)
+            Worker(slot, connections, setup, provider, SystemClock(), SystemIds(), _crash).run()
+            provider.close()
+            os._exit(0)
+    except Exception:  # noqa: BLE001 - a fork must never return to the template's loop
+        _log.exception("A slot worker failed", extra={"action": "slot_failed", "slot": slot})
+    finally:
+        _crash()
+
+
+def _crash() -> NoReturn:
+    os._exit(1)

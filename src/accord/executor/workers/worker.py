@@ -1,0 +1,199 @@
+"""A slot's worker: runs what its slot sends, and writes the result to the spool.
+
+The main thread runs the work. Others receive interrupts, lend test cases and send progress meanwhile.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from accord import logs
+from accord.core.model import serialization
+from accord.core.model.result import ErrorClass, Failure, Result
+from accord.executor.cache.compiled import CompileCache
+from accord.executor.cache.disk import DiskCache
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.run.cases import run_chunk
+from accord.executor.run.context import Run, RunContext, RunControl, StopReason
+from accord.executor.run.failures import internal_failure
+from accord.executor.run.replica import RunOutcome, run_replica
+from accord.executor.spool import Spool, SpoolEntry
+from accord.executor.workers.messages import (
+    Borrow,
+    Connections,
+    GiveBack,
+    Interrupt,
+    Loan,
+    Work,
+    WorkDone,
+    WorkerSetup,
+)
+from accord.executor.workers.progress import ProgressSender
+from accord.executor.workers.shared import ExecutorLink
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.reports import Assignment
+from accord.ports.sandbox import SandboxProvider
+
+_decode_assignment = serialization.Decoder(Assignment)
+
+_log = logs.get_logger("executor.worker")
+
+
+class Worker:
+    """Serves one slot until the executor closes the connections.
+
+    ``on_crash`` is called after an unexpected error in any thread. It must end the worker, so that the
+    executor fails the replica instead of waiting for it.
+    """
+
+    def __init__(
+        self,
+        slot: int,
+        connections: Connections,
+        setup: WorkerSetup,
+        provider: SandboxProvider,
+        clock: Clock,
+        ids: IdGenerator,
+        on_crash: Callable[[], None],
+    ) -> None:
+        self._slot = slot
+        self._connections = connections
+        self._on_crash = on_crash
+        self._link = link = ExecutorLink(connections.work)
+        self._progress = ProgressSender(link, clock)
+        self._spool = Spool(setup.data / "spool")
+        cache = DiskCache(setup.data / "cache", setup.settings.executor.cache_bytes, link)
+        self._context = RunContext(
+            sandbox_provider=provider,
+            inputs=InputFetcher(link, cache, link, clock, ids),
+            compile_cache=CompileCache(cache, link, setup.toolchains),
+            toolchains=setup.toolchains,
+            libraries=LibraryCache(setup.data / "libraries", provider, clock, link.request_library),
+            environments=link,
+            settings=setup.settings.sandbox,
+            clock=clock,
+            open_live_input=link.open_live_input,
+        )
+        self._lock = threading.Lock()
+        self._sequence = 0
+        self._control = RunControl()
+        """Of the work ``_sequence``."""
+
+    def run(self) -> None:
+        threads = [
+            threading.Thread(target=self._serve, args=(loop,), daemon=True)
+            for loop in (self._receive_interrupts, self._lend_cases, self._progress.run)
+        ]
+        for thread in threads:
+            thread.start()
+        self._serve(self._run_works)
+        self._progress.close()
+        for thread in threads:
+            thread.join()
+
+    def _serve(self, loop: Callable[[], None]) -> None:
+        try:
+            with suppress(EOFError, ConnectionError):  # the executor has closed the connection
+                loop()
+        except Exception:  # noqa: BLE001 - top-level handler of the worker's threads
+            _log.exception(
+                "Unexpected error in a slot worker; it exits",
+                extra={"action": "slot_failed", "slot": self._slot},
+            )
+            self._on_crash()
+
+    def _control_for(self, sequence: int) -> RunControl | None:
+        """Return a work's control, or None if it is over. An interrupt may arrive before its work."""
+        with self._lock:
+            if sequence > self._sequence:
+                self._sequence, self._control = sequence, RunControl()
+            return self._control if sequence == self._sequence else None
+
+    def _run_works(self) -> None:
+        while True:
+            self._link.send(self._run_work(self._connections.work.recv()))
+
+    def _run_work(self, work: Work) -> WorkDone:
+        assignment = _decode_assignment(work.assignment)
+        run = Run(
+            context=self._context,
+            assignment=assignment,
+            directory=self._spool.replica_directory((assignment.task.id, assignment.number)),
+            slot=self._slot,
+            cpu_count=work.cpu_count,
+            control=self._control_for(work.sequence) or RunControl(),
+        )
+        if work.chunk is not None:
+            encoded, is_spooled = serialization.encode(run_chunk(run, work.chunk)), False
+        else:
+            run.observer = self._progress
+            self._progress.begin(work)
+            outcome = run_replica(run)
+            self._progress.end()
+            entry, is_spooled = spool_outcome(self._spool, outcome)
+            encoded = serialization.encode(entry)
+        reusable = run.cleanup_error is None
+        return WorkDone(encoded, is_spooled, reusable, self._link.pop_used_items())
+
+    def _receive_interrupts(self) -> None:
+        try:
+            while True:
+                interrupt: Interrupt = self._connections.interrupts.recv()
+                if (control := self._control_for(interrupt.sequence)) is None:
+                    continue
+                if interrupt.reason is not None:
+                    control.cancel(interrupt.reason)
+                control.cancel_cases_from(interrupt.case_cutoff)
+        finally:  # nobody waits for the current work any more
+            self._control.cancel(StopReason.HANDED_BACK)
+
+    def _lend_cases(self) -> None:
+        while True:
+            request: Borrow | GiveBack = self._connections.loans.recv()
+            # In this order, the lender cannot be that of a later work.
+            lender, chunk = self._progress.lender, None
+            if lender is None or request.sequence != self._sequence:
+                self._connections.loans.send(Loan())
+                continue
+            if isinstance(request, Borrow):
+                chunk = lender.lend(request.slots)
+            else:
+                lender.take_back(request.chunk, request.report)
+            self._connections.loans.send(Loan(chunk, lender.has_pending))
+
+
+def spool_outcome(spool: Spool, outcome: RunOutcome) -> tuple[SpoolEntry, bool]:
+    """Write an outcome to the spool. Return what to report, and whether it is on disk.
+
+    If the disk fails, a result that needs no files is reported from memory, and any other as a failure.
+    """
+    finished = outcome.finished
+    key = finished.task, finished.number
+    if not isinstance(finished.end, Result):
+        spool.drop_files(key)
+    if finished.end is None:  # no need to spool: the end of the registration implies it
+        return SpoolEntry(finished=finished), False
+    try:
+        return spool.write(finished, outcome.files), True
+    except OSError as error:
+        _log.exception(
+            "A result could not be spooled; it is kept in memory",
+            extra={"action": "spool_failed", "task": finished.task, "reason": error.strerror},
+        )
+        if outcome.files:
+            message = f"The executor could not keep the output on its disk: {error.strerror}."
+            failure = Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=True)
+            finished = msgspec.structs.replace(finished, end=failure)
+    except (UnicodeEncodeError, TypeError, OverflowError) as error:
+        _log.exception(
+            "A result cannot be encoded; reporting the replica as failed",
+            extra={"action": "slot_failed", "task": finished.task},
+        )
+        message = f"The executor failed unexpectedly: {type(error).__name__}: {error}"
+        finished = msgspec.structs.replace(finished, end=internal_failure(message))
+    return SpoolEntry(finished=finished), False
