@@ -70,8 +70,6 @@ services:
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway
       ACCORD_NODE_JUDICATORS: tasks.judicator:7001
-      # All judicator addresses may change.
-      ACCORD_ETCD_DISCOVER: tasks.judicator
       ACCORD_GATEWAY_HOST: 0.0.0.0
     secrets:
       - {source: gateway, target: /srv/tokens/gateway, uid: "10001", mode: 0400}

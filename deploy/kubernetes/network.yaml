@@ -1,7 +1,6 @@
 # Allowed traffic. Requires a network plugin that enforces these policies, such as Calico or Cilium.
 #
-# Only judicators may reach MongoDB and etcd's peer port. Gateways discover judicators through etcd's
-# client port; executors may reach only the judicator port.
+# Only judicators may reach MongoDB and etcd. Gateways and executors may reach only the judicator port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -27,11 +26,6 @@ spec:
               - {key: app.kubernetes.io/component, operator: In, values: [executor, gateway]}
       ports:
         - {port: 7001}
-    - from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: accord, app.kubernetes.io/component: gateway}
-      ports:
-        - {port: 2379}
 ---
 # Executors accept no connections, and connect only to judicators and DNS. If programs may use the
 # network (policy.network_allowed, sandbox.network), add a rule here for their destinations.

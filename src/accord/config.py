@@ -335,14 +335,12 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The node's etcd: a member on judicators, and a gateway to the members elsewhere. A judicator with no
-    configured peers starts a new cluster.
-    """
+    """The etcd member of a judicator node. A judicator with no configured peers starts a new cluster."""
 
     program: str = ""
     """The path of etcd. Empty: search PATH, then the directory of ``accord install``."""
     client_port: int = 2379
-    """The client port. On gateways, it accepts local connections only."""
+    """The client port, for judicators only."""
     peer_port: int = 2380
     """The port for traffic between etcd members."""
     members: tuple[str, ...] = ()

@@ -173,7 +173,7 @@ _replace = msgspec.structs.replace
 SERVICES_BY_ROLE = {
     "judicator": ("etcd", "mongodb", "judicator"),
     "executor": ("executor",),
-    "gateway": ("etcd", "gateway"),
+    "gateway": ("gateway",),
 }
 """In start order."""
 
@@ -196,12 +196,8 @@ def embedded_services(
     ]
 
 
-def _gateway_services(
-    settings: Settings, layout: DataLayout, *depends_on: str
-) -> list[ServiceSpec]:
-    gateway_spec = uwsgi.gateway_service(
-        settings.gateway, layout, service_environment(), depends_on=depends_on
-    )
+def _gateway_services(settings: Settings, layout: DataLayout) -> list[ServiceSpec]:
+    gateway_spec = uwsgi.gateway_service(settings.gateway, layout, service_environment())
     has_proxy = settings.gateway.uses_proxy
     return (
         [gateway_spec, uwsgi.proxy_service(settings.gateway, layout, service_environment())]
@@ -242,12 +238,11 @@ def node_services(
     role = settings.node.role
     if role == "executor":
         return [_without_start_timeout(executor_service(settings, layout))]
-    etcd_spec = _database_service("etcd", layout, lambda: _etcd_ready(settings))
     if role == "gateway":
-        return [etcd_spec, *_gateway_services(settings, layout, "etcd")]
+        return _gateway_services(settings, layout)
     judicator_spec = judicator_service(layout, judicator, depends_on=("mongodb",))
     return [
-        etcd_spec,
+        _database_service("etcd", layout, lambda: _etcd_ready(settings)),
         _database_service("mongodb", layout, lambda: _mongodb_ready(settings), "etcd"),
         _without_start_timeout(
             _replace(judicator_spec, healthy=lambda: responds_without_store(judicator))

@@ -121,7 +121,6 @@ def gateway_service(
     settings: GatewaySettings,
     layout: DataLayout,
     env: Mapping[str, str],
-    depends_on: tuple[str, ...],
 ) -> ServiceSpec:
     """Return the gateway service. Its uWSGI configuration is written to the run directory."""
     run_dir, config = layout.run_dir, layout.config_file("gateway")
@@ -150,7 +149,6 @@ def gateway_service(
         ready=lambda: is_responding(settings, unix_socket=unix_socket),
         healthy=lambda: is_responding(settings, "/static/icon.svg", unix_socket=unix_socket),
         prepare=prepare,
-        depends_on=depends_on,
         stop_timeout=12.0,
     )
 

@@ -11,7 +11,7 @@ import msgspec
 
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, local_judicator_address
-from accord.core.cluster.node_identity import EXECUTOR
+from accord.core.cluster.node_identity import EXECUTOR, GATEWAY
 from accord.core.model.errors import Unavailable
 from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
@@ -76,7 +76,7 @@ class KnownNodes(msgspec.Struct, frozen=True, kw_only=True):
 
     judicators: tuple[str, ...] = ()
     etcd: tuple[str, ...] = ()
-    """Addresses of etcd's members; none on executors."""
+    """Addresses of etcd's members; only on judicators."""
 
     @classmethod
     def read(cls, directory: Path) -> KnownNodes:
@@ -105,7 +105,7 @@ def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     """Return this node's source of judicator addresses."""
     return (
         _open_judicator_directory(settings)
-        if settings.node.role == EXECUTOR
+        if settings.node.role in (EXECUTOR, GATEWAY)
         else open_registry(settings)
     )
 

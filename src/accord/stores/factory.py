@@ -73,11 +73,11 @@ def open_registry(settings: Settings, term_file: Path | None = None) -> Registry
 
 
 def etcd_client(settings: Settings) -> EtcdClient:
-    """Return a client of this node's local etcd, which is a member or an ``etcd gateway``."""
+    """Return a client of this judicator node's etcd member."""
     from accord.stores.etcd.client import EtcdClient
 
-    host, is_member = settings.node.host, settings.node.role == "judicator"
-    local_host = host if is_member and is_loopback(host) and host != "localhost" else "127.0.0.1"
+    host = settings.node.host
+    local_host = host if is_loopback(host) and host != "localhost" else "127.0.0.1"
     local_address = format_address(local_host.strip("[]"), settings.etcd.client_port)
     return EtcdClient(local_address, credentials=credentials_of(settings))
 

@@ -316,7 +316,7 @@ class CertificateIssuer(NodeCalls):
             certificate=certificate,
             ca_certificates=self._authority.certificates,
             ca_keys=self._authority.keys if peer.role == JUDICATOR else b"",
-            etcd=() if peer.role == EXECUTOR else tuple(self._members()),
+            etcd=tuple(self._members()) if peer.role == JUDICATOR else (),
         )
 
     def _admit(self, peer: Peer, encoded_token: str, key: str, now: float) -> JoinToken:

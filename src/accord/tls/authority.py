@@ -1,6 +1,6 @@
 """The cluster's certificate authority (CA). Every judicator holds its keys.
 
-It has two issuers: one for judicators and gateways, and one for executors. etcd and MongoDB trust only the
+It has two issuers: one for judicators, and one for executors and gateways. etcd and MongoDB trust only the
 first, so executors cannot connect to them.
 """
 
@@ -21,7 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer, peer_from_certificate
+from accord.core.cluster.node_identity import JUDICATOR, Peer, peer_from_certificate
 from accord.core.model.errors import Invalid
 from accord.tls.credentials import Credentials
 
@@ -59,25 +59,25 @@ class CertificateAuthority:
         match.
         """
         try:
-            node_certificate, executor_certificate = x509.load_pem_x509_certificates(certificates)
-            node_key, executor_key = _split_pem_keys(keys)
+            node_certificate, client_certificate = x509.load_pem_x509_certificates(certificates)
+            node_key, client_key = _split_pem_keys(keys)
         except ValueError as error:
             raise Invalid(
                 "These are not the certificates and keys of a cluster's authority."
             ) from error
-        self._node_issuer, self._executor_issuer = (
+        self._node_issuer, self._client_issuer = (
             _Issuer(node_certificate, node_key),
-            _Issuer(executor_certificate, executor_key),
+            _Issuer(client_certificate, client_key),
         )
         self.certificates = certificates
-        """PEM: the issuer for judicators and gateways, then the issuer for executors."""
+        """PEM: the issuer for judicators, then the issuer for executors and gateways."""
         self.keys = keys
         """PEM, in the same order. Anyone with these keys can admit nodes to the cluster."""
 
     @classmethod
     def generate(cls, now: float) -> CertificateAuthority:
         """Generate a new CA. ``now`` is in seconds since the epoch."""
-        issuers = [_generate_issuer(purpose, now) for purpose in ("nodes", "executors")]
+        issuers = [_generate_issuer(purpose, now) for purpose in ("judicators", "clients")]
         return cls(
             b"".join(certificate for certificate, _ in issuers), b"".join(key for _, key in issuers)
         )
@@ -105,7 +105,7 @@ class CertificateAuthority:
         reached) is ignored for other roles. Raises Invalid if the request is not valid.
         """
         public_key = request_public_key(request)
-        issuer = self._executor_issuer if peer.role == EXECUTOR else self._node_issuer
+        issuer = self._node_issuer if peer.role == JUDICATOR else self._client_issuer
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if peer.role == JUDICATOR:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
@@ -130,7 +130,7 @@ class CertificateAuthority:
         """
         try:
             parsed = x509.load_pem_x509_certificate(certificate)
-            issuer = self._executor_issuer if peer.role == EXECUTOR else self._node_issuer
+            issuer = self._node_issuer if peer.role == JUDICATOR else self._client_issuer
             parsed.verify_directly_issued_by(issuer.certificate)
         except (ValueError, TypeError, InvalidSignature):
             return False

@@ -35,7 +35,7 @@ class Credentials:
         self.ca_pem = directory / "ca.pem"
         """Both CA certificates of the cluster."""
         self.nodes_ca_pem = directory / "nodes.pem"
-        """Only the first CA certificate, which issues for judicators and gateways."""
+        """Only the first CA certificate, which issues for judicators."""
         self.ca_key = directory / "ca.key"
         """The CA's private keys. Only on judicators."""
         self.crl_pem = directory / "revoked.pem"

@@ -73,7 +73,7 @@ def test_connection_to_old_address_reaches_moved_node(nodes, tmp_path):
         [EtcdMember(id=1, name="c", peers=(f"https://{OLD_ADDRESS}",), clients=(), learner=False)]
     )
     settings = EtcdSettings(members=tuple(f"x={member.address}" for member in members))
-    peers = PeerFinder(location, settings, lambda _: [], is_member=True)
+    peers = PeerFinder(location, settings, lambda _: [])
     proxy = MemberProxy(location, own, peers, FakeClock())
     try:
         assert proxy.current_address(OLD_ADDRESS) == members[1].address

@@ -17,7 +17,7 @@ def listen_addresses(directory: Path, settings: GatewaySettings) -> list[str]:
     """Return the addresses in the uWSGI config that Boot writes before a start."""
     layout = DataLayout(directory / "data")
     layout.create_dirs()
-    gateway_service(settings, layout, {}, ()).prepare()
+    gateway_service(settings, layout, {}).prepare()
     lines = (layout.run_dir / "gateway.ini").read_text().splitlines()
     return [line.partition(" = ")[2] for line in lines if line.startswith("http-socket")]
 

@@ -526,11 +526,8 @@ def test_node_with_expired_certificate_needs_a_new_token(cluster: JudicatorServe
         cluster.start("away")
 
 
-def test_etcd_admits_judicators_and_gateways_until_revoked(
-    with_etcd: JudicatorServerWithEtcd,
-) -> None:
+def test_etcd_admits_only_judicators(with_etcd: JudicatorServerWithEtcd) -> None:
     cluster = with_etcd
-    gateway = cluster.start("g1", cluster.token("gateway"), "gateway")
 
     def reads(known: Credentials) -> bool:
         etcd = EtcdClient(cluster.etcd.address, credentials=known)
@@ -539,11 +536,9 @@ def test_etcd_admits_judicators_and_gateways_until_revoked(
             return True
         return False
 
-    assert reads(gateway)
+    assert reads(cluster.start("j9", cluster.token("judicator"), "judicator"))
+    assert not reads(cluster.start("g1", cluster.token("gateway"), "gateway"))
     assert not reads(cluster.start("e9", cluster.token()))
-    cluster.records.revoke(find_node(cluster.records, "g1"))
-    cluster.watcher.poll()
-    assert not reads(gateway)
 
 
 def test_node_waits_for_a_judicator_until_stopped(cluster: JudicatorServer) -> None:

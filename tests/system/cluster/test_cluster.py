@@ -175,7 +175,7 @@ def test_live_output_is_seen_whichever_judicator_the_executor_reports_to(client:
 def test_impossible_commands_are_rejected_with_advice(cluster: RunningCluster) -> None:
     for arguments, advice in (
         (("up", "--judicators", "5"), "accord cluster add judicator"),
-        (("kill", "gateway-1", "--service", "mongodb"), "It has: etcd, gateway"),
+        (("kill", "gateway-1", "--service", "mongodb"), "It has: gateway"),
     ):
         result = cluster.try_accord(*arguments)
         assert result.returncode == 1
@@ -327,7 +327,8 @@ def test_connections_without_a_cluster_certificate_are_rejected(
     settings = LocalCluster(cluster.directory).node("judicator-1").settings
     mongodb = f"127.0.0.1:{settings.mongodb.port}"
     own, executor = (credentials(cluster, name) for name in ("judicator-1", "executor-1"))
-    for identity, allowed in ((own, True), (None, False), (other, False), (executor, False)):
+    for identity in (own, None, other, executor, credentials(cluster, "gateway-1")):
+        allowed = identity is own
         assert is_reachable(mongodb, identity) is allowed
         assert can_read_etcd(f"127.0.0.1:{settings.etcd.client_port}", identity) is allowed
 

@@ -2,7 +2,6 @@
 
 import os
 import random  # noqa: TID251  # seeded, and the seed is told
-import signal
 import time
 
 import pytest
@@ -248,60 +247,3 @@ def test_recovery_is_refused_while_the_cluster_works(directory):
         etcd.force_single_member(two.settings)
         two.start()
         nodes.wait_one_cluster([two])
-
-
-# -- nodes that are no members -----------------------------------------------------------------
-
-
-@scene
-def test_a_gateway_follows_the_members_and_remembers_them(directory):
-    with Nodes(directory) as nodes:
-        (one,) = nodes.initial_members(1)
-        joins = [f"{one.host}:{nodes.client_port}"]
-        (port,) = [nodes.client_port + 2]
-        gateway = nodes.add(9, role="gateway", join=joins, client_port=port)
-        gateway.start()
-        poll_until(gateway.ready, 30, "it reaches the cluster")
-        two, three = nodes.add(2, join=joins), nodes.add(3, join=joins)
-        two.start()
-        three.start()
-        nodes.wait_one_cluster([one, two, three])
-        poll_until(lambda: count_endpoints(gateway) == 3, 30, "it knows all three")
-        poll_until(lambda: try_leave(one), 30, "the first has left")
-        one.stop()
-        poll_until(
-            lambda: count_endpoints(gateway) == 2 and gateway.ready(), 30, "it knows who left"
-        )
-        gateway.kill()
-        gateway.start()  # the one that it was told of is gone
-        poll_until(gateway.ready, 30, "it finds the others")
-
-
-def count_endpoints(gateway):
-    started = [line["members"] for line in gateway.lines if line.get("action") == "started"]
-    return len(started[-1])
-
-
-def try_leave(node):
-    try:
-        etcd.leave(node.settings)
-    except Unavailable:
-        return False
-    return True
-
-
-@scene
-def test_frozen_member_delays_gateway_calls_but_fails_none(directory):
-    with Nodes(directory) as nodes:
-        members = nodes.initial_members(3)
-        joins = [f"{node.host}:{nodes.client_port}" for node in members]
-        gateway = nodes.add(9, role="gateway", join=joins, client_port=nodes.client_port + 2)
-        gateway.start()
-        poll_until(gateway.ready, 30, "it reaches the cluster")
-        leader = members[0].etcd.status().leader
-        frozen = next(node for node in members if node.etcd.status().id != leader)
-        for process in [frozen.process, *frozen.process.children()]:
-            process.send_signal(signal.SIGSTOP)
-        for n in range(6):
-            gateway.etcd.put(f"key{n}", b"1")
-        frozen.thaw()

@@ -44,7 +44,6 @@ def clock():
         ("127.0.0.7", "judicator", "127.0.0.7", "127.0.0.7:2379"),
         ("::1", "judicator", "::1", "[::1]:2379"),
         ("a.example", "judicator", "0.0.0.0", "127.0.0.1:2379"),  # noqa: S104  # compared
-        ("a.example", "gateway", "127.0.0.1", "127.0.0.1:2379"),
     ],
 )
 def test_only_members_with_remote_peers_listen_on_all_interfaces(host, role, listen, local):
@@ -81,7 +80,6 @@ def test_named_node_probes_only_its_peers(tmp_path, monkeypatch):
         EtcdLocation.from_settings(settings),
         settings.etcd,
         lambda n: names.get(n, []),
-        is_member=True,
     ).probe_all(bootstrapping=True)
     assert [address_of(url) for url in probed] == ["192.0.2.2:2380"]
 

@@ -31,13 +31,14 @@ def test_no_two_nodes_are_given_one_port_though_none_runs(tmp_path, monkeypatch)
     used: Counter[int] = Counter()
     for node in cluster.nodes():
         etcd, mongodb = node.settings.etcd, node.settings.mongodb
-        used[etcd.client_port] += 1
         if node.role == "judicator":
-            used.update([etcd.peer_port, mongodb.port, node.settings.judicator.port])
+            used.update(
+                [etcd.client_port, etcd.peer_port, mongodb.port, node.settings.judicator.port]
+            )
         if node.role == "gateway":
             used[node.settings.gateway.port] += 1
     assert max(used.values()) == 1
-    assert len(used) == 4 * 2 + 2 + 2 * 3
+    assert len(used) == 4 * 2 + 3
     assert cluster.url == "http://127.0.0.1:19003"
 
 

@@ -57,11 +57,11 @@ def test_only_judicators_get_server_certificates(authority, role):
     assert ("j1.lab" in subject_alt_names(certificate)) is (role == "judicator")
 
 
-def test_executors_have_a_separate_issuer(authority):
-    nodes, executors = x509.load_pem_x509_certificates(authority.certificates)
+def test_only_judicators_have_the_issuer_that_the_stores_trust(authority):
+    judicators, clients = x509.load_pem_x509_certificates(authority.certificates)
     for role in ROLES:
         issuer = issue_certificate(authority, role)[1].issuer
-        assert issuer == (executors if role == "executor" else nodes).subject
+        assert issuer == (judicators if role == "judicator" else clients).subject
 
 
 def test_validity_is_backdated_to_allow_for_clock_skew(authority):

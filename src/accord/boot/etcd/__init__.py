@@ -15,8 +15,8 @@ from accord.boot.etcd.discovery import (
     find_location,
     resolve_host,
 )
-from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, voter_addresses
-from accord.boot.etcd.service import EtcdGatewayService, MemberService
+from accord.boot.etcd.paths import EtcdLocation, voter_addresses
+from accord.boot.etcd.service import MemberService
 from accord.clock import SystemClock
 from accord.config import Settings
 from accord.core.cluster import etcd_bootstrap
@@ -34,12 +34,11 @@ def run(settings: Settings, stop: threading.Event, resolver: Resolver = resolve_
     """
     clock = SystemClock()
     find_program(ETCD, settings.etcd.program)  # fail early, before waiting for DNS
-    service_class = MemberService if settings.node.role == MEMBER_ROLE else EtcdGatewayService
     while not stop.is_set():
         location = find_location(settings, resolver)
         if location is not None:
             program = ServerExecutable(ETCD, settings.etcd.program, location.directory)
-            service_class(program, location, settings.etcd, resolver, clock, stop).run()
+            MemberService(program, location, settings.etcd, resolver, clock, stop).run()
             return
         clock.wait_event(stop, PROBE_INTERVAL_SECONDS)
 
@@ -77,8 +76,6 @@ def leave(settings: Settings) -> None:
     The service may be running or stopped; it then idles until the node restarts. Raises Invalid if this is
     the only member, and Unavailable if the others would lose quorum.
     """
-    if settings.node.role != MEMBER_ROLE:
-        return
     location = find_location(settings, resolve_host) or EtcdLocation.from_settings(settings)
     members = _fetch_members(location)
     own_member = next((m for m in members if location.peer_url in m.peers), None)

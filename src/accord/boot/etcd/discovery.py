@@ -15,7 +15,7 @@ import msgspec
 import requests
 
 from accord import logs
-from accord.boot.etcd.paths import MEMBER_ROLE, EtcdLocation, address_of, host_of, voter_addresses
+from accord.boot.etcd.paths import EtcdLocation, address_of, host_of, voter_addresses
 from accord.clock import SystemIds
 from accord.config import EtcdSettings, Settings, config_error, is_loopback
 from accord.core.cluster import etcd_bootstrap
@@ -251,7 +251,7 @@ class PeerDowntimeTracker:
 def find_location(settings: Settings, resolver: Resolver) -> EtcdLocation | None:
     """Return the location of this node's etcd, or None if ``etcd.discover`` does not list this node yet."""
     location = EtcdLocation.from_settings(settings)
-    if settings.node.host or not settings.etcd.discover or settings.node.role != MEMBER_ROLE:
+    if settings.node.host or not settings.etcd.discover:
         return location
     own_address = find_own_address(resolver(settings.etcd.discover), location.host, resolver)
     if own_address is not None:
@@ -289,15 +289,11 @@ def _is_local_address(address: str) -> bool:
 
 
 class PeerFinder:
-    """Finds peers in the settings, DNS and the saved member list. Excludes this node if it is a member."""
+    """Finds peers in the settings, DNS and the saved member list. Excludes this node."""
 
-    def __init__(
-        self, location: EtcdLocation, settings: EtcdSettings, resolver: Resolver, *, is_member: bool
-    ) -> None:
+    def __init__(self, location: EtcdLocation, settings: EtcdSettings, resolver: Resolver) -> None:
         self._location = location
-        self._own_addresses = (
-            {location.peer_url, address_of(location.client_url)} if is_member else set()
-        )
+        self._own_addresses = {location.peer_url, address_of(location.client_url)}
         self._settings = settings
         self._resolver = resolver
 
@@ -364,7 +360,7 @@ class Discovery:
         self._location = location
         self._settings = settings
         self._resolver = resolver
-        self._peers = PeerFinder(location, settings, resolver, is_member=True)
+        self._peers = PeerFinder(location, settings, resolver)
         self._clock = clock
         self._stop = stop
         self._downtime = PeerDowntimeTracker(location, clock)

@@ -15,7 +15,6 @@ from accord.core.cluster.etcd_bootstrap import EtcdMember, InitialMember
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials, credentials_of
 
-MEMBER_ROLE = "judicator"
 """Only nodes with this role are etcd members."""
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104  # the other nodes must reach it
 
@@ -41,7 +40,7 @@ class EtcdLocation(msgspec.Struct, frozen=True, kw_only=True):
         advertised_host = node.host or host or socket.gethostname()
         return cls(
             name=node.name or socket.gethostname(),
-            host=advertised_host if node.role == MEMBER_ROLE else "127.0.0.1",
+            host=advertised_host,
             client_port=settings.etcd.client_port,
             peer_port=settings.etcd.peer_port,
             directory=Path(settings.data) / "etcd",

@@ -17,7 +17,6 @@ from accord.boot.child_server import EtcdLogForwarder, ServerExecutable, ServerP
 from accord.boot.data_dir import move_aside
 from accord.boot.etcd.discovery import (
     ESTABLISHED_KEY,
-    PROBE_INTERVAL_SECONDS,
     Discovery,
     PeerDowntimeTracker,
     PeerFinder,
@@ -26,9 +25,8 @@ from accord.boot.etcd.discovery import (
 )
 from accord.boot.etcd.paths import EtcdLocation, voter_addresses
 from accord.boot.etcd.readdress import MemberProxy
-from accord.config import EtcdSettings, config_error
-from accord.core.cluster import etcd_bootstrap
-from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember, Join
+from accord.config import EtcdSettings
+from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.programs.locate import Version
@@ -79,7 +77,7 @@ class MemberService:
         self._resolver = resolver
         self._clock = clock
         self._stop = stop
-        self._peers = PeerFinder(location, settings, resolver, is_member=True)
+        self._peers = PeerFinder(location, settings, resolver)
         self._downtime = PeerDowntimeTracker(location, clock)
         self._learner_removals: Counter[str] = Counter()
         """Number of removals, by peer URL."""
@@ -361,101 +359,3 @@ def tls_options(credentials: Credentials | None, version: Version) -> Sequence[s
 
 def _describe_exit(code: int) -> str:
     return f"exit code {code}" if code >= 0 else f"signal {-code}"
-
-
-MAX_FAILED_GATEWAY_CHECKS = 3
-"""The gateway is restarted after this many checks that fail through it but succeed directly."""
-
-
-class EtcdGatewayService:
-    """Runs ``etcd gateway`` on non-member nodes, and restarts it when the membership changes."""
-
-    def __init__(
-        self,
-        program: ServerExecutable,
-        location: EtcdLocation,
-        settings: EtcdSettings,
-        resolver: Resolver,
-        clock: Clock,
-        stop: threading.Event,
-    ) -> None:
-        if not (settings.join or settings.discover or settings.members or location.load_members()):
-            raise config_error(
-                "This node knows no judicator. Set etcd.join to addresses of judicators (host:client_port), "
-                "or etcd.discover to a DNS name that lists them."
-            )
-        self._program = program
-        self._location = location
-        self._clock = clock
-        self._stop = stop
-        self._peers = PeerFinder(location, settings, resolver, is_member=False)
-        self._etcd = location.connect()
-
-    def run(self) -> None:
-        """Run until ``stop`` is set. Raises Unavailable if the gateway process exits."""
-        self._location.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        members = self._location.load_members() or self._discover_members()
-        while members and not self._stop.is_set():
-            members = self._serve(members)
-
-    def _discover_members(self) -> Sequence[EtcdMember]:
-        last_reason = ""
-        while not self._stop.is_set():
-            step = etcd_bootstrap.decide_by_join(self._peers.probe_all())
-            if isinstance(step, Join):
-                return self._save_members(step.cluster.members)
-            if step.reason != last_reason:
-                last_reason = step.reason
-                _log.info("Waiting for a cluster: %s", last_reason, extra={"action": "waiting"})
-            self._clock.wait_event(self._stop, PROBE_INTERVAL_SECONDS)
-        return ()
-
-    def _save_members(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
-        if list(members) != list(self._location.load_members()):
-            self._location.save_members(members)
-        return members
-
-    def _serve(self, members: Sequence[EtcdMember]) -> Sequence[EtcdMember]:
-        """Run the gateway until the membership changes or it hangs. Return the members for the next run."""
-        endpoints = voter_addresses(members)
-        self._location.bind(self._location.client_port, "etcd.client_port").close()
-        output = EtcdLogForwarder()
-        server = ServerProcess(self._argv(endpoints), output.log)
-        extra = {"action": "started", "pid": server.pid, "members": endpoints}
-        _log.info("The gateway to etcd was started", extra=extra)
-        failed_checks = 0
-        try:
-            while not self._clock.wait_event(self._stop, RECONCILE_INTERVAL_SECONDS):
-                if server.exit_code is not None:
-                    raise Unavailable(f"etcd gateway ended. Its last message: {output.last_error}")
-                current, via_gateway = self._fetch_members()
-                failed_checks = 0 if via_gateway else failed_checks + bool(current)
-                if current and voter_addresses(current) != endpoints:
-                    return self._save_members(current)
-                if failed_checks >= MAX_FAILED_GATEWAY_CHECKS:
-                    _log.error("The gateway to etcd does not respond", extra={"action": "hung"})
-                    return members
-        finally:
-            server.stop(1.0)
-            self._etcd.close()
-        return ()
-
-    def _fetch_members(self) -> tuple[Sequence[EtcdMember], bool]:
-        """Return the members (empty if unreachable) and whether the request through the gateway succeeded."""
-        try:
-            return self._etcd.members(), True
-        except Unavailable:
-            step = etcd_bootstrap.decide_by_join(self._peers.probe_all())
-            return (step.cluster.members if isinstance(step, Join) else ()), False
-
-    def _argv(self, endpoints: Sequence[str]) -> Sequence[str | Path]:
-        listen_option = f"--listen-addr={self._location.local_address}"
-        endpoints_option = f"--endpoints={','.join(endpoints)}"
-        return (
-            self._program.path,
-            "gateway",
-            "start",
-            endpoints_option,
-            listen_option,
-            "--retry-delay=2s",
-        )

@@ -34,8 +34,7 @@ def install(
 ) -> None:
     """Install bubblewrap, etcd and MongoDB from conda-forge, if this machine lacks them.
 
-    This needs no root. Executors need bwrap. In a cluster, judicators need etcd and mongod, and gateways
-    need etcd.
+    This needs no root. Executors need bwrap. In a cluster, judicators need etcd and mongod.
 
     Examples:
       accord install bwrap

@@ -267,17 +267,16 @@ def _required_ports(settings: Settings) -> list[tuple[str, int, str]]:
         return [(*gateway, "--port"), *([judicator] if settings.judicator.join else [])]
     if role == "executor":
         return []
-    etcd_client_host = host if role == "judicator" and is_loopback(host) else "127.0.0.1"
-    ports = [(etcd_client_host, settings.etcd.client_port, "--etcd-client-port")]
-    if role == "judicator":
-        # DNS may not resolve this node's name before it is running.
-        bind_host = host if is_loopback(host) else ""
-        ports += [
-            (bind_host, settings.etcd.peer_port, "--etcd-peer-port"),
-            (bind_host, settings.mongodb.port, "--mongodb-port"),
-            (settings.judicator.host, settings.judicator.port, "--judicator-port"),
-        ]
-    return [*ports, (*gateway, "--gateway-port")] if role == "gateway" else ports
+    if role == "gateway":
+        return [(*gateway, "--gateway-port")]
+    # DNS may not resolve this node's name before it is running.
+    bind_host = host if is_loopback(host) else ""
+    return [
+        (bind_host or "127.0.0.1", settings.etcd.client_port, "--etcd-client-port"),
+        (bind_host, settings.etcd.peer_port, "--etcd-peer-port"),
+        (bind_host, settings.mongodb.port, "--mongodb-port"),
+        (settings.judicator.host, settings.judicator.port, "--judicator-port"),
+    ]
 
 
 def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) -> None:

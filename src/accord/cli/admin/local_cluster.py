@@ -214,10 +214,8 @@ class LocalCluster:
         self, role: str, name: str, port: int, config: Path | None
     ) -> LocalNode:
         # The last is for the debug service.
-        etcd_client_port, website_port, *_ = self._allocate_ports(4, port)
-        overrides: dict[str, Any] = {
-            "etcd": {"client_port": etcd_client_port, "join": self._etcd_endpoints()}
-        }
+        website_port, *_ = self._allocate_ports(3, port)
+        overrides: dict[str, Any] = {}
         if role == "executor":
             number = int(name.rpartition("-")[2])
             first_uid = load(config, os.environ, {}).executor.first_uid

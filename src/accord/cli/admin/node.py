@@ -35,7 +35,7 @@ _DNS_POLL_INTERVAL_SECONDS = 0.5
 _SETTING_GROUPS_BY_ROLE = {
     "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
     "executor": ("node", "executor", "sandbox"),
-    "gateway": ("node", "etcd", "gateway"),
+    "gateway": ("node", "gateway"),
 }
 
 
@@ -223,13 +223,17 @@ def leave(
     layout = data_dir_layout(data)
     boot = layout.pid_file("boot").read_if_alive()
     config_paths = [
-        path for name in ("etcd", "executor") if (path := layout.config_file(name)).exists()
+        path
+        for name in ("etcd", "executor", "gateway")
+        if (path := layout.config_file(name)).exists()
     ]
     settings = load(config_paths[0], {}, {}) if config_paths else None
     if settings is None or not settings.node.role:
         raise CliError(
             f"There is no cluster node in {layout.root}. Specify its directory with --data."
         )
+    if dead is not None and settings.node.role != "judicator":
+        raise CliError("Only a judicator can remove another one. Run this on a judicator node.")
     if dead is not None:
         decommission.remove_dead_judicator(settings, dead)
         print(f"{dead} is removed from the cluster")

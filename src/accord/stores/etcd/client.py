@@ -1,4 +1,4 @@
-"""A client for the JSON API of etcd 3.4 and 3.5, served by members and by ``etcd gateway``.
+"""A client for the JSON API of etcd 3.4 and 3.5.
 
 Each call is retried once on a new connection. Errors are identified by their gRPC code. In responses,
 zero-valued fields are omitted and integers are encoded as strings.
@@ -71,7 +71,7 @@ class _Response(NamedTuple):
 
 
 class EtcdClient:
-    """A client of the etcd member or gateway at ``address`` (``host:port``).
+    """A client of the etcd member at ``address`` (``host:port``).
 
     ``timeout`` is in seconds per attempt, so a call takes at most twice that. Without ``credentials`` it
     uses plain HTTP. Every call raises Unavailable if there is no response, or its subclass EtcdRefused if
