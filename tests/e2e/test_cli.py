@@ -70,6 +70,27 @@ def test_get_downloads_output_files_and_overwrites_only_with_force(server, tmp_p
     assert b"--output-files" in accord(server, "get", none.decode()).stderr
 
 
+def test_program_cannot_choose_names_in_the_current_directory(server, tmp_path):
+    source = rb"mkdir .ssh up; touch .ssh/keys.txt a.txt $'b\e.txt'; mkdir up/new; touch up/new/c"
+    here = tmp_path / "here"
+    here.mkdir()
+    run = ("run", "-", "-l", "bash", "--output-files")
+    assert accord(server, *run, "**", stdin=source, cwd=here).returncode == 0
+    (own,) = here.iterdir()
+    task_id = own.name.removeprefix("accord-")
+    shutil.rmtree(own)
+    result = accord(server, "get", task_id, cwd=here)
+    assert (list(here.iterdir()), b"\x1b" in result.stdout) == ([own], False)
+    assert (own / ".ssh/keys.txt").exists()
+    assert (own / "b%1B.txt").exists()
+    shutil.rmtree(own / "up")
+    (own / "up").symlink_to(tmp_path)
+    assert accord(server, "get", task_id, "--force", cwd=here).returncode == 1
+    assert list(tmp_path.iterdir()) == [here]
+    assert accord(server, *run, "**/*.txt", stdin=source, cwd=here).returncode == 0
+    assert ((here / "a.txt").exists(), (here / ".ssh").exists()) == (True, False)
+
+
 def test_run_downloads_output_files(server, tmp_path):
     argv = ("run", "-", "-l", "bash", "--output-files", "*.txt", "-o", str(tmp_path))
     result = accord(server, *argv, stdin=b"echo 1 >a.txt; echo done")

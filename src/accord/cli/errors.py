@@ -11,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
+from accord.cli.output import escape_unprintable
+
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
 EXIT_UNAVAILABLE = 69
@@ -29,8 +31,8 @@ class CliError(Exception):
 
 
 def print_error(message: str) -> None:
-    """Print one line to stderr."""
-    print(f"accord: {' '.join(message.split())}", file=sys.stderr)
+    """Print one line to stderr. The message may quote untrusted names."""
+    print(f"accord: {escape_unprintable(' '.join(message.split()))}", file=sys.stderr)
 
 
 def run_with_error_handling(command: Callable[[], int]) -> int:

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from accord.client.links import check_link, is_hidden
+
 _EXPECTED_OUTPUT_SUFFIXES = (".ans", ".out", ".a")
 
 
@@ -16,12 +18,14 @@ def load_cases(
     """Load a directory's test cases for the ``cases`` field.
 
     Each ``NAME.in`` is an input, and ``NAME.ans`` (or ``.out``, ``.a``) is its expected output. Raises
-    ValueError if there are no test cases or an expected output is missing. With
-    ``allow_missing_expected``, such a test case passes if the program exits without an error.
+    ValueError if there are no test cases, a link leaves the directory, or an expected output is missing.
+    With ``allow_missing_expected``, such a test case passes if the program exits without an error.
     """
     cases = _find_cases(Path(directory), allow_missing_expected=allow_missing_expected)
     if not cases:
         raise ValueError(f"{directory} has no tests. Name them 1.in and 1.ans, and so on.")
+    for path in (path for case in cases for field, path in case.items() if field != "name"):
+        check_link(path, Path(directory))
     return [{k: v.read_bytes() if k != "name" else v for k, v in case.items()} for case in cases]
 
 
@@ -207,7 +211,10 @@ class CaseGroups:
                 f"{directory}: Accord gives no points for a failed test. Remove reject_score."
             )
         name = directory.relative_to(self._data_dir).as_posix()
-        prerequisites = [self._data_dir / path for path in parse_words(scoring.get("require_pass"))]
+        required = [*map(Path, parse_words(scoring.get("require_pass")))]
+        if any(path.is_absolute() or is_hidden(path) for path in required):
+            raise ValueError(f"{directory}: require_pass must name groups in {self._data_dir}.")
+        prerequisites = [self._data_dir / path for path in required]
         if mode not in ("sum", "avg"):  # prerequisites become part of the group
             cases = [case for path in prerequisites for case in self._collect_cases(path, settings)]
             return [

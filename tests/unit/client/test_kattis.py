@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from accord.cli.errors import CliError
+from accord.cli.user.run import program_fields
 from accord.client import load_cases, read_package
 from accord.client.problems.kattis import ProblemPackage
 from tests.support.missing_dependency import skip_missing_dependency
@@ -337,3 +339,56 @@ def test_example_submissions_carry_their_expected_verdict(tmp_path):
 def test_invalid_problem_yaml_is_rejected(tmp_path, text, message):
     with pytest.raises(ValueError, match=message):
         read(tmp_path, {**PACKAGE, "problem.yaml": text})
+
+
+@pytest.mark.parametrize("constants", ["", "constants: {a: 1}\n"])
+@pytest.mark.parametrize(
+    ("link", "target"),
+    [
+        ("data/sample/2.in", "../../../private/1.in"),
+        ("data/secret/more", "../../../private"),
+        ("problem.md", "../private/1.in"),
+        ("include/python/.a", "../../../private/1.in"),
+        ("submissions/accepted/a.py", "../../../private/1.in"),
+        (".timelimit", "../private/1.in"),
+        ("problem.md", ".git/config"),
+        ("data/secret/loop", ".."),
+    ],
+)
+def test_link_that_leaves_the_package_is_refused(
+    tmp_path: Path, link: str, target: str, constants: str
+) -> None:
+    write(tmp_path / "private", {"1.in": "private", "1.ans": "private"})
+    files = {**CASE_FILES, "problem.yaml": f"name: Sum\n{constants}", ".git/config": "password"}
+    root = write(tmp_path / "sum", files)
+    (root / link).parent.mkdir(parents=True, exist_ok=True)
+    (root / link).symlink_to(target)
+    with pytest.raises(ValueError, match="is a link to"):
+        read_package(root)
+
+
+def test_links_within_the_package_are_followed(tmp_path: Path) -> None:
+    root = write(tmp_path, {**PACKAGE, ".venv/a": ""})
+    (root / ".venv/python").symlink_to("/usr/bin/python3")
+    (root / "data/secret/again").symlink_to("../sample")
+    assert len(read_package(root).problem["groups"][1]["cases"]) == 2
+
+
+def test_settings_cannot_name_a_directory_outside_the_package(tmp_path: Path) -> None:
+    write(tmp_path / "exam", {"1.in": "private", "1.ans": "private"})
+    files = {
+        **CASE_FILES,
+        "problem.yaml": "problem_format_version: 2023-07\ntype: scoring\n",
+        "data/secret/testdata.yaml": "scoring: {aggregation: min, require_pass: ../../exam}",
+    }
+    with pytest.raises(ValueError, match="require_pass must name"):
+        read(tmp_path / "sum", files)
+
+
+def test_link_that_leaves_a_directory_of_test_cases_or_a_program_is_refused(tmp_path: Path) -> None:
+    write(tmp_path, {"private": "", "a/1.ans": "", "a/main.py": ""})
+    (tmp_path / "a/1.in").symlink_to("../private")
+    with pytest.raises(ValueError, match="is a link to"):
+        load_cases(tmp_path / "a")
+    with pytest.raises(CliError, match="is a link to"):
+        program_fields(str(tmp_path / "a"), None, None, None)

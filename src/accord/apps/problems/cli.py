@@ -67,6 +67,8 @@ def push(
     for note in package.notes:
         print_progress(note.removesuffix("."))
     audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
+    if audience is None and "audience" in package.problem:
+        print_progress(f"accord.yaml shows the problem to {package.problem['audience']!r}")
     with connect(url, token) as client:
         name = name or directory.resolve().name
         stored, trials = push_package(client, name, package, audience, force=force)

@@ -1,10 +1,16 @@
-"""``accord get``: download output files."""
+"""``accord get``: download output files.
+
+The program chooses their names, and it may be untrusted. A name such as ``.ssh/authorized_keys`` must not
+take effect in the current directory, and no name may send commands to the terminal.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Annotated
+from urllib.parse import quote
 
 from typer import Option
 
@@ -21,7 +27,8 @@ OutputDirectory = Annotated[
         "--output-dir",
         "-o",
         metavar="DIR",
-        help="Where to save output files. Default: the current directory.",
+        help="Where to save output files. Default: the current directory, but accord-ID for hidden "
+        "files and for patterns that match any name.",
     ),
 ]
 Force = Annotated[bool, Option("--force", help="Overwrite existing files.")]
@@ -29,7 +36,12 @@ Force = Annotated[bool, Option("--force", help="Overwrite existing files.")]
 
 def get(
     reference: TaskOrBatchId,
-    output_dir: OutputDirectory = None,
+    output_dir: Annotated[
+        Path | None,
+        Option(
+            "--output-dir", "-o", metavar="DIR", help="Where to save the files. Default: accord-ID."
+        ),
+    ] = None,
     force: Force = False,
     url: Url = None,
     token: Token = None,
@@ -43,14 +55,15 @@ def get(
     """
     with connect(url, token) as client:
         target = find_task_or_batch(client, reference)
+        directory = output_dir or _own_directory(target)
         if isinstance(target, Batch):
-            _save_batch_files(client, target, output_dir or Path(), force=force)
+            _save_batch_files(client, target, directory, force=force)
             return
         if not target.outputs:
             raise CliError(
                 f"Task {target.id} ({target.status}) has no output files. {_OUTPUT_FILES_HINT}"
             )
-        for path in save_output_files(client, target, output_dir or Path(), force=force):
+        for path in _save_output_files(client, target, directory, force=force):
             print(path)
 
 
@@ -65,7 +78,7 @@ def _save_batch_files(client: Client, batch: Batch, output: Path, *, force: bool
             ):
                 print(path)
     if batch.reduce_task:
-        for path in save_output_files(client, client.get(batch.reduce_task), output, force=force):
+        for path in _save_output_files(client, client.get(batch.reduce_task), output, force=force):
             has_files = True
             print(path)
     if not has_files:
@@ -85,24 +98,53 @@ def check_download_options(patterns: object, output_dir: Path | None, *, force: 
         )
 
 
-def save_output_files(client: Client, task: Task, directory: Path, *, force: bool) -> list[Path]:
-    """Download a task's output files and return their paths.
+def save_requested_files(
+    client: Client, task: Task, patterns: Sequence[str], output_dir: Path | None, *, force: bool
+) -> list[Path]:
+    """Download the files that the user asked for with ``patterns``, and return their paths.
 
-    Raises CliError if a path escapes the directory, or if a file exists and ``force`` is not set.
+    Without ``output_dir``, a file goes into the current directory if the user can expect its name, and
+    otherwise into the task's own directory. Raises CliError if a file cannot be saved.
     """
-    paths = [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
-    return _download_files(client, task.id, paths, directory, force=force)
+    if output_dir is not None:
+        return _save_output_files(client, task, output_dir, force=force)
+    paths = _output_paths(task)
+    expected = [path for path in paths if _is_expected_name(path, patterns)]
+    others = [path for path in paths if path not in expected]
+    saved = _download_files(client, task.id, others, _own_directory(task), force=force)
+    if saved:
+        print_error(f"files whose names the program chose are in {_own_directory(task)}")
+    return saved + _download_files(client, task.id, expected, Path(), force=force)
+
+
+def _is_expected_name(path: str, patterns: Sequence[str]) -> bool:
+    """Return whether the user named the file, or restricted its name and it looks ordinary."""
+    is_restricted = all(pattern.strip("*?./") for pattern in patterns)
+    is_plain = not any(part.startswith((".", "-")) for part in Path(path).parts)
+    return path in patterns or (is_restricted and is_plain)
+
+
+def _own_directory(source: Task | Batch) -> Path:
+    return Path(f"accord-{source.id}")
+
+
+def _output_paths(task: Task) -> list[str]:
+    return [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
+
+
+def _save_output_files(client: Client, task: Task, directory: Path, *, force: bool) -> list[Path]:
+    return _download_files(client, task.id, _output_paths(task), directory, force=force)
 
 
 def _download_files(
     client: Client, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
 ) -> list[Path]:
+    """Raises CliError if a path leaves the directory, or if a file exists and ``force`` is not set."""
     saved = []
     for path in paths:
-        if Path(path).anchor or ".." in Path(path).parts:  # the name is untrusted
+        if Path(path).anchor or ".." in Path(path).parts:
             raise CliError(f"The file {path!r} would be outside of {directory}. It is not saved.")
-        target = directory / path
-        target.parent.mkdir(parents=True, exist_ok=True)
+        target = directory / "".join(c if c.isprintable() else quote(os.fsencode(c)) for c in path)
         if not target.resolve().is_relative_to(directory.resolve()):
             raise CliError(
                 f"{target} follows a symlink to another directory. Choose a directory with -o."
@@ -111,6 +153,7 @@ def _download_files(
             raise CliError(
                 f"{target} already exists. Choose another directory with -o, or add --force."
             )
+        target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(client.file(task_id, f"outputs/{path}"))
         saved.append(target)
     return saved

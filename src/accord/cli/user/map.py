@@ -32,7 +32,7 @@ from accord.cli.user.download import (
     Force,
     OutputDirectory,
     check_download_options,
-    save_output_files,
+    save_requested_files,
 )
 from accord.cli.user.run import describe_outcome, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
@@ -188,7 +188,9 @@ def map_(
             client, task_builder(command, client.upload_shared_content(task)), batch_fields
         )
         save_outputs = (
-            partial(save_output_files, client, directory=output_dir or Path(), force=force)
+            partial(
+                save_requested_files, client, patterns=patterns, output_dir=output_dir, force=force
+            )
             if patterns
             else None
         )

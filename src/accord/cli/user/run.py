@@ -24,9 +24,10 @@ from accord.cli.user.download import (
     Force,
     OutputDirectory,
     check_download_options,
-    save_output_files,
+    save_requested_files,
 )
 from accord.client import DEFAULT_URL, AccordClientError, Client, Conflict, Event, Task
+from accord.client.links import check_link
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.languages import (
     get_preset,
@@ -108,7 +109,8 @@ def run(
         exit_code = follow_task(client, task.id)
         if patterns and exit_code != EXIT_INTERRUPTED:
             task = client.get(task.id)
-            if not save_output_files(client, task, output_dir or Path(), force=force) and task.ok:
+            saved = save_requested_files(client, task, patterns, output_dir, force=force)
+            if not saved and task.ok:
                 print_error("the program wrote no file that matches --output-files")
     raise Exit(exit_code)
 
@@ -244,15 +246,20 @@ def _read_as_zip(path: Path) -> bytes | None:
 
 
 def _walk_files(directories: Mapping[Path, Path]) -> Iterator[tuple[Path, Path]]:
-    """Yield ``(local path, destination)`` for every file in the directories."""
+    """Yield ``(local path, destination)`` for each file. Raises CliError if a link leaves its directory."""
     for root, destination in directories.items():
         for directory, subdirectories, names in os.walk(root):
             subdirectories[:] = sorted(
                 name for name in subdirectories if name not in _EXCLUDED_DIRECTORIES
             )
             for file in (Path(directory, name) for name in sorted(names)):
-                if file.is_file():
-                    yield file, destination / file.relative_to(root)
+                if not file.is_file():
+                    continue
+                try:
+                    check_link(file, root)
+                except ValueError as error:
+                    raise CliError(str(error)) from error
+                yield file, destination / file.relative_to(root)
 
 
 def _zip_files(files: Iterable[tuple[Path, Path]]) -> bytes:

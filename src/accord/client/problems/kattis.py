@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.client.case_directories import CaseGroups, load_yaml, parse_number, parse_words
+from accord.client.links import check_package_links
 
 _TEST_DIRECTORIES = ("data", "tests")
 """If none of these exists, the test cases are in the problem's own directory."""
@@ -97,11 +98,12 @@ def read_package(directory: str | Path) -> ProblemPackage:
     """Load a problem directory.
 
     Raises ValueError, naming the file and the fix. A missing expected output is an error unless the
-    problem has a checker.
+    problem has a checker. So is a link that leaves the directory.
     """
     root = Path(directory)
     if not root.is_dir():
         raise ValueError(f"{root} is not a directory. Pass the problem's directory.")
+    check_package_links(root)
     meta, overrides = load_yaml(root / "problem.yaml"), load_yaml(root / "accord.yaml")
     if meta.get("constants"):
         root = _substitute_constants(root.resolve(), meta["constants"])
@@ -166,9 +168,13 @@ def _substitute_constants(root: Path, constants: Mapping[str, Any]) -> Path:
         else:
             Path(target).symlink_to(path)
 
+    def skip_hidden(directory: str, names: list[str]) -> list[str]:
+        is_top = Path(directory) == root
+        return [name for name in names if is_top and name[0] == "." and (root / name).is_dir()]
+
     temp_dir = Path(tempfile.mkdtemp(prefix="accord-"))
     atexit.register(shutil.rmtree, temp_dir, ignore_errors=True)
-    return Path(shutil.copytree(root, temp_dir / root.name, copy_function=copy))
+    return Path(shutil.copytree(root, temp_dir / root.name, ignore=skip_hidden, copy_function=copy))
 
 
 def _ignored_feature_notes(root: Path) -> Iterator[str]:

@@ -1,0 +1,52 @@
+"""Checks the symbolic links of a directory that may have been downloaded, before its files are uploaded."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def check_link(path: Path, root: Path) -> None:
+    """Raise ValueError if ``path`` is a link to something outside ``root``, or to a hidden file in it.
+
+    A hidden file, such as ``.git/config``, may belong to the user instead of the directory's author.
+    """
+    if not path.is_symlink():
+        return
+    target, real_root = Path(os.path.realpath(path)), root.resolve()
+    if not target.is_relative_to(real_root) or is_hidden(target.relative_to(real_root)):
+        raise ValueError(
+            f"{path} is a link to {target}, which is not part of {root}. If you want to upload that "
+            "file, replace the link with a copy."
+        )
+
+
+def is_hidden(path: Path) -> bool:
+    """Return whether a part of a relative path begins with a dot."""
+    return any(part.startswith(".") for part in path.parts)
+
+
+def check_package_links(root: Path) -> None:
+    """Raise ValueError if a link in a package fails ``check_link``, or if links form a loop.
+
+    Hidden directories at the top, such as ``.venv``, are not part of the package.
+    """
+    checked: set[Path] = set()
+
+    def check_directory(directory: Path, ancestors: tuple[Path, ...]) -> None:
+        real = directory.resolve()
+        if real in ancestors:
+            raise ValueError(
+                f"{directory} is a link to a directory that contains it. Remove the link."
+            )
+        if real in checked:
+            return
+        checked.add(real)
+        for path in directory.iterdir():
+            if not ancestors and path.name.startswith(".") and path.is_dir():
+                continue
+            check_link(path, root)
+            if path.is_dir():
+                check_directory(path, (*ancestors, real))
+
+    check_directory(root, ())
