@@ -55,7 +55,10 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             return n_jobs
         with Client(self._options.get("url"), self._options.get("token")) as client:
             slots = sum(
-                executor.slots for executor in client.executors() if executor.state == "online"
+                executor.slots
+                for executor in client.executors()
+                if executor.state == "online"
+                and (self._options.get("public") or not executor.raw.get("public"))
             )
         return max(_MIN_JOBS, slots + 1 + (n_jobs or -1))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.futures.executor import RemoteFuture, _ProgressBar
+from accord.futures.executor import Executor, RemoteFuture, _ProgressBar
 
 
 def test_the_bar_counts_each_call_of_a_task(capsys: pytest.CaptureFixture[str]) -> None:
@@ -16,3 +16,8 @@ def test_the_bar_counts_each_call_of_a_task(capsys: pytest.CaptureFixture[str]) 
     stderr = capsys.readouterr().err
     assert "sweep" in stderr
     assert "10/13" in stderr
+
+
+def test_public_functions_need_the_risk_accepted_by_name() -> None:
+    with pytest.raises(ValueError, match="allow_volunteer_pickles=True"):
+        Executor(public=True)

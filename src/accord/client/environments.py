@@ -52,11 +52,12 @@ class PythonTarget(NamedTuple):
 def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> PythonTarget:
     """Return the target that fits most executors, or this machine if there are no executors.
 
+    Volunteers' machines are left out, because they could claim anything.
     Raises AccordClientError if the version is malformed or the request fails.
     """
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")
-    all_executors = client.executors()
+    all_executors = [executor for executor in client.executors() if not executor.raw.get("public")]
     executors = [
         executor for executor in all_executors if executor.state == "online"
     ] or all_executors

@@ -129,6 +129,9 @@ class Executor(futures.Executor):
     executor has it. Pass ``environment`` to use a named environment instead, or None if the executors have
     the packages.
 
+    ``public=True`` lets volunteers run the functions. Two of them who collude can return a pickle that runs
+    code on this machine, so it raises ValueError unless you pass ``allow_volunteer_pickles=True``.
+
     Raises AccordClientError if the server does not respond, and RuntimeError if ``environment`` has a
     different Python version.
     """
@@ -141,8 +144,15 @@ class Executor(futures.Executor):
         files: Mapping[str, Content] | None = None,
         name: str = "functions",
         progress: bool = False,
+        allow_volunteer_pickles: bool = False,
         **options: Any,
     ) -> None:
+        if options.get("public") and not allow_volunteer_pickles:
+            raise ValueError(
+                "With public=True, results come from volunteers and are unpickled here, so two volunteers "
+                "who collude can run code on this machine. To accept that risk, pass "
+                "allow_volunteer_pickles=True."
+            )
         self._progress_bar = _ProgressBar(name) if progress else None
         self._client = Client(url, token)
         self._name = name
@@ -491,6 +501,8 @@ class Executor(futures.Executor):
         reason = self._client.explain(task_id)
         if result["status"] == "success":
             reason = "The result is larger than the size limit for output files."
+            if self._options.get("public"):
+                reason += " Or no two owners produced exactly the same result."
         raise TaskFailed(f"{reason} (Task {task_id}.)")
 
 

@@ -85,14 +85,16 @@ class LoadUserWeights:
     name = "weights"
     interval_seconds = 5.0
 
-    def __init__(self, store: AccountStore, shares: FairShareTracker) -> None:
+    def __init__(self, store: AccountStore, *trackers: FairShareTracker) -> None:
         self._store = store
-        self._shares = shares
+        self._trackers = trackers
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
         """Run one pass. Returns 0, because nothing is left over."""
         users = self._store.users()
-        self._shares.weights = {user.name: user.weight for user in users if user.weight != 1.0}
+        weights = {user.name: user.weight for user in users if user.weight != 1.0}
+        for tracker in self._trackers:
+            tracker.weights = weights
         return 0
 
 
@@ -161,8 +163,9 @@ class JudicatorService(JudicatorStub):
         self.metrics_registry = context.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
         auditor = Auditor(context, ids, audit_policy)
-        evaluator = Evaluator(
-            store, policy, settings.min_isolation, context.storage.filter_sendable
+        evaluator, volunteer_evaluator = (
+            Evaluator(store, policy, settings.min_isolation, context.storage.filter_sendable)
+            for _ in range(2)
         )
         dependencies = DependencyTracker(store, blobs, context.task_updater)
         task_factory = TaskFactory(
@@ -209,7 +212,7 @@ class JudicatorService(JudicatorStub):
                 auditor,
                 DiscardStaleUploads(self._uploads),
                 drop_output,
-                LoadUserWeights(store, evaluator.shares),
+                LoadUserWeights(store, evaluator.shares, volunteer_evaluator.shares),
                 context.storage,
             ],
             store,
@@ -229,6 +232,7 @@ class JudicatorService(JudicatorStub):
 
         task_reader = TaskReader(context, signer)
         claimer = ReplicaClaimer(context, evaluator, ids.jitter)
+        volunteer_claimer = ReplicaClaimer(context, volunteer_evaluator, ids.jitter)
         intake = ReportIntake(context, drop_output.schedule, max_limits.output)
         channel = HandlerChannel(
             [
@@ -247,7 +251,7 @@ class JudicatorService(JudicatorStub):
                 EnvironmentHandler(context),
                 self._uploads,
                 context.storage,
-                ReportHandler(context, claimer, intake),
+                ReportHandler(context, claimer, volunteer_claimer, intake),
                 executor_admin,
                 StatisticsHandler(context),
                 AccountHandler(store, extensions.check_token),

@@ -26,7 +26,7 @@ from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, id_prefix_at
 from accord.core.model.replica import ComparisonState, ReplicaState
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import ExecutorState
+from accord.core.scheduling.executor import ExecutorState, own_executors
 from accord.core.scheduling.matching import (
     Queue,
     RequirementClass,
@@ -126,7 +126,9 @@ class AutoscaleJob:
             names += scaler.list_machines()
             return
         live = [
-            e.name for e in self._executors.refresh_if_stale() if e.state is not ExecutorState.LOST
+            e.name
+            for e in own_executors(self._executors.refresh_if_stale())
+            if e.state is not ExecutorState.LOST
         ]
         names += [name for name in live if self._pool_of(name) == pool.name]
         names += [ExecutorName("")] * (record.desired_size - len(names))

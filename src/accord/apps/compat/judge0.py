@@ -25,6 +25,7 @@ from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.core.model.user import Role
+from accord.core.scheduling.executor import own_executors
 from accord.gateway.api.responses import format_timestamp, plain_json_response
 from accord.gateway.api.tasks import get_task, get_task_for_update, purge_task
 from accord.gateway.http.auth import current_caller, current_services
@@ -117,7 +118,7 @@ def languages() -> Response:
     """List the languages that some executor has."""
     available = {
         name
-        for executor in current_services().judicator.executors()
+        for executor in own_executors(current_services().judicator.executors())
         for name in executor.info.languages
     }
     entries = [

@@ -21,6 +21,7 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, get_preset
 from accord.core.model.result import StepResult, Verdict
+from accord.core.scheduling.executor import own_executors
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.auth import current_services
 
@@ -76,11 +77,13 @@ def runtimes() -> Response:
 def _available_runtimes() -> list[tuple[str, str]]:
     """Return (language, version) pairs, with each executor's default versions first."""
     entries = set()
-    for executor in current_services().judicator.executors():
+    for executor in own_executors(current_services().judicator.executors()):
         for name, reported in executor.info.languages.items():
             version = _VERSION_PATTERN.search(reported)
             entries.add(("@" in name, name.partition("@")[0], version[0] if version else "0"))
-    return list(dict.fromkeys((name, version) for _, name, version in sorted(entries)))
+    return list(
+        dict.fromkeys((name, version) for _, name, version in sorted(entries) if name in PRESETS)
+    )
 
 
 @blueprint.post("/execute")

@@ -25,6 +25,7 @@ from accord.core.model.result import Content, Result, Verdict
 from accord.core.model.serialization import to_builtins
 from accord.core.model.spec import SECRET_MASK, Comparator, ProgramComparator, Secret, Spec
 from accord.core.model.task import Task, quorum_of
+from accord.core.model.volunteers import withhold_unconfirmed
 
 PAYLOAD_TYPE = "application/vnd.accord.attestation.v1+json"
 """Covered by the signature, so nothing else that the cluster signs can pass for an attestation."""
@@ -140,7 +141,7 @@ def build_statement(task: Task, public_key: bytes, issued_at: float) -> Statemen
 
     Raises NotDone, or NoResult if the task ended without a result that a majority agrees on.
     """
-    task = redact_hidden_cases(task)
+    task = withhold_unconfirmed(redact_hidden_cases(task))
     result = _canonical_result(task)
     return Statement(
         key_fingerprint=fingerprint(public_key),

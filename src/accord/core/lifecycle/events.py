@@ -19,6 +19,7 @@ class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     executor: ExecutorName
     registration: RegistrationId
     owner: str = ""
+    volunteer: bool = False
     os: str = ""
     cpu: str = ""
     """``os`` and ``cpu`` are the platform that the executor reports. Used for homogeneous redundancy."""

@@ -42,7 +42,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_short
-from accord.core.scheduling.executor import Executor, toolchain_language, versions_of
+from accord.core.scheduling.executor import Executor, own_executors, toolchain_language, versions_of
 from accord.core.scheduling.matching import (
     RequirementClass,
     accepts_work,
@@ -246,6 +246,13 @@ def _explain_scheduling(task: Task, needs: RequirementClass, cluster: ClusterSna
 
 def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:
     """Say which of the known executors can run the task, or why none can."""
+    if not needs.public and cluster.executors:
+        cluster = msgspec.structs.replace(
+            cluster, executors=tuple(own_executors(cluster.executors))
+        )
+        if not cluster.executors:
+            warning = _unsendable_warning(task, cluster)
+            return f"There are only volunteers' executors, and the task is not public.{warning}"
     if not cluster.executors:
         return f"There is no executor. Start one.{_unsendable_warning(task, cluster)}"
     unmet = {

@@ -197,6 +197,7 @@ def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task 
         not_before=0.0,
         executor=event.executor,
         owner=event.owner,
+        volunteer=event.volunteer,
         registration=event.registration,
         sent_time=now,
         report_deadline=now + transitioner.delay_bound(task, policy),

@@ -29,6 +29,7 @@ from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, 
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
 from accord.core.model.user import AUDIT_USER
+from accord.core.model.volunteers import confirmed_part
 from accord.core.scheduling.matching import next_sendable_class, queue_key
 
 
@@ -222,8 +223,10 @@ def reason_of(task: Task) -> Reason | None:
 
 
 def result_of(task: Task) -> Result | None:
-    """Return the canonical replica's result, or None if there is none yet."""
-    return _canonical_replica(task).result if task.canonical is not None else None
+    """Return the confirmed part of the canonical replica's result, or None if there is none yet."""
+    if task.canonical is None:
+        return None
+    return confirmed_part(task, _canonical_replica(task)).result
 
 
 def dependency_outcome_of(task: Task) -> DependencyOutcome:
@@ -238,8 +241,13 @@ def displayed_replica(task: Task) -> Replica | None:
     """Return the replica to show to users, or None.
 
     This is the canonical one, or else the latest that is in progress, has a result or failed, in that
-    order.
+    order. What a volunteer reported is withheld unless it is confirmed.
     """
+    replica = _most_relevant_replica(task)
+    return confirmed_part(task, replica) if replica and task.spec.public else replica
+
+
+def _most_relevant_replica(task: Task) -> Replica | None:
     if task.canonical is not None:
         return _canonical_replica(task)
     with_result = faulty = None

@@ -36,6 +36,7 @@ from accord.core.model.replica import (
 )
 from accord.core.model.result import ErrorClass
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
+from accord.core.model.volunteers import counted_replicas
 from accord.core.scheduling.matching import duplicates_source
 
 SAFETY_NET_SECONDS = 10 * 86400.0
@@ -205,7 +206,7 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
     """
     if task.canonical is not None or task.done_time is not None or is_cancelling(task):
         return task
-    mask = error_mask_for(task, tally(task.replicas))
+    mask = error_mask_for(task, tally(counted_replicas(task)))
     mask |= failures.exhausted_retries_mask(task)
     if now >= task_deadline(task):
         mask |= ErrorMask.DEADLINE
@@ -317,7 +318,7 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
     """
     if task.error_mask or task.canonical is not None or is_blocked(task):
         return task
-    counts = tally(task.replicas)
+    counts = tally(counted_replicas(task))
     replicas_left = task.spec.redundancy.max_total_replicas - counts.total
     needed = min(replica_shortfall(counts, task.target_replicas), replicas_left)
     if needed <= 0:

@@ -201,10 +201,11 @@ def _choose_canonical(
     unreadable_replicas = [r for r in candidates if readability[r.number] is Readability.UNREADABLE]
     deferred = [r for r in candidates if readability[r.number] is Readability.RETRY_LATER]
     final = task.comparison is not None and is_abandoned(task.comparison, policy)
+    own_first = sorted(readable, key=lambda r: r.volunteer) if task.spec.public else readable
     try:
         has_quorum = len(readable) >= quorum_of(task)
         canonical = (
-            find_canonical(readable, quorum_of(task), comparison, final=final)
+            find_canonical(own_first, quorum_of(task), comparison, final=final)
             if has_quorum
             else None
         )

@@ -27,6 +27,7 @@ from accord.core.model.result import (
 )
 from accord.core.model.spec import SECRET_MASK, RetryRule, Spec
 from accord.core.model.task import NEVER, ErrorMask, Task
+from accord.core.model.volunteers import counted_replicas
 
 MAX_RETRY_DELAY_SECONDS = 60.0
 """Caps the backoff between attempts, unless a task's retry rule sets ``max_delay``."""
@@ -465,7 +466,7 @@ def retry_fields(
         return None
     name, rule = match
     retries_used = _count_failures_for_rule(task, name)
-    attempts = sum(r.outcome is not Outcome.DIDNT_NEED for r in task.replicas)
+    attempts = sum(r.outcome is not Outcome.DIDNT_NEED for r in counted_replicas(task))
     if retries_used >= rule.attempts or attempts >= task.spec.redundancy.max_total_replicas:
         return None
     timeout = task.spec.deadline
@@ -498,7 +499,7 @@ def exhausted_retries_mask(task: Task) -> int:
     if not task.spec.retry:
         return mask
     counts: dict[str, int] = {}
-    for replica in task.replicas:
+    for replica in counted_replicas(task):
         bit = _ERROR_BIT_BY_OUTCOME.get(replica.outcome) if replica.outcome else None
         match = retry_rule_for_replica(task.spec, replica) if bit else None
         if bit and match:

@@ -98,6 +98,8 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     executor: ExecutorName | None = None
     owner: str = ""
     """The owner of the executor; empty if it has none."""
+    volunteer: bool = False
+    """True if the executor is a volunteer's, whose reports count only if another owner confirms them."""
     registration: RegistrationId | None = None
     sent_time: float | None = None
     report_deadline: float | None = None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -127,6 +127,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> ExecutorName:
         return self.info.name
+
+
+def own_executors(executors: Iterable[Executor]) -> list[Executor]:
+    """Return the executors that are not volunteers'. Only their descriptions of themselves are believed."""
+    return [executor for executor in executors if not executor.info.public]
 
 
 # -- versions of toolchains --------------------------------------------------------------

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import heapq
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -24,6 +24,7 @@ from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, Spec
 from accord.core.model.task import Task
+from accord.core.model.volunteers import barred_owners
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, toolchain_for
 
 AVOIDANCE_TIMEOUT_SECONDS = 60.0
@@ -126,14 +127,15 @@ def _with_exclusions(
         if distinct != "none"
         else []
     )
-    if not excluding and not task.excluded_executors:
+    barred = barred_owners(task)
+    if not excluding and not task.excluded_executors and not barred:
         return needs
     return msgspec.structs.replace(
         needs,
         executors=tuple(
             sorted({*task.excluded_executors, *(r.executor for r in excluding if r.executor)})
         ),
-        owners=tuple(sorted({r.owner for r in excluding if r.owner}))
+        owners=tuple(sorted({*barred, *(r.owner for r in excluding if r.owner)}))
         if distinct == "owner"
         else (),
     )
@@ -288,6 +290,20 @@ def platform_mismatch(task: Task, os: str, cpu: str) -> str:
     return ""
 
 
+def is_platform_unconfirmed(task: Task, info: ExecutorInfo, others: Iterable[Executor]) -> bool:
+    """Return whether a volunteer would commit the task to a platform that no other owner has (S1)."""
+    homogeneous = task.spec.redundancy.homogeneous
+    if homogeneous == "none" or task.hr_class:
+        return False
+    platform = platform_of(info.os, info.cpu, homogeneous)
+    return not any(
+        accepts_work(other)
+        and other.info.owner != info.owner
+        and platform_of(other.info.os, other.info.cpu, homogeneous) == platform
+        for other in others
+    )
+
+
 def should_avoid(
     task: Task,
     executor: ExecutorName,
@@ -341,6 +357,8 @@ def is_excluded(task: Task, executor: ExecutorName, owner: str = "") -> bool:
     """Return whether the executor is barred, or it or its owner already has a replica that must be
     distinct.
     """
+    if task.spec.public and owner in barred_owners(task):
+        return True
     return executor in task.excluded_executors or any(
         excludes_its_executor(r) and _is_same_source(task, r, executor, owner)
         for r in task.replicas

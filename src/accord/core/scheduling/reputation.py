@@ -430,8 +430,20 @@ def _confirmation_events(before: Task, after: Task) -> list[ReputationEvent]:
         }
         new_kinds = confirmed | _contradicted_replicas(after)
     return [
-        _build_event(after, r, new_kinds[r.number]) for r in after.replicas if r.number in new_kinds
+        _build_event(after, r, new_kinds[r.number])
+        for r in after.replicas
+        if r.number in new_kinds and _is_evidence_about(after, r)
     ]
+
+
+def _is_evidence_about(task: Task, replica: Replica) -> bool:
+    """Return whether the task's result may change the reputation of this replica's executor.
+
+    The reputation of the server's own machines decides about private work, so volunteers have no say in it.
+    """
+    if replica.volunteer or not task.spec.public:
+        return True
+    return any(_is_valid(r) and not r.volunteer and r is not replica for r in task.replicas)
 
 
 def _contradicted_replicas(task: Task) -> dict[int, ReputationEventKind]:
@@ -549,7 +561,7 @@ def _build_event(task: Task, replica: Replica, kind: ReputationEventKind) -> Rep
         kind=kind,
         number=replica.number,
         turnaround=max(0.0, turnaround),
-        replicated=_is_confirmed(task),
+        replicated=_is_confirmed(task) and _is_evidence_about(task, replica),
         # A volunteer's result is always replicated, so there is nothing to audit.
         adaptive=task.spec.redundancy.adaptive and not task.spec.public,
         credit=replica.credit if kind is ReputationEventKind.VALID else 0.0,
@@ -574,17 +586,21 @@ def claimed_credit(replica: Replica, benchmark: float) -> float:
 def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
     """Return the task with credit granted to its valid replicas: each gets the median of their claims.
 
-    Equal shares leave nothing to gain from one inflated claim, and the median little from two. A replica
-    validated later gets the same as the others (V1). An unknown benchmark counts as 1.
+    Volunteers' claims count only if there are no others, and then the lower median is taken, so that no
+    single owner can raise it. A replica validated later gets the same as the others (V1). An unknown
+    benchmark counts as 1.
     """
     if len(task.replicas) == 1:  # hot path
         return _grant_single_credit(task, task.replicas[0], benchmarks)
     valid = [r for r in task.replicas if r.validity is Validity.VALID]
     if not valid:
         return task
-    credit = max(r.credit for r in valid) or _median(
-        [claimed_credit(r, benchmarks.get(r.executor, 1.0) if r.executor else 1.0) for r in valid]
-    )
+    own = [r for r in valid if not r.volunteer]
+    claims = [
+        claimed_credit(r, benchmarks.get(r.executor, 1.0) if r.executor else 1.0)
+        for r in own or valid
+    ]
+    credit = max(r.credit for r in valid) or (_median if own else statistics.median_low)(claims)
     if all(r.credit == credit for r in valid):
         return task
     credited = {r.number: replace(r, credit=credit) for r in valid}

@@ -17,7 +17,13 @@ from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import PRESETS
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
-from accord.core.scheduling.executor import Credit, Executor, ExecutorState, toolchain_language
+from accord.core.scheduling.executor import (
+    Credit,
+    Executor,
+    ExecutorState,
+    own_executors,
+    toolchain_language,
+)
 from accord.core.scheduling.matching import platform_of
 from accord.core.scheduling.reputation import ANY_TASK_CLASS
 from accord.gateway.api.responses import (
@@ -154,7 +160,8 @@ def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
     if current_caller().admin:
         return dict(counts)
     offered = {"network", "os", "os+cpu", *ISOLATION_LEVELS}
-    for info in (executor.info for executor in current_services().judicator.executors()):
+    for executor in own_executors(current_services().judicator.executors()):
+        info = executor.info
         offered |= {
             *info.tags,
             *(platform_of(info.os, info.cpu, kind) for kind in ("os", "os+cpu")),
@@ -258,8 +265,8 @@ def language_versions(languages: Mapping[str, str], language: str) -> list[str]:
 
 
 def languages_out(all_executors: list[Executor]) -> list[LanguageOut]:
-    """Return each preset with the online executors that support it."""
-    online = [e for e in all_executors if e.state is ExecutorState.ONLINE]
+    """Return each preset with the online executors that support it, except for volunteers'."""
+    online = [e for e in own_executors(all_executors) if e.state is ExecutorState.ONLINE]
     return [
         LanguageOut(
             name=preset.name,

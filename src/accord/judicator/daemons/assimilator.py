@@ -22,6 +22,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.ids import TaskId
 from accord.core.model.task import Task
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.core.model.volunteers import withhold_unconfirmed
 from accord.judicator.daemons.periodic import FailureBackoff
 from accord.judicator.handlers.result_export import read_content, result_record
 from accord.judicator.state.task_updater import TaskUpdater
@@ -175,7 +176,7 @@ class AssimilateTasks:
         handler.assimilate(
             TaskCompletion(
                 token=task.id,
-                task=redact_hidden_cases(task),
+                task=withhold_unconfirmed(redact_hidden_cases(task)),
                 options=assimilation.options,
                 result=result_record(task, self._blobs),
                 read=partial(read_content, blobs=self._blobs),

@@ -16,6 +16,7 @@ from accord.core.model.replica import Phase, Replica, ReplicaState
 from accord.core.model.result import Content
 from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
+from accord.core.model.volunteers import withhold_unconfirmed
 from accord.judicator.context import JudicatorContext
 from accord.judicator.signing import public_key_to_pem
 from accord.judicator.state.task_updater import output_streams
@@ -89,7 +90,9 @@ class TaskReader(TaskReadCalls):
 
     def build_view(self, task: Task) -> TaskView:
         phases = self._replica_phases(task)
-        return TaskView(task=task, status=status_of(task, phases), phases=phases)
+        return TaskView(
+            task=withhold_unconfirmed(task), status=status_of(task, phases), phases=phases
+        )
 
     def _replica_phases(self, task: Task) -> dict[int, Phase]:
         registrations = {
@@ -167,6 +170,8 @@ class TaskReader(TaskReadCalls):
 
     def _next_chunks(self, task: Task, replica: Replica, offsets: dict[str, int]) -> list[Chunk]:
         """Return the next chunk of each stream: from the result if there is one, else from live output."""
+        if replica.volunteer and replica.result is None:  # nobody can have confirmed it yet
+            return []
         result_streams = output_streams(replica.result) if replica.result else None
         live_sizes = (
             {} if result_streams is not None else self._store.output_sizes(task.id, replica.number)

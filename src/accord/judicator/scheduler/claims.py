@@ -38,6 +38,7 @@ from accord.core.scheduling.matching import (
     Turn,
     accepts_work,
     blob_contents,
+    is_platform_unconfirmed,
     next_sendable_class,
     pick_by_locality,
     should_avoid,
@@ -208,7 +209,7 @@ class ReplicaClaimer:
     def _select_allowed(
         self, attempt: ClaimAttempt, candidates: Sequence[Task], max_count: int
     ) -> list[Task]:
-        now = self._store.now()
+        now, info = self._store.now(), attempt.executor.info
         chosen: list[Task] = []
         over_quota: Counter[str] = Counter()
         for task in candidates:
@@ -218,9 +219,10 @@ class ReplicaClaimer:
             quota = attempt.quotas.for_task(task)
             if quota.remaining <= 0:
                 over_quota[attempt.decline(task)] += 1
-            elif _may_have_run_before(task) and self._should_leave_to_others(
-                task, attempt.executor, now
-            ):
+            elif (
+                _may_have_run_before(task)
+                and self._should_leave_to_others(task, attempt.executor, now)
+            ) or (info.public and is_platform_unconfirmed(task, info, self._executors.all())):
                 attempt.decline(task)
             else:
                 quota.remaining -= 1
@@ -295,6 +297,7 @@ class ReplicaClaimer:
             executor=info.name,
             registration=info.registration,
             owner=info.owner,
+            volunteer=info.public,
             os=info.os,
             cpu=info.cpu,
             trusted=task.spec.redundancy.adaptive

@@ -102,10 +102,17 @@ class _ReportedRuns(NamedTuple):
 
 
 class ReportHandler(ReportCalls):
-    """Handles the pushes and polls of executors."""
+    """Handles the pushes and polls of executors.
+
+    Volunteers have their own claimer, so that what they hold changes no user's share of the other machines.
+    """
 
     def __init__(
-        self, context: JudicatorContext, claimer: ReplicaClaimer, intake: ReportIntake
+        self,
+        context: JudicatorContext,
+        claimer: ReplicaClaimer,
+        volunteer_claimer: ReplicaClaimer,
+        intake: ReportIntake,
     ) -> None:
         self._store = context.store
         self._clock = context.clock
@@ -114,6 +121,7 @@ class ReportHandler(ReportCalls):
         self._sessions = context.sessions
         self._polls = context.polls
         self._claimer = claimer
+        self._volunteer_claimer = volunteer_claimer
         self._intake = intake
 
     def report(self, report: Report) -> ReportResponse:
@@ -216,7 +224,8 @@ class ReportHandler(ReportCalls):
                 assign=_assignments_within_limit(difference.to_resend, session.registration),
             )
         capacity = poll.capacity.minus(Resources(1, 0), len(response.assign))
-        claim = self._claimer.claim(executor, capacity, session.held_runs)
+        claimer = self._volunteer_claimer if executor.info.public else self._claimer
+        claim = claimer.claim(executor, capacity, session.held_runs)
         self._offer_declined_work(claim, session, declined_by)
         if session.is_ended and claim.assignments:
             self._release_unsent(claim.assignments, session)

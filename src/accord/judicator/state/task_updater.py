@@ -27,6 +27,7 @@ from accord.core.model.task import (
     Task,
     input_contents,
 )
+from accord.core.model.volunteers import confirmed_part
 from accord.core.scheduling.reputation import grant_credit
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR
 from accord.ports.blobs import BlobStore
@@ -152,14 +153,20 @@ class TaskUpdater:
         return stored
 
     def _grant_result_blobs(self, before: Task, after: Task) -> None:
-        """Give the task's user access to the blobs of new results, except those of hidden test cases."""
+        """Give the task's user access to the blobs of new results, except those of hidden test cases.
+
+        They count toward the user's quota, so a volunteer's are granted only once they are confirmed.
+        """
         contents = (c for r in after.replicas if r.result for c in r.result.contents())
         if all(content.inline is not None for content in contents):
             return
         for replica in redact_without_cases(after).replicas:
-            if replica.result and not (
-                (previous := before.replica(replica.number)) and previous.result
-            ):
+            if replica.volunteer:
+                is_new = before.canonical is None and replica.number == after.canonical
+                replica = confirmed_part(after, replica) if is_new else replica
+            else:
+                is_new = not ((previous := before.replica(replica.number)) and previous.result)
+            if replica.result and is_new:
                 for content in replica.result.contents():
                     if content.inline is None:
                         self._blobs.allow(content.digest, after.user)
