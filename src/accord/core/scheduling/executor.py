@@ -216,6 +216,8 @@ def compute_reputation(
     record: Reliability, policy: TrustPolicy, slots: int, now: float
 ) -> Reputation:
     """Return the current reputation that follows from a reliability record."""
+    note = _restriction_note(record, policy, slots, now)
+    scope = "; only for the user whose tasks failed" if reputation.blamed_users(record) else ""
     return Reputation(
         task_class=record.task_class,
         consecutive_valid=record.consecutive_valid,
@@ -230,7 +232,7 @@ def compute_reputation(
         suspended_until=record.suspended_until,
         trusted=reputation.is_trusted(record, policy),
         credit=record.credit,
-        note=_restriction_note(record, policy, slots, now),
+        note=note and note + scope,
     )
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from accord.core.model.ids import ExecutorName
+from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
 from accord.core.model.result import ErrorClass
@@ -112,6 +112,8 @@ class Reliability(msgspec.Struct, frozen=True, kw_only=True):
     """When it last lost a replica. Losses shortly afterward count as the same failure."""
     credit: float = 0.0
     """The credit that its valid replicas earned."""
+    suspects: tuple[tuple[UserName, ...], ...] = ()
+    """For each failure of the latest series, the users whose input may have caused it (``suspects_of``)."""
 
 
 MAX_CLASSES_PER_EXECUTOR = 200
@@ -290,6 +292,43 @@ def _next_error_rate(record: Reliability, *, failed: bool) -> float:
     return 0.95 * record.error_rate + 0.05 * failed
 
 
+# -- whose fault it is -------------------------------------------------------------------
+
+MAX_REMEMBERED_FAILURES = 8
+
+
+def suspects_of(task: Task) -> tuple[UserName, ...]:
+    """Return the users who supplied a task's input: its submitter, and the author of its problem."""
+    author = task.spec.case_pack and task.spec.case_pack.owner
+    return (task.user, author) if author and author != task.user else (task.user,)
+
+
+def blamed_users(record: Reliability) -> set[UserName]:
+    """Return the users behind a majority of the latest failures, and all but at most one of them.
+
+    Quarantine, suspension and the daily quota then apply only to those users' tasks, so that no user can
+    close a machine for others. If there are none, the machine is to blame and they apply to all tasks.
+
+    >>> def blame(*users):
+    ...     suspects = tuple((user,) for user in users)
+    ...     return blamed_users(Reliability(executor="e", task_class="c", suspects=suspects))
+    >>> blame("eve"), blame("ada", "eve", "eve"), blame("ada", "bob", "eve", "eve")
+    ({'eve'}, {'eve'}, set())
+    """
+    if not record.suspects:  # hot path
+        return set()
+    counts = Counter(user for users in record.suspects for user in users)
+    top = max(counts.values(), default=0)
+    if top < len(record.suspects) - 1 or 2 * top <= len(record.suspects):
+        return set()
+    return {user for user, count in counts.items() if count == top}
+
+
+def _record_suspects(record: Reliability, event: ReputationEvent, now: float) -> Reliability:
+    earlier = record.suspects if record.failures or now < record.suspended_until else ()
+    return replace(record, suspects=(*earlier, event.suspects)[-MAX_REMEMBERED_FAILURES:])
+
+
 # -- quarantine --------------------------------------------------------------------------
 
 
@@ -389,6 +428,8 @@ class ReputationEvent(msgspec.Struct, frozen=True, kw_only=True):
     """The executor's owner."""
     count: int = 1
     """For SENT, the number of replicas. For ACQUITTED, the ``checked`` count to restore."""
+    suspects: tuple[UserName, ...] = ()
+    """For a failure or an invalid result, the users whose input may have caused it."""
 
 
 def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
@@ -480,6 +521,8 @@ def apply_reputation_event(
         return after_sent(record, now, event.count)
     if event.kind is ReputationEventKind.SUCCESS:  # hot path
         return after_success(record, policy)
+    if event.suspects:
+        record = _record_suspects(record, event, now)
     return _EVENT_HANDLERS[event.kind](record, event, policy, now)
 
 
@@ -566,7 +609,11 @@ def _build_event(task: Task, replica: Replica, kind: ReputationEventKind) -> Rep
         adaptive=task.spec.redundancy.adaptive and not task.spec.public,
         credit=replica.credit if kind is ReputationEventKind.VALID else 0.0,
         owner=replica.owner,
+        suspects=suspects_of(task) if kind in _FAULT_KINDS else (),
     )
+
+
+_FAULT_KINDS = (ReputationEventKind.ERROR, ReputationEventKind.TIMEOUT, ReputationEventKind.INVALID)
 
 
 # -- credit ------------------------------------------------------------------------------

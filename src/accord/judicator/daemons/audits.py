@@ -156,7 +156,7 @@ class Auditor:
         has_enough_results = len(result_groups) >= reputation.LARGE_AUDIT_RESULTS
         if caught in findings.right or (findings.majority_result is None and has_enough_results):
             self._reputation.acquit(caught, class_name, int(completion.options["checked"]))
-        self._penalize_wrong(task, findings, class_name, caught)
+        self._penalize_wrong(task, findings, caught)
         self._report_findings(task, audit, findings)
         collusion_found = reputation.colluded(result_groups)
         if findings.majority_result is not None:
@@ -168,7 +168,6 @@ class Auditor:
         self,
         task: Task,
         findings: reputation.AuditOutcome,
-        class_name: str,
         caught: ExecutorName,
     ) -> None:
         """Penalize the executors with wrong results, even if they had outvoted an honest one."""
@@ -176,7 +175,7 @@ class Auditor:
             r.executor for r in task.replicas if r.validity is Validity.INVALID
         } | {caught}
         for name in sorted(findings.wrong - already_penalized):
-            self._reputation.record_audit_failure(name, class_name)
+            self._reputation.record_audit_failure(name, task)
 
     def _report_findings(self, task: Task, audit: Task, findings: reputation.AuditOutcome) -> None:
         canonical = None if task.canonical is None else task.replica(task.canonical)

@@ -21,7 +21,7 @@ from accord.core.lifecycle.events import Claimed, ComparisonClaimed
 from accord.core.model import failures
 from accord.core.model.comparison import full_spec
 from accord.core.model.dependencies import spec_with_dependency_files
-from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId
+from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.replica import (
     Replica,
     ReplicaState,
@@ -125,7 +125,9 @@ class ReplicaClaimer:
             capacity,
         )
         assignments: list[Assignment] = []
-        for _ in range(MAX_CLAIM_ROUNDS):
+        for rounds_done in range(MAX_CLAIM_ROUNDS):
+            if rounds_done == MAX_CLAIM_ROUNDS - 1:
+                attempt.skipped_users = attempt.restricted_users
             turns = self._evaluator.plan_turns(
                 executor.name,
                 pending,
@@ -133,7 +135,7 @@ class ReplicaClaimer:
                 now,
                 is_idle=not held_runs and not assignments,
                 should_skip=attempt.should_skip_queue
-                if attempt.exhausted_queues or attempt.blocked_classes
+                if attempt.exhausted_queues or attempt.has_hit_quota
                 else None,
             )
             if not turns:
@@ -211,14 +213,16 @@ class ReplicaClaimer:
     ) -> list[Task]:
         now, info = self._store.now(), attempt.executor.info
         chosen: list[Task] = []
-        over_quota: Counter[str] = Counter()
+        over_quota: Counter[tuple[str, UserName | None]] = Counter()
         for task in candidates:
             if len(chosen) == max_count:
                 break
             attempt.seen_tasks.add(task.id)
             quota = attempt.quotas.for_task(task)
             if quota.remaining <= 0:
-                over_quota[attempt.decline(task)] += 1
+                user = task.user if quota.blamed else None
+                over_quota[attempt.decline(task), user] += 1
+                attempt.restricted_users.add(user)
             elif (
                 _may_have_run_before(task)
                 and self._should_leave_to_others(task, attempt.executor, now)
@@ -228,7 +232,7 @@ class ReplicaClaimer:
                 quota.remaining -= 1
                 chosen.append(task)
         attempt.blocked_classes.update(
-            class_key for class_key, count in over_quota.items() if count >= MAX_LOOKAHEAD
+            key for key, count in over_quota.items() if count >= MAX_LOOKAHEAD
         )
         attempt.has_hit_quota = attempt.has_hit_quota or bool(over_quota)
         return chosen
@@ -323,11 +327,20 @@ class ClaimAttempt:
         """The tasks left to other executors, with their requirement classes."""
         self.has_hit_quota = False
         """True if a candidate was skipped because the executor's quota for its task class is used up."""
-        self.blocked_classes: set[str] = set()
-        """The requirement classes that later rounds skip."""
+        self.blocked_classes: set[tuple[str, UserName | None]] = set()
+        """The requirement classes that later rounds skip, for one user or (None) for all."""
+        self.restricted_users: set[UserName | None] = set()
+        """The users with a task that the executor may not get because of their own failures."""
+        self.skipped_users: Collection[UserName | None] = ()
+        """The last round skips the restricted users, so that their backlog cannot hide others' tasks."""
 
     def should_skip_queue(self, key: str, queue: Queue) -> bool:
-        return key in self.exhausted_queues or queue.class_key in self.blocked_classes
+        return (
+            key in self.exhausted_queues
+            or (queue.class_key, None) in self.blocked_classes
+            or (queue.class_key, queue.user) in self.blocked_classes
+            or queue.user in self.skipped_users
+        )
 
     def decline(self, task: Task) -> str:
         """Leave the task to other executors, and return the key of its requirement class."""
@@ -405,8 +418,10 @@ def _take_within_budget(tasks: Sequence[Task], budget_bytes: int) -> tuple[list[
 class ClassQuota:
     """How many more replicas of one task class an executor may get."""
 
-    def __init__(self, record: Reliability, remaining: int) -> None:
+    def __init__(self, record: Reliability, remaining: int, blamed: set[UserName]) -> None:
         self.record = record
+        self.blamed = blamed
+        """If not empty, the limit applies only to tasks that come from all of these users."""
         self.remaining = remaining
         self.sent_count = 0
 
@@ -428,6 +443,8 @@ class ClaimQuotas:
         self._vacant_slots = vacant_slots
         self._now = now
         self._by_class: dict[str, ClassQuota] = {}
+        self._unrestricted: dict[str, ClassQuota] = {}
+        """By class, for the tasks of users who are not to blame for its failures."""
 
     def for_task(self, task: Task) -> ClassQuota:
         class_name = task_class(task)
@@ -436,9 +453,12 @@ class ClaimQuotas:
             record = self._reputation.get_record(self._executor.name, class_name)
             # Classes without a record of their own share the catch-all record, and so its quota.
             quota = self._by_class.get(record.task_class) or ClassQuota(
-                record, self._compute_allowance(record)
+                record, self._compute_allowance(record), reputation.blamed_users(record)
             )
             self._by_class[class_name] = self._by_class[record.task_class] = quota
+        if quota.blamed and not quota.blamed <= {*reputation.suspects_of(task)}:
+            unrestricted = ClassQuota(quota.record, self._vacant_slots, set())
+            return self._unrestricted.setdefault(quota.record.task_class, unrestricted)
         return quota
 
     def _compute_allowance(self, record: Reliability) -> int:
@@ -462,7 +482,9 @@ class ClaimQuotas:
 
     def record_sent(self) -> None:
         """Report the numbers of replicas sent to the reputation tracker."""
-        for quota in {id(r): r for r in self._by_class.values()}.values():
+        for quota in {
+            id(r): r for r in (*self._by_class.values(), *self._unrestricted.values())
+        }.values():
             if quota.sent_count:
                 class_name = quota.record.task_class
                 self._reputation.record_sent(

@@ -157,9 +157,11 @@ class ReputationTracker:
             triggers, self._audit_triggers = self._audit_triggers, []
             return triggers
 
-    def record_audit_failure(self, executor: ExecutorName, task_class: str) -> None:
-        """Record that an audit found one of the executor's results wrong."""
-        self._record_event(executor, task_class, ReputationEventKind.INVALID, adaptive=True)
+    def record_audit_failure(self, executor: ExecutorName, task: Task) -> None:
+        """Record that an audit found the executor's result of this task wrong."""
+        task_class, suspects = reputation.task_class(task), reputation.suspects_of(task)
+        kind = ReputationEventKind.INVALID
+        self._record_event(executor, task_class, kind, adaptive=True, suspects=suspects)
 
     def acquit(self, executor: ExecutorName, task_class: str, checked: int) -> None:
         """Restore the executor's count of confirmed results, after an audit found its result correct."""

@@ -381,7 +381,7 @@ def test_explain_names_quarantined_executors(world: JudicatorHarness) -> None:
     waiting = world.add(name="b", labels={"app": "seti"})
     assert world.judicator.explain(waiting.id) == (
         f"{before} These executors do not get it now: e1 (quarantined for seti until 22:14 UTC after"
-        " 5 failures in a row; then it gets one task as a test)."
+        " 5 failures in a row; then it gets one task as a test; only for the user whose tasks failed)."
     )
     other = world.add(name="c")
     assert "do not get it now" not in world.judicator.explain(other.id)

@@ -311,10 +311,13 @@ def test_standings_explain_a_quarantine(bench: Bench) -> None:
     assert (any_.task_class, any_.note) == (ANY_TASK_CLASS, "")
     assert seti.note == (
         "quarantined for seti until 22:14 UTC after 5 failures in a row;"
-        " then it gets one task as a test"
+        " then it gets one task as a test; only for the user whose tasks failed"
     )
     _, seti = reputation.reputations(stored_executor, bench.store.now() + 60)
-    assert seti.note == "gets one task of seti as a test, after 5 failures in a row"
+    assert (
+        seti.note
+        == "gets one task of seti as a test, after 5 failures in a row; only for the user whose tasks failed"
+    )
 
 
 def test_what_was_sent_counts_against_the_days_quota(bench: Bench) -> None:
