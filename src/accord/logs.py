@@ -8,8 +8,12 @@ from __future__ import annotations
 import json
 import logging
 import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
+
+from accord.core.model.errors import Unavailable
 
 _MAX_LOG_FILE_BYTES = 16 << 20
 _LOG_BACKUP_COUNT = 3
@@ -22,6 +26,15 @@ _STANDARD_RECORD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {
 _encode = json.JSONEncoder(default=str, ensure_ascii=False).encode
 
 
+def format_log_time(seconds: float) -> str:
+    """Format seconds since the epoch as RFC 3339 in UTC.
+
+    >>> format_log_time(1_700_000_000.25)
+    '2023-11-14T22:13:20.250000Z'
+    """
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="microseconds")[:-6] + "Z"
+
+
 class JsonLinesFormatter(logging.Formatter):
     """Formats a record as one JSON object, including the fields passed in ``extra``."""
 
@@ -32,16 +45,61 @@ class JsonLinesFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Return the line without a trailing newline."""
         line: dict[str, object] = {
-            "time": round(record.created, 6),
+            "time": format_log_time(record.created),
             "level": record.levelname.lower(),
             "service": self._service,
             "logger": record.name,
             "message": record.getMessage(),
         }
         line.update({k: v for k, v in vars(record).items() if k not in _STANDARD_RECORD_FIELDS})
-        if record.exc_info:
+        error = record.exc_info[1] if record.exc_info else None
+        if isinstance(
+            error, Unavailable
+        ):  # an outage, not a bug, so a traceback would only be noise
+            line["error"] = error.message
+        elif record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
         return _encode(line)
+
+
+class MembershipLog:
+    """Logs one line when a member of a group is lost or returns, and when the group's leader changes.
+
+    A start is quiet, because a member that was never up is not lost. Returns are warnings too, so that no
+    log level shows a loss without its end.
+    """
+
+    def __init__(self, log: logging.Logger, member_title: str, leader_title: str) -> None:
+        self._log = log
+        self._member_title = member_title
+        self._leader_title = leader_title
+        self._is_up: dict[str, bool] = {}
+        self._leader: str | None = None
+        self._has_had_leader = False
+
+    def record(self, is_up: Mapping[str, bool], leader: str | None) -> None:
+        """Take the current state of each member, by name. Members that are not listed have been removed."""
+        previous = self._is_up
+        self._is_up = {name: up for name, up in is_up.items() if up or name in previous}
+        for name, up in sorted(self._is_up.items()):
+            if up != previous.get(name, up):
+                change, action = ("back", "member_returned") if up else ("down", "member_lost")
+                extra = {"action": action, "member": name}
+                self._log.warning("%s %s is %s", self._member_title, name, change, extra=extra)
+        self._record_leader(leader)
+
+    def _record_leader(self, leader: str | None) -> None:
+        previous, self._leader = self._leader, leader
+        if leader == previous:
+            return
+        if leader is None:
+            extra = {"action": "leader_lost", "previous": previous}
+            self._log.warning("There is no %s", self._leader_title, extra=extra)
+            return
+        level = logging.WARNING if self._has_had_leader else logging.INFO
+        self._has_had_leader = True
+        extra = {"action": "leader_changed", "member": leader, "previous": previous}
+        self._log.log(level, "The %s is now %s", self._leader_title, leader, extra=extra)
 
 
 def get_logger(name: str) -> logging.Logger:

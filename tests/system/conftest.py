@@ -17,6 +17,7 @@ _GROUPS = {
     "apps/autoscale/test_swarm.py": "engine",
     "cluster/test_cluster.py": "clusters",
     "cluster/test_joining.py": "clusters",
+    "cluster/test_newest_mongodb.py": "clusters",
     "containers/test_kubernetes_nodes.py": "clusters",
     "faults/test_cluster.py": "clusters",
     "apps/chaos/test_chaos.py": "clusters",

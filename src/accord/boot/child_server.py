@@ -16,6 +16,8 @@ from typing import IO, Any
 
 from accord import logs
 from accord.boot.process import MAX_LINE_BYTES
+from accord.clock import SystemClock
+from accord.ports.clock import Clock
 from accord.programs.locate import (
     SystemProgram,
     Version,
@@ -26,6 +28,8 @@ from accord.programs.locate import (
     parse_version,
     read_version,
 )
+
+REPEAT_INTERVAL_SECONDS = 300.0
 
 _log = logs.get_logger("boot")
 
@@ -150,14 +154,21 @@ class ServerProcess:
 
 
 class ServerLogForwarder(ABC):
-    """Forwards a server's JSON log lines to our log. Subclasses parse each server's format."""
+    """Forwards a server's JSON log lines to our log. Subclasses parse each server's format.
+
+    A warning that the server repeats is logged once in ``REPEAT_INTERVAL_SECONDS``, and otherwise at the
+    debug level.
+    """
 
     name = ""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock = SystemClock()) -> None:
         self.last_error = ""
         """The last error or non-JSON line, which explains why the server exited."""
         self._log = logs.get_logger("mongodb" if self.name == "mongod" else self.name)
+        self._clock = clock
+        self._recent_warnings: set[str] = set()
+        self._forget_warnings_at = 0.0
 
     def log(self, line: bytes) -> None:
         """Log a line at its own level."""
@@ -170,7 +181,18 @@ class ServerLogForwarder(ABC):
             return
         if level >= logging.ERROR:
             self.last_error = " ".join(filter(None, [message, reason]))
+        elif level == logging.WARNING and self._is_repeated(message):
+            level = logging.DEBUG
         self._log.log(level, "%s", message, extra={"action": self.name, **fields})
+
+    def _is_repeated(self, message: str) -> bool:
+        now = self._clock.monotonic()
+        if now >= self._forget_warnings_at:
+            self._recent_warnings.clear()
+            self._forget_warnings_at = now + REPEAT_INTERVAL_SECONDS
+        is_repeated = message in self._recent_warnings
+        self._recent_warnings.add(message)
+        return is_repeated
 
     @abstractmethod
     def _parse(self, record: dict[str, Any]) -> tuple[str, int, dict[str, Any], str]:
@@ -178,24 +200,45 @@ class ServerLogForwarder(ABC):
 
 
 class EtcdLogForwarder(ServerLogForwarder):
-    """Forwards etcd's log."""
+    """Forwards etcd's warnings and errors. The rest, mostly Raft's chatter, is demoted to debug."""
 
     name = "etcd"
-    _levels: Mapping[str, int] = {
-        "debug": logging.DEBUG,
-        "info": logging.INFO,
-        "warn": logging.WARNING,
-    }
-    _noisy_warning = "ignoring common name in gRPC-gateway proxy request"
-    """Logged on every TLS call. It concerns etcd's authorization, which is not used."""
+    _routine_warnings = (
+        # These concern etcd's authorization, which is not used.
+        "ignoring common name in gRPC-gateway proxy request",
+        "simple token is not cryptographically signed",
+        # The service logs one line with the member's name instead of these.
+        "TCP streaming connection with remote peer",
+        "peer became inactive",
+        "prober detected unhealthy status",
+        "failed to reach the peer URL",
+        "failed to get version",
+        "failed to activate endpoint",
+        "ReadIndex response took too long",
+        "ignored out-of-date read index response",
+    )
+
+    def __init__(self, clock: Clock = SystemClock()) -> None:
+        super().__init__(clock)
+        self.active_peers: frozenset[str] = frozenset()
+        """The IDs, in hexadecimal, of the members to which etcd has a connection. Its API does not tell."""
 
     def _parse(self, record: dict[str, Any]) -> tuple[str, int, dict[str, Any], str]:
         message, level = str(record.pop("msg")), str(record.pop("level"))
+        error = str(record.get("error", ""))
         record.pop("ts", None)
-        log_level = self._levels.get(level, logging.ERROR)
-        if self._noisy_warning in message:
-            log_level = logging.DEBUG
-        return message, log_level, {"details": record}, str(record.get("error", ""))
+        if message.startswith("peer became active"):
+            self.active_peers |= {record["peer-id"]}
+        elif message.startswith("peer became inactive"):
+            self.active_peers -= {record["peer-id"]}
+        return message, self._level(level, message, error), {"details": record}, error
+
+    def _level(self, level: str, message: str, error: str) -> int:
+        if level in ("debug", "info") or any(text in message for text in self._routine_warnings):
+            return logging.DEBUG
+        if message.startswith("rejected connection") and error == "EOF":  # a probe, or a timeout
+            return logging.DEBUG
+        return logging.WARNING if level == "warn" else logging.ERROR
 
 
 class MongodLogForwarder(ServerLogForwarder):
@@ -212,18 +255,27 @@ class MongodLogForwarder(ServerLogForwarder):
             4615611,  # starting
             23016,  # waiting for connections
             21358,  # this member's state changes
-            21215,  # another member's state changes
-            21216,  # another is down
-            21392,  # a new configuration
-            21450,  # an election was won
             21809,  # majority lost
             21163,  # initial sync done
             20565,  # exits
         }
     )
     """Informational messages that matter to an administrator."""
-    _same_certificate_warning_id = 23236
-    """Warns that a client uses mongod's own certificate. That is expected: a node has only one."""
+    _routine_warning_ids = frozenset(
+        {
+            23236,  # a client uses mongod's own certificate, but a node has only one
+            23799,  # an aggregation failed, which its client is told
+            20478,  # the same for getMore
+            7267501,  # the same for a query plan
+            2658100,  # a query scans a whole index, as its hint asks
+            21533,  # no rollback ID before the initial sync
+            6100702,  # no recovery timestamp during the initial sync
+            7012500,  # sharding's background job finds no primary
+            4615610,  # a peer has closed its connection
+            21122,  # the sync source is down; the service logs that with the member's name
+            21120,  # the same, or it is no longer suitable
+        }
+    )
     _redacted_components = frozenset({"COMMAND", "QUERY", "WRITE", "TXN", "INDEX"})
     """Components whose details are dropped, because they may contain user data."""
 
@@ -233,13 +285,18 @@ class MongodLogForwarder(ServerLogForwarder):
         error = details.get("error", "")
         reason = str(error.get("errmsg", error) if isinstance(error, dict) else error)
         fields = {"component": component, "number": message_id, "details": details}
-        return str(record["msg"]), self._level(str(record["s"]), message_id), fields, reason
+        return str(record["msg"]), self._level(record), fields, reason
 
-    def _level(self, severity: str, message_id: int) -> int:
-        if severity in self._levels and message_id != self._same_certificate_warning_id:
-            return self._levels[severity]
-        return (
-            logging.INFO
-            if severity == "I" and message_id in self._info_message_ids
-            else logging.DEBUG
-        )
+    def _level(self, record: Mapping[str, Any]) -> int:
+        severity, message_id = record["s"], record["id"]
+        if severity == "W":
+            # mongod's own diagnostics use deprecated commands and parameters.
+            if message_id in self._routine_warning_ids or "deprecated" in record["msg"]:
+                return logging.DEBUG
+            if "startupWarnings" in record.get(
+                "tags", ()
+            ):  # tuning advice, repeated at every start
+                return logging.INFO
+        if severity == "I" and message_id in self._info_message_ids:
+            return logging.INFO
+        return self._levels.get(severity, logging.DEBUG)

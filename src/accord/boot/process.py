@@ -19,6 +19,7 @@ from typing import IO
 import msgspec
 
 from accord.boot.pidfile import ProcessIdentity, identify_process
+from accord.logs import format_log_time
 from accord.ports.clock import Clock
 
 MAX_LINE_BYTES = 64 * 1024
@@ -69,12 +70,14 @@ def to_json_line(line: bytes, service: str, now: float) -> bytes:
     >>> to_json_line(b'{"message": "hello"}', "gateway", 1.0)
     b'{"message": "hello"}'
     >>> to_json_line(b"ERROR or not", "gateway", 1.0)
-    b'{"time": 1.0, "service": "gateway", "raw": "ERROR or not"}'
+    b'{"time": "1970-01-01T00:00:01.000000Z", "service": "gateway", "raw": "ERROR or not"}'
     """
     if _is_json_object(line):
         return line
     text = line.decode("utf-8", errors="replace")
-    return json.dumps({"time": now, "service": service, "raw": text}, ensure_ascii=False).encode()
+    return json.dumps(
+        {"time": format_log_time(now), "service": service, "raw": text}, ensure_ascii=False
+    ).encode()
 
 
 def _is_json_object(line: bytes) -> bool:
@@ -108,7 +111,7 @@ def copy_output(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock)
         if text:
             redacted = redact_line(text)
             skip_rest = redacted != text and not is_complete
-            log.write(to_json_line(redacted, service, round(clock.now(), 6)))
+            log.write(to_json_line(redacted, service, clock.now()))
 
 
 BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"

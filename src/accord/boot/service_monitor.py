@@ -234,7 +234,7 @@ class ServiceMonitor:
                 self._clock.wait(self._condition, remaining)
 
     def _warn(self, message: str, action: str, **fields: object) -> None:
-        _log.warning("A service needs attention", extra=self._log_fields(action, **fields))
+        _log.warning("%s", message, extra=self._log_fields(action, **fields))
         self._notify(message)
 
     def _log_fields(self, action: str, **fields: object) -> dict[str, object]:

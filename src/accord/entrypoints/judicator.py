@@ -26,6 +26,7 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.cluster import PeerCaller
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
+from accord.judicator.state.peer_log import PeerLog
 from accord.metrics.counters import TimedChannel, time_store_calls
 from accord.metrics.endpoint import serve_metrics
 from accord.ports.blobs import BlobStore
@@ -143,9 +144,12 @@ def run(settings: Settings, stop: threading.Event) -> None:
         )
         server = RpcServer(served, listen_address, clock, max_connections, security=security)
         servers.append(server)
+    peer_log = PeerLog(backends.registry, clock)
 
     try:
         judicator.start()
+        if settings.node.role:
+            peer_log.loop.start()
         for server in servers:
             server.start()
         threading.Thread(
@@ -162,6 +166,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
         ):
             stop.wait()
     finally:
+        peer_log.loop.stop()
         judicator.extensions.close()
         judicator.stop()  # completes long polls, so that the RPC servers can stop
         for server in servers:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from accord.boot.child_server import MongodLogForwarder
+from accord.boot.child_server import REPEAT_INTERVAL_SECONDS, MongodLogForwarder
 from accord.boot.mongodb import MongodLocation
 from accord.boot.mongodb.membership import (
     MemberDowntimeTracker,
@@ -39,7 +39,8 @@ def logged(caplog):
         (make_line("E"), logging.ERROR),
         (make_line("W"), logging.WARNING),
         (make_line("F"), logging.CRITICAL),
-        (make_line("I", number=21450), logging.INFO),  # an election was won
+        (make_line("I", number=21358), logging.INFO),  # its state has changed
+        (make_line("W", "QUERY", number=23799), logging.DEBUG),  # its client gets the error
         (make_line("I", "NETWORK", number=22943), logging.DEBUG),  # a connection
         (make_line("D2"), logging.DEBUG),
     ],
@@ -49,6 +50,15 @@ def test_mongod_log_level_is_kept_and_noise_is_demoted_to_debug(logged, line, le
     (record,) = logged.records
     assert (record.levelno, record.getMessage()) == (level, "It is so")
     assert vars(record)["component"]
+
+
+def test_a_repeated_warning_is_logged_once_in_a_while(logged):
+    clock = FakeClock()
+    output = MongodLogForwarder(clock)
+    for seconds in (0, 1, REPEAT_INTERVAL_SECONDS):
+        clock.advance(seconds)
+        output.log(make_line("W"))
+    assert [record.levelname for record in logged.records] == ["WARNING", "DEBUG", "WARNING"]
 
 
 def test_user_data_is_not_logged(logged):

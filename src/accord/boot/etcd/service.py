@@ -82,6 +82,7 @@ class MemberService:
         self._learner_removals: Counter[str] = Counter()
         """Number of removals, by peer URL."""
         self._etcd = location.connect()
+        self._membership_log = logs.MembershipLog(_log, "etcd member", "etcd leader")
         self._established = False
         self._has_served_clients = False
         self._is_forcing_new_cluster = False
@@ -120,7 +121,9 @@ class MemberService:
         fast_until = self._clock.monotonic() + FAST_RECONCILE_PERIOD_SECONDS
         try:
             while server.exit_code is None and not self._stop.is_set():
-                poll_slowly = self._reconcile(server) or self._clock.monotonic() > fast_until
+                poll_slowly = (
+                    self._reconcile(server, output) or self._clock.monotonic() > fast_until
+                )
                 self._sleep(
                     server,
                     RECONCILE_INTERVAL_SECONDS if poll_slowly else FAST_RECONCILE_INTERVAL_SECONDS,
@@ -204,7 +207,7 @@ class MemberService:
 
     # -- reconciliation ----------------------------------------------------------------------
 
-    def _reconcile(self, server: ServerProcess) -> bool:
+    def _reconcile(self, server: ServerProcess, output: EtcdLogForwarder) -> bool:
         """Run one pass. Return whether the member is healthy and voting."""
         try:
             status = self._etcd.status()
@@ -218,6 +221,7 @@ class MemberService:
             # Otherwise a restart would evict new members.
             self._location.force_new_cluster_marker.unlink(missing_ok=True)
         self._record_response()
+        self._log_membership(status, output.active_peers)
         if status.learner:
             self._request_promotion(status)
             return False
@@ -233,6 +237,13 @@ class MemberService:
                 extra={"action": "check_interrupted", "reason": error.message},
             )
         return True
+
+    def _log_membership(self, status: EtcdStatus, active_peers: frozenset[str]) -> None:
+        names = {member.id: member.name for member in self._location.load_members() if member.name}
+        if status.leader and status.leader not in names:
+            return  # the next pass has saved its name
+        is_up = {name: f"{peer:x}" in active_peers for peer, name in names.items()}
+        self._membership_log.record(is_up, names.get(status.leader))
 
     def _record_response(self) -> None:
         self._last_response_at = self._clock.monotonic()

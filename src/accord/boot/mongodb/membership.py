@@ -142,6 +142,7 @@ class MembershipReconciler:
         self._initiator = initiator
         self._downtime = MemberDowntimeTracker(clock, replace_after)
         self._stop = threading.Event()
+        self._membership_log = logs.MembershipLog(_log, "MongoDB member", "MongoDB primary")
         self._registered = False
         self._in_cluster_set = False
         self._checks_without_primary = 0
@@ -181,6 +182,7 @@ class MembershipReconciler:
         if not self._registered:
             self._register()
             self._registered = True
+        self._log_membership()  # first, because etcd may have lost its majority too
         entries = self._etcd.list(ETCD_PREFIX)
         status = self._mongod.status()
         if status.state is MemberState.NEW:
@@ -199,6 +201,13 @@ class MembershipReconciler:
             return self._apply_next_change(entries, status)
         self._downtime.reset()
         return True
+
+    def _log_membership(self) -> None:
+        status = self._mongod.status()
+        if status.state in (MemberState.MEMBER, MemberState.PRIMARY):
+            names = {member.address: member.name for member in self._mongod.members()}
+            is_up = {name: address in status.healthy for address, name in names.items()}
+            self._membership_log.record(is_up, names.get(status.primary or ""))
 
     def _register(self) -> None:
         """Register this member's address in etcd. Raises Invalid if its name or host conflicts with

@@ -48,7 +48,12 @@ class MongodStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Addresses of the reachable members, including itself."""
     voter_count: int = 0
     """The number of members whose votes currently count."""
-    has_primary: bool = False
+    primary: str | None = None
+    """The primary's address."""
+
+    @property
+    def has_primary(self) -> bool:
+        return self.primary is not None
 
 
 def has_no_replica_set(address: str, credentials: Credentials | None) -> bool:
@@ -113,7 +118,7 @@ class MongodClient:
             state=MemberState.PRIMARY if response["myState"] == 1 else MemberState.MEMBER,
             healthy=frozenset(m["name"] for m in response["members"] if m["health"] == 1),
             voter_count=response["votingMembersCount"],
-            has_primary=any(m["state"] == 1 for m in response["members"]),
+            primary=next((m["name"] for m in response["members"] if m["state"] == 1), None),
         )
 
     def members(self) -> tuple[ReplicaSetMember, ...]:

@@ -9,6 +9,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from typer import Argument, Option, Typer
 
+from accord.cli.admin.log_viewer import (
+    DEFAULT_LINES,
+    Follow,
+    JsonLines,
+    Level,
+    Lines,
+    Services,
+    print_logs,
+)
 from accord.cli.connection import default_data_dir, load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
@@ -238,6 +247,31 @@ def _node_summary(node: LocalNode, leaders: Mapping[str, str]) -> dict[str, Any]
         "leads": [title for title, name in leaders.items() if name == node.name],
         "dir": str(node.data_dir),
     }
+
+
+@app.command()
+def logs(
+    node: Annotated[
+        str | None, Argument(help="The name of a node. Default: all nodes.", show_default=False)
+    ] = None,
+    service: Services = None,
+    level: Level = "debug",
+    lines: Lines = DEFAULT_LINES,
+    follow: Follow = False,
+    json: JsonLines = False,
+    directory: ClusterDirectory = None,
+) -> None:
+    """Show the logs of one node or of all nodes, in one timeline.
+
+    Examples:
+      accord cluster logs --level warning --follow
+
+      accord cluster logs judicator-1 --service mongodb
+    """
+    cluster = _open_existing_cluster(directory)
+    nodes = [cluster.node(node)] if node else cluster.nodes()
+    directories = {each.name: each.layout.log_dir for each in nodes}
+    print_logs(directories, service or (), level, lines, follow=follow, as_json=json)
 
 
 @app.command()

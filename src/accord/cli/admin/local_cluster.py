@@ -411,4 +411,4 @@ def _output_path(node: LocalNode) -> Path:
 def _failure_message(node: LocalNode) -> str:
     lines = _output_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
     last = lines[-1].removeprefix("accord: ") if lines else "it ended without a message."
-    return f"{last} Its logs are in {node.layout.log_dir}"
+    return f"{last} Its logs are in {node.layout.log_dir}; see: accord cluster logs {node.name}"

@@ -11,6 +11,15 @@ from typing import Annotated, Any
 from msgspec.structs import replace
 from typer import Argument, Context, Exit, Option, Typer
 
+from accord.cli.admin.log_viewer import (
+    DEFAULT_LINES,
+    Follow,
+    JsonLines,
+    Level,
+    Lines,
+    Services,
+    print_logs,
+)
 from accord.cli.admin.up import JUDICATOR_SETTING_GROUPS
 from accord.cli.connection import (
     data_dir_layout,
@@ -27,7 +36,7 @@ from accord.config import Settings, load
 from accord.core.cluster import join_token
 from accord.core.cluster.node_identity import EXECUTOR
 
-app = Typer(no_args_is_help=True, help="Run a node of a cluster, or list the nodes.")
+app = Typer(no_args_is_help=True, help="Run a node of a cluster, show its logs, or list the nodes.")
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
 """Generous, because each service has its own stop timeout."""
@@ -64,6 +73,27 @@ def gateway(context: Context) -> None:
     Example: accord node gateway --node-join TOKEN --gateway-host 0.0.0.0
     """
     _run_node_command("gateway", gateway.__doc__, context)
+
+
+@app.command()
+def logs(
+    service: Services = None,
+    level: Level = "debug",
+    lines: Lines = DEFAULT_LINES,
+    follow: Follow = False,
+    json: JsonLines = False,
+    data: Data = None,
+    config: Config = None,
+) -> None:
+    """Show the logs of the node or server on this machine, with all its services in one timeline.
+
+    Examples:
+      accord node logs --level warning
+
+      accord node logs --service mongodb --follow
+    """
+    layout = data_dir_layout(Path(merge_settings(config, data, {}).data))
+    print_logs({"": layout.log_dir}, service or (), level, lines, follow=follow, as_json=json)
 
 
 @app.command(name="list")

@@ -149,7 +149,7 @@ class ExpireExecutors:
         self._sessions.end_session(executor.name, registration)
         self._polls.abort(executor.name, NotRegistered(executor=executor.name))
         extra = {"action": "executor_lost", "executor": executor.name, "registration": registration}
-        _log.warning("An executor stopped reporting and was declared lost", extra=extra)
+        _log.warning("Executor %s is lost: it stopped reporting", executor.name, extra=extra)
         return True
 
     def _end_lost_runs(self, lost_executors: Sequence[Executor], now: float) -> int:

@@ -179,7 +179,11 @@ class SessionRegistry(ConnectionListener):
                 "executor": info.name,
                 "registration": info.registration,
             }
-            _log.info("An executor registered", extra=extra)
+            if before is not None and before.state is ExecutorState.LOST:
+                extra["action"] = "executor_returned"
+                _log.warning("Executor %s is back", info.name, extra=extra)
+            else:
+                _log.info("An executor registered", extra=extra)
         return self._get_or_create_session(info.name, info.registration)
 
     def _check_volunteer_limit(self, info: ExecutorInfo) -> None:
