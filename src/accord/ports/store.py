@@ -197,7 +197,8 @@ class QueueStore(Protocol):
         """Return the ready tasks of these queues: highest priority first, then oldest.
 
         To claim one, ``apply`` the core's decision on it. The cost does not depend on the number of
-        pending tasks.
+        pending tasks. A shared store may leave out, for up to a second, tasks that it has just returned to
+        another judicator. Its feed then reports the queue again.
         """
 
     def count_queued(

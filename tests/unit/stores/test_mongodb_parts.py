@@ -1,4 +1,4 @@
-"""Parts of the MongoDB store that need no server: group commit and the claim offset."""
+"""Parts of the MongoDB store that need no server: group commit."""
 
 from __future__ import annotations
 
@@ -9,17 +9,8 @@ from functools import partial
 import pytest
 
 from accord.core.model.errors import Corrupt, Unavailable
-from accord.core.model.ids import TaskId
 from accord.stores.mongodb.database import GroupCommit, WriteConflict
-from accord.stores.mongodb.queues import (
-    CLAIM_OFFSET_CHOICES,
-    CLAIM_OFFSET_STEP,
-    CLAIM_OFFSET_TTL_SECONDS,
-    ClaimOffset,
-)
-from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background
-from tests.support.samples import task_id
 from tests.support.waiting import poll_until
 
 
@@ -121,35 +112,3 @@ def test_closing_finishes_what_was_accepted_and_accepts_no_more():
         commits.go_on.release()
     closed()
     assert [get_result() for get_result in results] == [10, 20]
-
-
-def ready_tasks(offset: int, queue_length: int = 2000) -> list[TaskId]:
-    """Return five task ids from the given offset of a queue."""
-    return [task_id(n) for n in range(queue_length)[offset : offset + 5]]
-
-
-def test_lost_claim_briefly_moves_the_offset_away_from_the_queue_head():
-    clock = FakeClock()
-    head = ClaimOffset(clock)
-    offsets = set()
-    for _ in range(200):
-        assert head.find_candidates(ready_tasks, 5) == ready_tasks(0)
-        head.record_conflicts([task_id(3)])
-        offsets.add(int(head.find_candidates(ready_tasks, 5)[0][3:]))
-        clock.advance(CLAIM_OFFSET_TTL_SECONDS)
-    assert offsets == {CLAIM_OFFSET_STEP * n for n in range(CLAIM_OFFSET_CHOICES)}
-
-
-def test_conflict_on_an_unclaimed_task_keeps_the_offset():
-    head = ClaimOffset(FakeClock())
-    head.find_candidates(ready_tasks, 5)
-    for _ in range(50):
-        head.record_conflicts([task_id(77)])
-        assert head.find_candidates(ready_tasks, 5) == ready_tasks(0)
-
-
-def test_a_short_queue_is_claimed_from_its_head():
-    head = ClaimOffset(FakeClock())
-    for _ in range(50):
-        assert head.find_candidates(lambda first: ready_tasks(first, 7), 5) == ready_tasks(0)
-        head.record_conflicts([task_id(1)])

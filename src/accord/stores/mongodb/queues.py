@@ -5,20 +5,15 @@ Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` c
 
 from __future__ import annotations
 
-import threading
-from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 from pymongo.errors import OperationFailure
 
-from accord.clock import SystemIds
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId
 from accord.core.model.task import Task
-from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
 from accord.stores.mongodb.database import (
     QUERY_TIMEOUT_MILLISECONDS,
@@ -26,9 +21,8 @@ from accord.stores.mongodb.database import (
     Database,
     Document,
 )
+from accord.stores.mongodb.reservations import ClaimReservations
 from accord.stores.mongodb.tasks import decode_task
-
-Ids = TypeVar("Ids", bound=Collection[TaskId])
 
 MAX_QUEUES_PER_QUERY = 200
 """MongoDB merge-sorts at most this many index ranges."""
@@ -43,7 +37,6 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
     where: Document
     index: str
     order: tuple[tuple[str, int], ...] = ()
-    offset: int = 0
     limit: int = 0
     fields: tuple[str, ...] = ("document",)
 
@@ -52,7 +45,6 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
             self.where,
             dict.fromkeys(self.fields, 1),
             sort=list(self.order) or None,
-            skip=self.offset,
             limit=self.limit,
             batch_size=UNLIMITED_BATCH_SIZE,
             hint=self.index,
@@ -66,11 +58,11 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MongoQueueStore(QueueStore):
-    """Queue queries on MongoDB. Code that loses a claim must report it to ``_claim_offset``."""
+    """Queue queries on MongoDB."""
 
-    def __init__(self, database: Database, clock: Clock) -> None:
+    def __init__(self, database: Database, reservations: ClaimReservations) -> None:
         self._database = database
-        self._claim_offset = ClaimOffset(clock)
+        self._reservations = reservations
 
     def queues(self) -> dict[str, TaskId]:
         return self._database.read(lambda: read_queue_heads(self._database))
@@ -80,9 +72,8 @@ class MongoQueueStore(QueueStore):
     ) -> list[Task]:
         if not queues or limit <= 0:
             return []
-        find = partial(read_claimable, self._database, queues, limit, skip)
-        documents = self._database.read(lambda: self._claim_offset.find_candidates(find, limit))
-        return [decode_task(document) for document in documents.values()]
+        find = partial(read_claimable, self._database, queues, skip)
+        return list(map(decode_task, self._reservations.find_candidates(find, queues, limit)))
 
     def count_queued(
         self, queue: str, before: TaskId | None = None, limit: int | None = None
@@ -151,25 +142,32 @@ def status_values(statuses: Sequence[Status]) -> list[str]:
 
 
 def read_claimable(
-    database: Database, keys: Collection[str], limit: int, skip: Sequence[TaskId], offset: int = 0
-) -> dict[TaskId, Document]:
-    """Return ready tasks from ``offset`` on, by priority and then age. The cost is proportional to
-    ``limit``.
-    """
+    database: Database,
+    keys: Collection[str],
+    skip: Sequence[TaskId],
+    limit: int,
+    excluded: Sequence[Document],
+) -> list[Document]:
+    """Return ready tasks that match none of the ``excluded`` filters, by priority and then age."""
+    exclusion = {"$nor": list(excluded)} if excluded else {}
     unique_keys = list(dict.fromkeys(keys))
     documents: list[Document] = []
     for start in range(0, len(unique_keys), MAX_QUEUES_PER_QUERY):
         queue_filter = {"$in": unique_keys[start : start + MAX_QUEUES_PER_QUERY]}
         documents += IndexQuery(
-            where={"is_ready": True, "ready": queue_filter, "_id": {"$nin": list(skip)}},
+            where={
+                "is_ready": True,
+                "ready": queue_filter,
+                "_id": {"$nin": list(skip)},
+                **exclusion,
+            },
             index="ready",
             order=(("priority", -1), ("_id", 1)),
-            offset=offset,
             limit=limit,
-            fields=("priority", "document"),
+            fields=("priority", "ready", "version", "document"),
         ).run(database)
     documents.sort(key=lambda document: (-document["priority"], document["_id"]))
-    return {document["_id"]: document for document in documents[:limit]}
+    return documents[:limit]
 
 
 def read_queue_heads(database: Database) -> dict[str, TaskId]:
@@ -213,51 +211,3 @@ def referenced_digests(database: Database, collection: str, prefix: str = "") ->
             yield from referenced_digests(database, collection, prefix + digit)
     else:
         yield from (Digest(digest) for digest in values)
-
-
-CLAIM_OFFSET_STEP = 64
-"""Queue positions between two possible offsets."""
-CLAIM_OFFSET_CHOICES = 8
-CLAIM_OFFSET_TTL_SECONDS = 1.0
-"""Short, so that tasks at the head of the queue do not starve."""
-
-_random = SystemIds()
-
-
-class ClaimOffset:
-    """The queue position at which a judicator starts claiming.
-
-    Judicators that all claim from the head lose most races and waste the work. One that loses a race moves
-    to a random offset for a moment, leaving the head to the winner.
-    """
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._lock = threading.Lock()
-        self._offered: deque[TaskId] = deque(maxlen=CLAIM_OFFSET_STEP * CLAIM_OFFSET_CHOICES)
-        """Tasks that were recently found for a claim."""
-        self._offset = 0
-        self._expires_at = 0.0
-
-    def find_candidates(self, find: Callable[[int], Ids], limit: int) -> Ids:
-        """Call ``find`` at the current offset, and again at the head if it returns fewer than ``limit``
-        tasks.
-        """
-        with self._lock:
-            offset = self._offset if self._clock.monotonic() < self._expires_at else 0
-        candidates = find(offset)
-        if offset and len(candidates) < limit:
-            candidates = find(0)
-        with self._lock:
-            self._offered.extend(candidates)
-        return candidates
-
-    def record_conflicts(self, lost: Iterable[TaskId]) -> None:
-        """Move to a random offset if any of these tasks was recently a claim candidate."""
-        lost_ids = frozenset(lost)
-        if not lost_ids:
-            return
-        with self._lock:
-            if lost_ids.intersection(self._offered):
-                self._offset = int(_random.jitter() * CLAIM_OFFSET_CHOICES) * CLAIM_OFFSET_STEP
-                self._expires_at = self._clock.monotonic() + CLAIM_OFFSET_TTL_SECONDS

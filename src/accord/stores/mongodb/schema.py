@@ -77,6 +77,7 @@ COLLECTIONS: Mapping[str, tuple[IndexModel, ...]] = {
     "batches": BATCH_INDEXES,
     "counters": COUNTER_INDEXES,
     "notices": (),
+    "reservations": (),
     "executors": (),
     "reliability": (_index("executor", "executor"),),
     "credit": (),

@@ -27,6 +27,7 @@ from accord.stores.mongodb.database import DATABASE_NAME, Database, GroupCommit
 from accord.stores.mongodb.output import MongoOutputStore, ProgressBuffer
 from accord.stores.mongodb.queues import MongoQueueStore
 from accord.stores.mongodb.records import MongoRecordStore
+from accord.stores.mongodb.reservations import ClaimReservations
 from accord.stores.mongodb.schema import migrate_schema
 from accord.stores.mongodb.search import MongoSearchStore
 from accord.stores.mongodb.server_time import ClusterClock, create_cluster_clock
@@ -81,14 +82,17 @@ class MongoStore(
         MongoBatchStore.__init__(
             self, db, tasks, runner, create_cluster_clock(db, clock, server_time)
         )
-        self._relay = ChangeStreamRelay(self._database, self._feeds, store_id)
+        reservations = ClaimReservations(db, clock, self.now, self._feeds.publish)
+        self._relay = ChangeStreamRelay(
+            db, self._feeds, store_id, reservations.observe_foreign_changes
+        )
         self._insert_commits = GroupCommit(tasks.add, _row_count, MAX_TASKS_PER_COMMIT)
         self._update_commits = GroupCommit(tasks.apply, _row_count, MAX_TASKS_PER_COMMIT)
         progress = ProgressBuffer(db)
         self._maintenance = _MaintenanceThread(db, progress, self._time)
         MongoOutputStore.__init__(self, db, progress, self._maintenance.wake)
         MongoSearchStore.__init__(self, db, progress)
-        MongoQueueStore.__init__(self, db, clock)
+        MongoQueueStore.__init__(self, db, reservations)
 
     def now(self) -> float:
         return self._time.now()
@@ -104,11 +108,7 @@ class MongoStore(
         if not changed:
             return []
         rows = [prepare_task(next_version(task)) for task in changed]
-        applied = self._update_commits.execute((rows, self.now()))
-        self._claim_offset.record_conflicts(
-            task.id for task, was_applied in zip(changed, applied, strict=True) if not was_applied
-        )
-        return applied
+        return self._update_commits.execute((rows, self.now()))
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         deleted = self._tasks.purge(ids, self.now()) if ids else []
@@ -144,6 +144,7 @@ class MongoStore(
     def close(self) -> None:
         self._feeds.close()
         self._relay.stop()
+        self._reservations.stop()
         self._insert_commits.close()
         self._update_commits.close()
         self._maintenance.stop()
