@@ -132,9 +132,7 @@ class JobTable:
             for helper in self.queue.helpers_to_preempt():
                 helper.cancel(StopReason.HANDED_BACK)
             if self.queue.waiting:
-                self.schedule_push(
-                    self.queue.waiting[0].since + self.demand.prefetch.prefetch_timeout
-                )
+                self.schedule_push(self.queue.waiting[0].since + self.demand.prefetch_timeout)
         return new_count
 
     def _assign(self, assignment: Assignment) -> bool:
@@ -182,7 +180,7 @@ class JobTable:
     def hand_back_stale(self) -> None:
         """Hand back jobs that exceeded the queue timeout, because other executors may be idle."""
         with self.lock:
-            cutoff = self._clock.monotonic() - self.demand.prefetch.prefetch_timeout
+            cutoff = self._clock.monotonic() - self.demand.prefetch_timeout
             while self.queue.waiting and self.queue.waiting[0].since <= cutoff:
                 self._stop(self.queue.waiting[0], StopReason.HANDED_BACK)
 

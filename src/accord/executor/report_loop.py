@@ -344,7 +344,7 @@ class Outbox:
         with self._jobs.lock:
             due_times = [at for job in self._jobs.outgoing.values() for at in _due_times(job)]
             if waiting := self._jobs.queue.waiting:
-                due_times.append(waiting[0].since + self._jobs.demand.prefetch.prefetch_timeout)
+                due_times.append(waiting[0].since + self._jobs.demand.prefetch_timeout)
         return min(due_times, default=None)
 
     def collect(self) -> Push:

@@ -336,6 +336,13 @@ their slots would otherwise spend much of their time waiting for the next poll.
 MIN_PREFETCH_SECONDS = 0.06
 """The least amount of work to prefetch. A poll for many tasks costs little more than a poll for one."""
 
+BULK_PREFETCH_TASKS = 16
+"""What an executor that runs nothing but one batch asks for in one poll. A poll and a push cost the
+judicator as much as several tasks, and an executor with few slots would otherwise make both for each task.
+"""
+MAX_BULK_PREFETCH_SECONDS = 1.0
+"""The most work per slot to prefetch for this reason. A newly submitted task may wait behind it, once."""
+
 
 class PrefetchController:
     """Decides how many tasks to prefetch beyond the free slots. Not thread-safe: the caller holds a lock."""
@@ -370,6 +377,17 @@ class PrefetchController:
     def low_watermark(self) -> float:
         """Poll again when the prefetched tasks per slot fall to this number."""
         return self._runs_within(4 * (self._mean_round_trip or 0.0)) / 2
+
+    def bulk_prefetch_count(self, slots: int) -> int:
+        """Return how many tasks of one batch to prefetch for all slots together.
+
+        0 if runs are too long, or if ``prefetch_per_slot`` already gives as many.
+        """
+        if not self._mean_run_seconds or 2 * self._mean_run_seconds > MAX_BULK_PREFETCH_SECONDS:
+            return 0
+        per_slot = int(MAX_BULK_PREFETCH_SECONDS / self._mean_run_seconds)
+        count = min(BULK_PREFETCH_TASKS, slots * per_slot)
+        return count if count > slots * max(1, self.prefetch_per_slot) else 0
 
     def _runs_within(self, seconds: float) -> int:
         if self._mean_run_seconds is None or self._mean_run_seconds >= self.short_run_seconds:

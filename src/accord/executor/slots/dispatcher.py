@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from accord.core.model.replica import Phase
 from accord.core.model.result import Result
+from accord.core.scheduling.executor import MAX_BULK_PREFETCH_SECONDS
 from accord.executor.job import Activity, Job
 from accord.executor.job_table import JobTable
 from accord.executor.run.context import StopReason
@@ -144,7 +145,10 @@ class Dispatcher:
             if isinstance(finished.end, Result):
                 self._jobs.demand.prefetch.record_run(now - job.since)
             if self._queue.waiting:  # more results will follow: batch them into one push
-                job.retry_at = now + RESULT_DELAY_SECONDS
+                is_bulk = self._jobs.demand.is_bulk
+                job.retry_at = now + (
+                    MAX_BULK_PREFETCH_SECONDS if is_bulk else RESULT_DELAY_SECONDS
+                )
             job.streams.clear()
             self._jobs.record_outcome(job, finished, spooled)
             if self._jobs.demand.vacant_slots():
