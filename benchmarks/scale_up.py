@@ -19,12 +19,14 @@ from pathlib import Path
 import psutil
 
 from accord.client import Client
+from accord.config import default_gateway_processes
 from benchmarks.echo import start_server
 from benchmarks.judging import PYTHON_SOURCE, make_cases
 
 CASE_COUNT = 20
 TASKS = 300
 CLIENTS = 16
+LARGE_MACHINE_CORES = 64
 MANY_SLOTS = 128
 SLEEP_SECONDS = 0.2
 SLEEP_ROUNDS = 5
@@ -122,9 +124,15 @@ def measure_cores(
         read_program_seconds = judge(client, count)
         after = server.shared_cpu_seconds()
         program_ms = 1000 * read_program_seconds() / count
+    gateways = default_gateway_processes(LARGE_MACHINE_CORES)
     shared_ms = {name: 1000 * (after[name] - before[name]) / count for name in SERVICES}
     print(f"  CPU per task: programs {program_ms:.1f} ms")
-    for name, ms in shared_ms.items():
+    print(
+        f"    gateway {shared_ms['gateway']:.2f} ms in all. A machine with {LARGE_MACHINE_CORES} "
+        f"cores has {gateways} gateway processes, so each takes:"
+    )
+    shared_ms["gateway"] /= gateways
+    for name, ms in sorted(shared_ms.items(), key=lambda item: item[0] != "gateway"):
         print(f"    {name} {ms:.2f} ms, enough for {program_ms / ms:.1f} cores")
     print(f"  cores of programs that can be kept busy: {program_ms / max(shared_ms.values()):.1f}")
 
