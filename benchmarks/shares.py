@@ -15,6 +15,7 @@ from pathlib import Path
 import psutil
 
 from accord.client import Client
+from accord.executor.workers.template import WORKER_NAME_PREFIX
 from benchmarks.echo import (
     ECHO_BATCH_SIZE,
     measure_batch_rate,
@@ -29,6 +30,8 @@ SERVICES = ("judicator", "executor", "gateway")
 
 def classify_process(process: psutil.Process) -> str:
     """Return the category under which a server process is reported."""
+    if process.name().startswith(WORKER_NAME_PREFIX):
+        return "workers"
     argv = process.cmdline()
     service = next((name for name in SERVICES if name in argv), None)
     if service:

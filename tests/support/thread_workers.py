@@ -25,9 +25,10 @@ class ThreadWorker:
         self._thread = threading.Thread(target=worker.run, daemon=True)
         self._thread.start()
 
-    @property
-    def is_alive(self) -> bool:
-        return self._thread.is_alive()
+    def join(self) -> None:
+        """Wait until it has exited."""
+        self._thread.join(30)
+        assert not self._thread.is_alive()
 
     def kill(self) -> None:
         with self._lock, suppress(OSError):  # it has been reaped
@@ -46,6 +47,7 @@ class ThreadLauncher:
     """Starts thread workers that share one provider."""
 
     setup: WorkerSetup
+    launch_fails: Exception | None = None
 
     def __init__(self, provider: SandboxProvider, clock: Clock, ids: IdGenerator) -> None:
         self.provider = provider
@@ -61,6 +63,8 @@ class ThreadLauncher:
         self.setup = setup
 
     def launch(self, slot: int, connections: Connections) -> ThreadWorker:
+        if self.launch_fails is not None:
+            raise self.launch_fails
         worker = ThreadWorker(self, slot, connections)
         self.workers.append(worker)
         return worker

@@ -8,8 +8,11 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+import psutil
 
 from accord.boot.process import BOOT_PID_ENV_VAR
 from accord.config import ExecutorSettings, JudicatorSettings, Settings, dump
@@ -47,6 +50,7 @@ class StandaloneExecutor:
         self._process: subprocess.Popen[bytes] | None = None
         self.pids: list[int] = []
         """Of every process that it has had."""
+        self._helper_pids: set[int] = set()
 
     def start(self) -> None:
         """Start it; it may take work at once."""
@@ -69,6 +73,7 @@ class StandaloneExecutor:
         """End it and wait for its end."""
         process, self._process = self._process, None
         if process is not None and process.poll() is None:
+            self._own_processes()
             process.send_signal(signum)
             code = process.wait(TIMEOUT_SECONDS)
             expected = 0 if signum is signal.SIGTERM else -signum
@@ -76,23 +81,32 @@ class StandaloneExecutor:
 
     def resource_usage(self) -> Mapping[str, int]:
         """What the running process has open and running."""
-        pid = self.pids[-1]
-        spawner = next(iter(descendants(pid)), pid)
+        own = self._own_processes()
         return {
-            "threads": _count(f"/proc/{pid}/task"),
-            "descriptors": _count(f"/proc/{pid}/fd"),
-            "processes": sum(1 for _ in descendants(pid)),
-            "descriptors of the spawner": _count(f"/proc/{spawner}/fd"),
-            "staged mounts": Path(f"/proc/{spawner}/mountinfo")
-            .read_text()
-            .count(" - tmpfs accord "),
+            "threads": sum(_count(f"/proc/{pid}/task") for pid in own),
+            "descriptors": sum(_count(f"/proc/{pid}/fd") for pid in own),
+            "processes": sum(1 for _ in descendants(self.pids[-1])),
+            "staged mounts": sum(
+                Path(f"/proc/{pid}/mountinfo").read_text().count(" - tmpfs accord ") for pid in own
+            ),
             "cgroups": sum(1 for _ in self._cgroups()),
         }
 
+    def _own_processes(self) -> list[int]:
+        """Return the running process, its workers and their spawners, and remember them for later."""
+        own, parents = [], [psutil.Process(self.pids[-1])]
+        while parents:
+            process = parents.pop()
+            with suppress(psutil.NoSuchProcess):
+                if process.name() != "bwrap":
+                    parents += process.children()
+                    own.append(process.pid)
+        self._helper_pids.update(own)
+        return own
+
     def resident_bytes(self) -> int:
-        """Bytes of memory of the running process."""
-        pages = int(Path(f"/proc/{self.pids[-1]}/statm").read_text().split()[1])
-        return pages * os.sysconf("SC_PAGESIZE")
+        """Bytes of memory of the running process and its workers."""
+        return sum(psutil.Process(pid).memory_info().rss for pid in self._own_processes())
 
     def leftovers(self) -> Counter[str]:
         """Count its resources by kind. Must be empty once it has exited."""
@@ -119,14 +133,16 @@ class StandaloneExecutor:
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit():
                 uids = _uids(entry)
-                own = int(entry.name) in self.pids or (os.geteuid() == 0 and uids & {*self.uids})
+                own = int(entry.name) in {*self.pids, *self._helper_pids} or (
+                    os.geteuid() == 0 and uids & {*self.uids}
+                )
                 if own:
                     yield int(entry.name)
 
     def _cgroups(self) -> Iterator[Path]:
         """Yield its cgroups, recognized by name."""
         namespace = Path("/proc/self/ns/pid").stat().st_ino
-        own = tuple(f"accord-{namespace}-{pid}-" for pid in self.pids)
+        own = tuple(f"accord-{namespace}-{pid}-" for pid in (*self.pids, *self._helper_pids))
         for above, directories, _ in os.walk("/sys/fs/cgroup"):  # tolerates concurrent changes
             yield from (Path(above, name) for name in directories if name.startswith(own))
 

@@ -15,6 +15,7 @@ import pytest
 
 from accord.apps.chaos.invariants import find_violations
 from accord.apps.chaos.workload import LedgerWorkload
+from accord.executor.workers.template import WORKER_NAME_PREFIX
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -74,10 +75,20 @@ def gateway_workers(server: RunningServer) -> list[psutil.Process]:
     return psutil.Process(pid).children() if pid else []
 
 
+def worker_templates(server: RunningServer) -> list[psutil.Process]:
+    """Return the process that slot workers are forked from."""
+    return [parent for worker in slot_workers(server) if (parent := worker.parent())]
+
+
+def slot_workers(server: RunningServer) -> list[psutil.Process]:
+    pid = server.pids().get("executor")
+    family = psutil.Process(pid).children(recursive=True) if pid else []
+    return [process for process in family if process.name().startswith(WORKER_NAME_PREFIX)]
+
+
 def sandbox_processes(server: RunningServer) -> list[psutil.Process]:
     """Return the processes that hold a sandbox, but not the programs inside, whose death is a task result."""
-    pid = server.pids().get("executor")
-    starters = psutil.Process(pid).children() if pid else []
+    starters = [starter for worker in slot_workers(server) for starter in worker.children()]
     outer = [process for starter in starters for process in starter.children()]
     return outer + [init for process in outer for init in process.children()]
 
@@ -108,6 +119,8 @@ VICTIMS = {
     "executor": service_killer("executor"),
     "gateway": service_killer("gateway"),
     "a worker of the gateway": child_killer(gateway_workers),
+    "a slot worker": child_killer(slot_workers),
+    "the template of slot workers": child_killer(worker_templates),
     "a sandbox": child_killer(sandbox_processes),
     "boot": kill_boot,
     "everything": kill_everything,

@@ -91,6 +91,8 @@ class Reply(NamedTuple):
 
     value: Any = None
     error: Exception | None = None
+    cause: OSError | None = None
+    """Of the error. Pickling drops it, but it decides how a failure is classified."""
 
 
 class WorkDone(NamedTuple):

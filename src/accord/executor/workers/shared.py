@@ -51,7 +51,8 @@ class SharedCalls:
         try:
             reply = Reply(getattr(self, call.method)(*call.args))
         except Exception as error:  # noqa: BLE001 - it is raised in the worker
-            reply = Reply(error=error)
+            cause = error.__cause__
+            reply = Reply(error=error, cause=cause if isinstance(cause, OSError) else None)
         self._connection.send(reply)
         if call.method == "open_live_input" and reply.error is None:
             reduction.send_handle(self._connection, reply.value, os.getpid())
@@ -125,7 +126,7 @@ class ExecutorLink:
             self.send(Call(method, args))
             reply: Reply = self._connection.recv()
         if reply.error is not None:
-            raise reply.error
+            raise reply.error from reply.cause
         return reply.value
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:

@@ -1,0 +1,92 @@
+"""Slot workers are real processes: each may die or hang, and its programs die with it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+import pytest
+
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+from accord.core.lifecycle.status import Status, status_of
+from accord.core.model.ids import TaskId
+from accord.core.model.limits import Limits
+from accord.core.model.policy import Policy
+from accord.core.model.result import ErrorClass, inline_content
+from accord.core.model.spec import Case
+from accord.executor.workers import handle
+from accord.executor.workers.template import WORKER_NAME_PREFIX
+from accord.sandbox.accounting.hierarchy import pid_namespace
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.builders import make_spec, make_step
+from tests.support.uids import FIRST_UID
+from tests.support.virtual_cluster import VirtualCluster
+from tests.support.waiting import poll_until
+
+HANG_ONCE = '[ "$ACCORD_REPLICA" = 0 ] && exec sleep 3141; cat'
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory) -> Iterator[VirtualCluster]:
+    cluster = VirtualCluster(tmp_path_factory.mktemp("server"), Policy(initial_retry_delay=0.01))
+    cluster.executor(LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID), slots=2)
+    yield cluster
+    cluster.close()
+
+
+def start_hanging_task(
+    cluster: VirtualCluster, programs: int
+) -> tuple[TaskId, list[psutil.Process]]:
+    """Start a task with one or three test cases. Return once it hangs on one or two slots."""
+    cases = tuple(Case(stdin=inline_content(b"%d" % n)) for n in range(2 * programs - 1))
+    step = make_step(command=HANG_ONCE, limits=Limits(wall=600.0))
+    task_id = cluster.add(spec=make_spec(execute=step, cases=cases))
+
+    def find_programs() -> list[psutil.Process] | None:
+        with suppress(psutil.NoSuchProcess):
+            found = [p for p in psutil.Process().children(recursive=True) if "3141" in p.cmdline()]
+            return found if len(found) == programs else None
+        return None
+
+    return task_id, poll_until(find_programs, 60, "the programs run")
+
+
+def worker_of(program: psutil.Process) -> psutil.Process:
+    return next(p for p in program.parents() if p.name().startswith(WORKER_NAME_PREFIX))
+
+
+def wait_until_gone(programs: list[psutil.Process]) -> None:
+    poll_until(lambda: not any(p.is_running() for p in programs), 60, "the programs are gone")
+
+
+@pytest.mark.parametrize("victim", ["first worker", "second worker", "template"])
+def test_a_killed_worker_fails_only_its_replica_and_leaves_nothing(cluster, victim):
+    task_id, programs = start_hanging_task(cluster, 2)
+    worker = worker_of(programs[victim == "second worker"])
+    (worker.parent() if victim == "template" else worker).kill()
+    task = cluster.done(task_id)
+    assert status_of(task) is Status.SUCCESS
+    assert task.replicas[0].error_class is ErrorClass.INTERNAL_FAIL
+    assert "worker process" in task.replicas[0].message
+    assert task.replicas[1].result.execute.stdout.inline == b"012"
+    wait_until_gone(programs)
+    pattern = f"accord-{pid_namespace()}-{worker.pid}-*"
+    assert not [path for depth in range(1, 5) for path in cgroups_at(depth, pattern)]
+
+
+def cgroups_at(depth: int, pattern: str) -> list[Path]:
+    with suppress(FileNotFoundError):  # other tests remove theirs meanwhile
+        return list(Path("/sys/fs/cgroup").glob("*/" * (depth - 1) + pattern))
+    return []
+
+
+def test_a_cancel_kills_the_programs_of_a_worker_that_hangs(cluster, monkeypatch):
+    monkeypatch.setattr(handle, "STOP_TIMEOUT_SECONDS", 0.1)
+    task_id, programs = start_hanging_task(cluster, 1)
+    worker_of(programs[0]).suspend()
+    cluster.judicator.cancel(task_id)
+    assert status_of(cluster.done(task_id)) is Status.CANCELLED
+    wait_until_gone(programs)
