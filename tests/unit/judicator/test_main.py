@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from accord.config import NodeSettings, Settings
+from accord.config import MongodbSettings, NodeSettings, Settings
 from accord.core.model.errors import Unavailable
 from accord.entrypoints import judicator
 from accord.stores.mongodb import blobs, store
@@ -27,7 +27,7 @@ resources: list[FakeResource] = []
 
 
 @pytest.mark.parametrize("missing", ["store", "blobs"])
-def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, missing):
+def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, tmp_path, missing):
     resources.clear()
     attempts = {"store": 0, "blobs": 0}
 
@@ -44,7 +44,11 @@ def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, missi
     monkeypatch.setattr(judicator, "_STORE_RETRY_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(store, "MongoStore", opening("store"))
     monkeypatch.setattr(blobs, "GridFsBlobStore", opening("blobs"))
-    settings = Settings(node=NodeSettings(role="judicator", name="a", host="127.0.0.1", tls=False))
+    (tmp_path / "key").write_text("sharedkey")  # or it would be read from etcd
+    settings = Settings(
+        node=NodeSettings(role="judicator", name="a", host="127.0.0.1", tls=False),
+        mongodb=MongodbSettings(key=str(tmp_path / "key")),
+    )
     base = judicator._open_cluster_backends(settings, threading.Event())
     assert base
     needed: list[object] = [base.store, base.blobs]
