@@ -2,7 +2,7 @@
 expected output.
 
 Users' patterns and schemas are evaluated only here. It runs under the sandbox's Python (3.8 or later)
-without site packages, so it imports only ``core.grading.diff`` and ``core.grading.compare`` from the rest
-of Accord, and nothing imports it. ``executor.run.checker_runner`` starts it; ``core.grading.checks``
+without site packages, so it imports only ``diff``, ``compare`` and ``text_files`` from
+``core.grading``, and nothing imports it. ``executor.run.checker_runner`` starts it; ``core.grading.checks``
 defines its input and output.
 """

@@ -26,7 +26,19 @@ def load_cases(
         raise ValueError(f"{directory} has no tests. Name them 1.in and 1.ans, and so on.")
     for path in (path for case in cases for field, path in case.items() if field != "name"):
         check_link(path, Path(directory))
-    return [{k: v.read_bytes() if k != "name" else v for k, v in case.items()} for case in cases]
+    return [
+        {k: _read_test_file(v) if k != "name" else v for k, v in case.items()} for case in cases
+    ]
+
+
+def _read_test_file(path: Path) -> bytes:
+    """Read a file, converting CRLF if it is UTF-8 text. The server converts other encodings."""
+    data = path.read_bytes()
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return data
+    return data if "\0" in text else data.replace(b"\r\n", b"\n")
 
 
 def _find_cases(directory: Path, *, allow_missing_expected: bool) -> list[dict[str, Any]]:

@@ -110,6 +110,8 @@ class Case(_ApiModel):
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None
+    runs: int | None = None
+    """More than 1 if it ended just over a time limit and ran again. The fastest run counts."""
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
     stdout: str = ""

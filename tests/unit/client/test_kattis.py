@@ -284,7 +284,7 @@ def test_time_limit_is_explicit_or_derived_from_accepted_solutions(tmp_path):
     assert package.time_limit(0.21) == pytest.approx(0.5)
     package = read(tmp_path, {"problem.yaml": new + "{time_limit: 2.5, memory: 256}\n"})
     assert package.time_multiplier == 0
-    assert package.problem["limits"] == {"cpu": 2.5, "wall": 17.5, "memory": 256 << 20}
+    assert package.problem["limits"] == {"cpu": 2.5, "memory": 256 << 20}
     package = read(tmp_path, {"problem.yaml": "name: Sum\n", ".timelimit": "4\n"})
     assert package.problem["limits"]["cpu"] == 4
     (tmp_path / ".timelimit").unlink()

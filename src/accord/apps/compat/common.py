@@ -30,8 +30,6 @@ from accord.gateway.http.auth import (
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.judicator import TaskView
 
-_WALL_MARGIN_SECONDS = 5.0
-"""Added to the CPU limit to get the wall limit. On a busy machine only CPU time is meaningful."""
 _MAX_RESPONSE_OUTPUT_BYTES = 16 << 20
 _DISCONNECT_POLL_SECONDS = 10.0
 TASK_TTL_SECONDS = 3600.0
@@ -97,7 +95,7 @@ def build_limits(seconds: float, memory: float | None = None) -> dict[str, float
     """Return task limits for a run time in seconds and, if positive, a memory limit in bytes."""
     max_memory = current_services().settings.caps.memory
     size = int(min(memory, max_memory)) if memory and memory > 0 else None
-    return clamp_to_caps(cpu=seconds, wall=seconds + _WALL_MARGIN_SECONDS, memory=size)
+    return clamp_to_caps(cpu=seconds, wall=seconds, memory=size)
 
 
 def read_output(output: Content) -> bytes:

@@ -332,6 +332,8 @@ def _limit_fields(submission: Mapping[str, Any]) -> dict[str, Any]:
             limits["processes"] = int(submission["max_processes_and_or_threads"])
     except (TypeError, ValueError, OverflowError) as error:
         raise Invalid("Each limit must be a number.") from error
+    if cpu_seconds := limits.get("cpu"):  # Judge0's wall limit has a default of its own
+        limits.setdefault("wall", max(cpu_seconds, DEFAULT_EXECUTE_LIMITS.wall))
     clamped = clamp_to_caps(**limits)
     network = {"network": True} if submission.get("enable_network") else {}
     return {"limits": clamped, **network} if clamped else network

@@ -16,7 +16,7 @@ from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_
 from accord.core.lifecycle.admission import check_caps, check_paths, check_task
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, Limits, override_limits
 from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import check_constraints
 from accord.core.model.spec import (
@@ -32,7 +32,6 @@ from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     convert_document,
-    expand_runnable,
     expand_short_form,
     fill_case_limits,
     fill_redundancy_defaults,
@@ -89,22 +88,24 @@ class ProblemIntake:
         if isinstance(kind := task.get("expected"), str):
             task["expected"] = {"type": kind}
         placeholder_step = {"command": _PLACEHOLDER_COMMAND, "limits": expanded.get("limits", {})}
+        if isinstance(expanded.get("interactor"), dict):
+            task["interactor"] = expanded["interactor"]
         expanded_task = expand_short_form({**task, "execute": placeholder_step}, caps)
         expanded |= {name: expanded_task[name] for name in task}
         limits = expanded["limits"] = expanded_task["execute"]["limits"]
-        if isinstance(program := expanded.get("interactor"), dict):
-            expanded["interactor"] = expand_runnable(program, caps, "interactor.")
         if isinstance(language_limits := expanded.get("language_limits"), dict) and isinstance(
             limits, dict
         ):
             expanded["language_limits"] = {
-                language: {**limits, **overrides} if isinstance(overrides, dict) else overrides
+                language: override_limits(limits, overrides, caps)
+                if isinstance(overrides, dict)
+                else overrides
                 for language, overrides in language_limits.items()
             }
         if isinstance(groups := expanded.get("groups"), list):
             _check_case_count(groups)
             expanded["groups"] = [
-                _expand_group(group, expanded_task["execute"]) for group in groups
+                _expand_group(group, expanded_task["execute"], caps) for group in groups
             ]
         return expanded
 
@@ -216,10 +217,10 @@ def _check_case_count(groups: list[Any]) -> None:
         raise Invalid(f"A problem has at most {MAX_CASES} tests. Send fewer.", field="groups")
 
 
-def _expand_group(group: Any, execute: Mapping[str, Any]) -> Any:
+def _expand_group(group: Any, execute: Mapping[str, Any], caps: Limits) -> Any:
     if not isinstance(group, dict) or not isinstance(cases := group.get("cases"), list):
         return group
-    return {**group, "cases": [fill_case_limits(case, execute) for case in cases]}
+    return {**group, "cases": [fill_case_limits(case, execute, caps) for case in cases]}
 
 
 def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:

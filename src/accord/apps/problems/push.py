@@ -24,7 +24,6 @@ from accord.client.problems.kattis import (
     VERDICTS_BY_CATEGORY,
     ExampleSubmission,
     ProblemPackage,
-    time_limits,
 )
 
 _MAX_INLINE_BYTES = 3 << 20
@@ -133,7 +132,7 @@ def _verify_package(
     case_names = [case["name"] for group in package.problem["groups"] for case in group["cases"]]
     with _temporary_problem(client, name) as trial_name:
         initial_limits = (
-            {**limits, **time_limits(_CALIBRATION_CPU_SECONDS)} if derive_time_limit else limits
+            {**limits, "cpu": _CALIBRATION_CPU_SECONDS} if derive_time_limit else limits
         )
         client.put_problem(trial_name, {**trial_problem, "limits": initial_limits})
         trials = _run_trials(client, trial_name, [*expected_output_programs, *accepted], case_names)
@@ -143,7 +142,7 @@ def _verify_package(
             if example.passed and example.max_cpu_seconds is not None
         ]
         if derive_time_limit and times:
-            limits = {**limits, **time_limits(package.time_limit(max(times)))}
+            limits = {**limits, "cpu": package.time_limit(max(times))}
             print_progress(
                 f"The time limit is {limits['cpu']:g} s, as the accepted programs need it"
             )

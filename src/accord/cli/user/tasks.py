@@ -275,7 +275,8 @@ def _case_row(case: Case) -> tuple[object, ...]:
         case.name or case.number,
         case.verdict or "not run",
         f"{case.points:g}/{case.max_points:g}" if case.max_points else "",
-        format_seconds(case.wall_time),
+        format_seconds(case.wall_time)
+        + (f" (fastest of {case.runs})" if (case.runs or 1) > 1 else ""),
         format_size(case.peak_memory),
         case.feedback.message if case.feedback else "",
     )

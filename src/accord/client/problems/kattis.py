@@ -341,11 +341,6 @@ def _list_files(directory: Path) -> dict[str, Path]:
 # -- limits, text and programs ---------------------------------------------------------------
 
 
-def time_limits(cpu_seconds: float) -> dict[str, float]:
-    """Return the limits for a CPU time. Wall time is generous, because the machine is shared."""
-    return {"cpu": cpu_seconds, "wall": 3 * cpu_seconds + 10}
-
-
 def _read_limits(root: Path, meta: Mapping[str, Any]) -> dict[str, float]:
     """Return the per-test-case limits that the package states explicitly."""
     declared = meta.get("limits") or {}
@@ -354,7 +349,7 @@ def _read_limits(root: Path, meta: Mapping[str, Any]) -> dict[str, float]:
     texts = [path.read_text("utf-8") for path in limit_files if path.is_file()]
     file_limits = [match[1] for text in texts if (match := re.search(r"([\d.]+)\W*$", text))]
     seconds = declared.get("time_limit") or next(iter(file_limits), None)
-    return limits if seconds is None else {**limits, **time_limits(float(seconds))}
+    return limits if seconds is None else {**limits, "cpu": float(seconds)}
 
 
 def _read_statement(root: Path, meta: Mapping[str, Any]) -> tuple[str, str]:

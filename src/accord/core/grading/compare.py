@@ -7,6 +7,8 @@ it must need only Python 3.8. In the sandbox it runs as ``compare.py TYPE OPTION
 
 from __future__ import annotations
 
+import decimal
+import functools
 import json
 import math
 import re
@@ -17,6 +19,9 @@ from itertools import zip_longest
 
 NOT_JSON = object()
 """The sentinel for input that is not exactly one JSON value."""
+_SHORT_NUMBER_CHARS = 100
+_TOLERANCE_DIGITS = 17
+"""A tolerance is a double, which has no more significant digits than this."""
 
 
 def same_lines(left: bytes, right: bytes) -> bool:
@@ -47,18 +52,18 @@ def same_numbers(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
     return all(a is not None and b is not None and tokens_match(a, b, abs_, rel) for a, b in pairs)
 
 
-def parse_tokens(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
+def parse_tokens(text: bytes) -> tuple[tuple[bytes, Decimal | None], ...]:
     """Return each token with its numeric value, if any. For a small output that is compared repeatedly.
 
     >>> parse_tokens(b"x 1.50")
-    ((b'x', None), (b'1.50', 1.5))
+    ((b'x', None), (b'1.50', Decimal('1.50')))
     """
     return tuple((token, _parse_number(token)) for token in iter_tokens(text))
 
 
 def same_parsed_tokens(
-    left: Sequence[tuple[bytes, float | None]],
-    right: Sequence[tuple[bytes, float | None]],
+    left: Sequence[tuple[bytes, Decimal | None]],
+    right: Sequence[tuple[bytes, Decimal | None]],
     abs_: float,
     rel: float,
 ) -> bool:
@@ -68,7 +73,7 @@ def same_parsed_tokens(
     True
     """
     return len(left) == len(right) and all(
-        a[0] == b[0] or _numbers_match(a[1], b[1], abs_, rel)
+        a[0] == b[0] or _numbers_match(a[1], b[1], max(len(a[0]), len(b[0])), abs_, rel)
         for a, b in zip(left, right)  # noqa: B905  # strict= needs Python 3.10
     )
 
@@ -130,37 +135,54 @@ def iter_tokens(text: bytes) -> Iterator[bytes]:
 
 def tokens_match(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
     """Return whether two tokens are equal, or are numbers within the tolerance."""
-    return left == right or _numbers_match(_parse_number(left), _parse_number(right), abs_, rel)
+    return left == right or _numbers_match(
+        _parse_number(left), _parse_number(right), max(len(left), len(right)), abs_, rel
+    )
 
 
-def _numbers_match(first: float | None, second: float | None, abs_: float, rel: float) -> bool:
+def _numbers_match(
+    first: Decimal | None, second: Decimal | None, max_digits: int, abs_: float, rel: float
+) -> bool:
+    """Compare exactly, in time linear in ``max_digits`` whatever the exponents.
+
+    The precision holds the tolerance exactly, and the difference is rounded away from zero. It therefore
+    exceeds the tolerance only if the exact difference does. Infinity is close to nothing but itself.
+    """
     if first is None or second is None:
         return False
-    if math.isnan(first) or math.isnan(second):
-        return math.isnan(first) and math.isnan(second)
-    return first == second or _within_tolerance(first, second, abs_, rel)
+    if not (first.is_finite() and second.is_finite()):
+        return first == second or (first.is_nan() and second.is_nan())
+    context = _decimal_context(max(max_digits, _SHORT_NUMBER_CHARS) + _TOLERANCE_DIGITS)
+    difference = context.subtract(first, second).copy_abs()
+    return difference <= _as_written(abs_) or difference <= context.multiply(
+        _as_written(rel), max(first.copy_abs(), second.copy_abs())
+    )
 
 
-def _within_tolerance(left: float, right: float, abs_: float, rel: float) -> bool:
-    """Infinity is never within the tolerance of anything."""
-    if math.isinf(left) or math.isinf(right):
-        return False
-    return abs(left - right) <= max(abs_, rel * max(abs(left), abs(right)))
+@functools.lru_cache(maxsize=8)
+def _decimal_context(digits: int) -> decimal.Context:
+    return decimal.Context(digits, decimal.ROUND_UP, decimal.MIN_EMIN, decimal.MAX_EMAX, traps=[])
 
 
-def _parse_number(token: bytes) -> float | None:
-    """Parse a number as most languages print it. Return None for other tokens, and on overflow.
+@functools.lru_cache(maxsize=8)
+def _as_written(tolerance: float) -> Decimal:
+    """Return the decimal that the user wrote: 0.3, rather than the double just below it."""
+    return Decimal(repr(tolerance))
 
-    >>> [_parse_number(w) for w in (b"1e3", b"-.5", b"nan", b"-inf", b"1e400", b"1_000", b"0x10")]
-    [1000.0, -0.5, nan, -inf, None, None, None]
+
+def _parse_number(token: bytes) -> Decimal | None:
+    """Parse a number as most languages print it. Return None for other tokens.
+
+    >>> [str(_parse_number(w)) for w in (b"1e3", b"-.5", b"nan", b"-inf", b"1_000", b"0x10")]
+    ['1E+3', '-0.5', 'NaN', '-Infinity', 'None', 'None']
     """
-    if b"_" in token:  # float() accepts 1_000, which is specific to Python
+    if b"_" in token:  # Python accepts 1_000
         return None
     try:
-        number = float(token)
-    except ValueError:
+        float(token)  # Decimal alone would also accept sNaN and NaN1
+        return Decimal(token.decode())
+    except (ValueError, ArithmeticError):  # the exponent may be too large even for Decimal
         return None
-    return None if math.isinf(number) and not token.lstrip(b"+-").isalpha() else number
 
 
 def _parse_int(digits: str) -> object:

@@ -12,8 +12,12 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from accord.core.grading import compare
+from accord.core.grading.text_files import normalize_chunks
 
 MAX_EXCERPT_CHARS = 100
+_CONTEXT_BYTES = 20
+"""How much of a long line is shown before its first difference."""
+_MAX_LISTED_KEYS = 10
 _BLOCK_BYTES = 1 << 16
 _CHARS_NEEDING_QUOTES = frozenset(" ,:;.")
 
@@ -27,13 +31,24 @@ def first_difference(
     type_: str, options: Mapping[str, Any], expected: bytes, actual: bytes
 ) -> Difference | None:
     r"""Return the first difference under a comparison type of ``DIFF_FUNCTIONS``, or None if the output is
-    correct.
+    correct. A byte order mark or UTF-16 in the expected output is not required of the program.
 
     >>> first_difference("tokens", {}, b"1 2\n3\n", b"1 2 4")
     {'message': 'Word 3 differs: expected 3, got 4.', 'location': 'word 3', 'expected': '3', 'actual': '4'}
     >>> first_difference("numbers", {"abs": 0.1}, b"1 2", b"1.05 2")
     >>> first_difference("tokens", {"ignore_case": True}, b"YES", b"Yes")
     """
+    normalized = b"".join(normalize_chunks([expected], keep_plain_crlf=True))
+    difference = _find_difference(type_, options, normalized, actual)
+    # A program may have been asked to write the mark, or UTF-16.
+    if difference and normalized != expected and actual[:2] == expected[:2]:
+        return _find_difference(type_, options, expected, actual) if type_ != "json" else difference
+    return difference
+
+
+def _find_difference(
+    type_: str, options: Mapping[str, Any], expected: bytes, actual: bytes
+) -> Difference | None:
     if options.get("ignore_case"):
         expected, actual = expected.lower(), actual.lower()
     return None if expected == actual else DIFF_FUNCTIONS[type_](options, expected, actual)
@@ -102,13 +117,35 @@ def _diff_exact(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
     offset = _first_differing_byte(expected, actual)
     line = actual.count(b"\n", 0, offset) + 1
     line_start = actual.rfind(b"\n", 0, offset) + 1
-    lines = [_line_at(text, line_start) for text in (expected, actual)]
+    left, right = (_line_at(text, line_start) for text in (expected, actual))
+    hint = ", in its Windows line ending" if left.replace(b"\r\n", b"\n") == right else ""
+    left, right, _ = _cut_to_difference(left, right)
     return make_feedback(
-        f"Line {line} differs (byte {offset + 1} of the output)",
+        f"Line {line} differs (byte {offset + 1} of the output){hint}",
         f"line {line}",
-        expected=excerpt(lines[0].replace(b"\\", rb"\\")),
-        actual=excerpt(lines[1].replace(b"\\", rb"\\")),
+        expected=excerpt(left.replace(b"\\", rb"\\")),
+        actual=excerpt(right.replace(b"\\", rb"\\")),
     )
+
+
+def _cut_to_difference(left: bytes, right: bytes) -> tuple[bytes, bytes, str]:
+    """Cut the common start of two different texts if an excerpt might not reach their difference.
+
+    Also return a phrase with its position in characters, which is empty if nothing was cut.
+
+    >>> left, _, position = _cut_to_difference(b"x" * 200 + b"a", b"x" * 200 + b"b")
+    >>> left.decode(), position
+    ('…xxxxxxxxxxxxxxxxxxxxa', ' at column 201')
+    """
+    offset = _first_differing_byte(left, right)
+    fits = not any(excerpt(text[: offset + _CONTEXT_BYTES]).endswith("…") for text in (left, right))
+    if fits or offset <= _CONTEXT_BYTES:
+        return left, right, ""
+    start = offset - _CONTEXT_BYTES
+    while start < offset and left[start] >> 6 == 0b10:  # inside a UTF-8 character
+        start += 1
+    column = len(left[:offset].decode("utf-8", "ignore")) + 1
+    return "…".encode() + left[start:], "…".encode() + right[start:], f" at column {column}"
 
 
 def _first_differing_byte(left: bytes, right: bytes) -> int:
@@ -155,8 +192,9 @@ def _first_mismatch(
             message = f"The output is too long. {name} should not be there"
             return make_feedback(message, location, actual=excerpt(actual))
         if not same(expected, actual):
+            left, right, position = _cut_to_difference(expected, actual)
             return make_feedback(
-                f"{name} differs", location, expected=excerpt(expected), actual=excerpt(actual)
+                f"{name} differs{position}", location, expected=excerpt(left), actual=excerpt(right)
             )
     return None
 
@@ -172,6 +210,7 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
         path, left, right = stack.pop()
         children = compare.child_pairs(left, right)
         if children is None:
+            left, right = _narrow_json(left, right)
             location, values = (
                 shorten_json_path(path),
                 {"expected": _describe_json(left), "actual": _describe_json(right)},
@@ -186,6 +225,26 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
     return None
 
 
+def _narrow_json(left: object, right: object) -> tuple[object, object]:
+    """Drop what two long strings or large objects have in common, so that feedback shows the difference."""
+    if isinstance(left, str) and isinstance(right, str):
+        texts = _cut_to_difference(
+            *(text.encode("utf-8", "surrogatepass") for text in (left, right))
+        )
+        return texts[0].decode("utf-8", "surrogatepass"), texts[1].decode("utf-8", "surrogatepass")
+    if isinstance(left, dict) and isinstance(right, dict):
+        # A stable sort, which lists the keys that the other object lacks first.
+        return (
+            (
+                dict.fromkeys(sorted(left, key=right.__contains__)),
+                dict.fromkeys(sorted(right, key=left.__contains__)),
+            )
+            if max(len(left), len(right)) > _MAX_LISTED_KEYS // 2
+            else (left, right)
+        )
+    return left, right
+
+
 def _path_segments(value: object) -> Iterator[str]:
     if isinstance(value, dict):
         return (f".{key[:MAX_EXCERPT_CHARS]}" for key in value)
@@ -194,7 +253,9 @@ def _path_segments(value: object) -> Iterator[str]:
 
 def _describe_json(value: object) -> str:
     if isinstance(value, dict):
-        keys = ", ".join(json.dumps(key[:MAX_EXCERPT_CHARS]) for key in list(value)[:10])
+        keys = ", ".join(
+            json.dumps(key[:MAX_EXCERPT_CHARS]) for key in list(value)[:_MAX_LISTED_KEYS]
+        )
         return excerpt(f"an object with the keys {keys}" if keys else "{}")
     if isinstance(value, list):
         return f"a list of {len(value)}"

@@ -146,6 +146,7 @@ def _redact_case(case: CaseResult) -> CaseResult:
         cpu_time=_round_time(case.cpu_time),
         peak_memory=_round_up_to_mib(case.peak_memory),
         index=case.index,
+        runs=case.runs,
     )
 
 

@@ -281,7 +281,11 @@ def check_caps(limits: Limits, caps: Limits, field_prefix: str = "") -> None:
     if name is not None:
         low, high = getattr(MIN_LIMITS, name), getattr(caps, name)
         field = f"{field_prefix}limits.{name}"
-        raise Invalid(f"{field} must lie between {low} and {high}.", field=field)
+        raise Invalid(
+            f"{field} must lie between {low} and {high}. Use a lower value, or ask the administrator "
+            f"to raise caps.{name}.",
+            field=field,
+        )
 
 
 @functools.lru_cache(maxsize=1024)
@@ -437,7 +441,11 @@ def check_retry(rules: Mapping[str, RetryRule], caps: Limits) -> None:
             )
         if rule.max_delay is not None and rule.max_delay < (rule.delay or 0.0):
             raise Invalid(f"{field}.max_delay must not be less than delay.", field=field)
-        _require(rule.max_memory <= caps.memory, field, f"takes at most {caps.memory} bytes")
+        _require(
+            rule.max_memory <= caps.memory,
+            field,
+            f"takes at most {caps.memory} bytes, unless the administrator raises caps.memory",
+        )
 
 
 # -- output checks ---------------------------------------------------------------------------

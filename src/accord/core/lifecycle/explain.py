@@ -516,9 +516,15 @@ def _describe_problem_result(task: Task, result: Result) -> str:
     score, max_score = score_of(task.spec, result) or (0.0, 0.0)
     text = f"It got {format_points(score)} of {format_points(max_score)} points."
     failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
+    if repeated := sum(case.runs > 1 for case in result.cases):
+        text += (
+            f" {_pluralize(repeated, 'test case')} ended just over the time limit and ran again;"
+            " the fastest run counts."
+        )
     if not failed_indexes:
         return text
     feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
+    feedback += _forbidden_call_note(result.execute)
     first_failed = spec_index_of(result.cases, failed_indexes[0]) + 1
     return f"{text} The first failed test case is {first_failed} ({_humanize(result.verdict)}).{feedback}"
 
@@ -534,6 +540,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
         return text
     first_failed = deciding_case_index(result.cases)
     feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
+    feedback += _forbidden_call_note(result.execute)
     skipped_note = " The cases after it were not run." if run_count < total else ""
     name = case_name(unpack_inline_cases(task.spec), spec_index_of(result.cases, first_failed))
     return f"{text} The first wrong case is {name} ({_humanize(result.verdict)}).{feedback}{skipped_note}"
@@ -560,6 +567,8 @@ def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str
         return f" {result.feedback.message.rstrip('.')}."
     if step.limit is not None:
         return f" Make it use less, or submit it again with a larger limits.{step.limit}."
+    if note := _forbidden_call_note(step):
+        return note
     network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF
     if network_off or (not task.spec.network and _has_network_error(step)):
         return " It tried to use the network, but the network is off for this task."
@@ -568,6 +577,21 @@ def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str
         return f" It raised {exception_text.rstrip('.')}. See stderr for the traceback."
     stream = "compile_stderr" if step_name == "compile step" else "stderr"
     return f" See {stream} for details."
+
+
+_SIGSYS, _SHELL_SIGNAL_OFFSET = 31, 128
+
+
+def _forbidden_call_note(step: StepResult | None) -> str:
+    """Explain a kill by the seccomp filter, also if a shell reports it as an exit code."""
+    if step is None or (
+        step.signal != _SIGSYS and step.exit_code != _SHELL_SIGNAL_OFFSET + _SIGSYS
+    ):
+        return ""
+    return (
+        " The sandbox killed it for a forbidden system call. 32-bit binaries and 32-bit system calls"
+        " (int 0x80) are not allowed; build it as a 64-bit program."
+    )
 
 
 _NETWORK_ERROR_MARKERS = (

@@ -104,6 +104,8 @@ def _tally_finished(counts: ReplicaCounts, replica: Replica) -> None:
     if outcome is Outcome.SUCCESS:
         counts.successes += replica.validity is not Validity.INVALID
         counts.unchecked += is_unchecked_success(replica)
+    elif replica.error_class is ErrorClass.STARVED:
+        counts.lost_or_killed += 1
     elif outcome in _ERROR_OUTCOMES:
         counts.errors += 1
         if replica.error_class is ErrorClass.BAD_INPUT:

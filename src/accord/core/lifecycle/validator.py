@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from decimal import Decimal
 from typing import Any, Protocol
 
 import msgspec
@@ -529,7 +530,7 @@ def _texts_match(comparator: _TextComparator, first: bytes, second: bytes) -> bo
 
 
 @functools.lru_cache(maxsize=MAX_DISTINCT_OUTPUTS)
-def _parse_tokens(text: bytes) -> tuple[tuple[bytes, float | None], ...]:
+def _parse_tokens(text: bytes) -> tuple[tuple[bytes, Decimal | None], ...]:
     """Cached, because parsing numbers takes longer than comparing them."""
     return compare.parse_tokens(text)
 

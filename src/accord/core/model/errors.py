@@ -129,6 +129,10 @@ class CheckerFailed(SandboxError):
     """The problem's checker failed on this output. Accord grades it once more."""
 
 
+class Starved(SandboxError):
+    """Other programs left the run too little CPU time for a verdict. Accord runs it again."""
+
+
 class InvalidTransition(AccordError):
     """This event is not allowed in the current state. This is a bug in Accord."""
 

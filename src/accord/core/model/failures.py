@@ -191,6 +191,11 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
         ("9", "killed", "SIGKILL: the program killed itself."),
         ("11", "segmentation_fault", "SIGSEGV: the program used invalid memory."),
         ("13", "broken_pipe", "SIGPIPE: the program wrote to a closed pipe."),
+        (
+            "31",
+            "forbidden_call",
+            "SIGSYS: a forbidden system call, such as any of a 32-bit program.",
+        ),
         ("any", "signal", "Any other signal."),
     ),
     *_failure_kinds(
@@ -221,6 +226,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "resources",
                 "The machine had no free memory or disk space.",
             ),
+            ("overload", ErrorClass.STARVED, "starved", "The machine was too busy for a verdict."),
             ("no response", ErrorClass.LOST, "lost", "The executor stopped responding."),
             (
                 "checker",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Mapping
+from typing import Annotated, Any
 
 import msgspec
 
@@ -15,7 +16,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """The resource limits of one step. Times are in seconds, sizes in bytes."""
 
     wall: Annotated[float, constraint(minimum=0.01)] = 60.0
-    """Wall-clock time in seconds, from the start of the program."""
+    """Elapsed time in seconds, not counting time spent waiting for a CPU that others use."""
     cpu: Annotated[float, constraint(minimum=0.01)] = 30.0
     """CPU time of all processes together, in seconds."""
     memory: Annotated[int, constraint(minimum=4 * MIB)] = 512 * MIB
@@ -50,3 +51,30 @@ MIN_LIMITS = Limits(
     **{name: keywords["minimum"] for name, keywords in constraints_of(Limits).items()}
 )
 """No program can start below these, so smaller values are rejected on submission."""
+
+
+def override_limits(
+    base: Mapping[str, Any], given: Mapping[str, Any], caps: Limits
+) -> dict[str, Any]:
+    """Return ``base`` with the ``given`` limits. If only one time limit is given, the other follows it.
+
+    The other one stays if ``base`` has it lower on purpose. Wrong types are left for validation to reject.
+
+    >>> override_limits({"wall": 60, "cpu": 30}, {"wall": 3600}, DEFAULT_MAX_LIMITS)
+    {'wall': 3600, 'cpu': 3600}
+    >>> override_limits({"wall": 1, "cpu": 1}, {"cpu": 3}, DEFAULT_MAX_LIMITS)
+    {'wall': 3, 'cpu': 3}
+    >>> override_limits({"wall": 10, "cpu": 2}, {"wall": 20}, DEFAULT_MAX_LIMITS)
+    {'wall': 20, 'cpu': 2}
+    """
+    limits = {**base, **given}
+    times = [source.get(name) for source in (base, limits) for name in ("wall", "cpu")]
+    if ("wall" in given) == ("cpu" in given) or not all(type(t) in (int, float) for t in times):
+        return limits
+    wall, cpu = base["wall"], base["cpu"]
+    if "wall" in given and (cpu >= wall or cpu == DEFAULT_EXECUTE_LIMITS.cpu):
+        limits["cpu"] = max(cpu, min(given["wall"], caps.cpu))
+    elif "cpu" in given and wall >= cpu:
+        floor = wall if wall > cpu else MIN_LIMITS.wall
+        limits["wall"] = max(floor, min(given["cpu"], caps.wall))
+    return limits

@@ -58,6 +58,8 @@ class ErrorClass(enum.StrEnum):
     LOST = "lost"
     CHECKER_FAIL = "checker_fail"
     """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
+    STARVED = "starved"
+    """The machine was too busy for a verdict. This is no error of the executor or the task."""
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
 
@@ -143,6 +145,8 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The fraction of its points that the checker awarded, from 0 to 1."""
     index: int | None = None
     """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
+    runs: int = 1
+    """How often it ran because it ended just over a time limit. The other fields describe the fastest run."""
 
 
 class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):

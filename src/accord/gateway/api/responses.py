@@ -251,6 +251,9 @@ class CaseOut(ApiDocument):
     wall_time: float | None = Field(description="Elapsed time, in seconds.")
     cpu_time: float | None = Field(description="In seconds, for all its processes.")
     peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    runs: int | None = Field(
+        description="More than 1 if it ended just over a time limit and ran again. The fastest run counts."
+    )
     feedback: FeedbackOut | None = Field(
         description="The first error that a check found in the output."
     )

@@ -192,7 +192,8 @@ def _redirect_socketpair(targets: AttackTargets) -> None:
 
 @attack("open a netlink socket")
 def _open_netlink(_: AttackTargets) -> None:
-    socket.socket(socket.AF_NETLINK, socket.SOCK_RAW).close()
+    """Try the protocol for device events. Only the one that lists interfaces is allowed."""
+    socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15).close()
 
 
 @attack("open a vsock")

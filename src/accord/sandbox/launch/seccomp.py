@@ -16,7 +16,7 @@ from accord.sandbox.launch.syscalls import ALLOWED_CALLS
 
 _BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
 _BPF_AND = 0x54
-_OFFSET_NR, _OFFSET_ARCH, _OFFSET_ARG0, _OFFSET_ARG1 = 0, 4, 16, 24
+_OFFSET_NR, _OFFSET_ARCH, _OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2 = 0, 4, 16, 24, 32
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
 _RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
     0x8000_0000,
@@ -30,6 +30,8 @@ _CLONE_NAMESPACE_FLAGS = 0x7E02_0080
 """CLONE_NEWTIME, NEWNS, NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET."""
 _AF_UNIX, _INET_FAMILIES = 1, (2, 10)
 """AF_UNIX, and (AF_INET, AF_INET6)."""
+_AF_NETLINK, _NETLINK_ROUTE = 16, 0
+"""``getifaddrs`` needs this protocol. Changing anything through it needs a capability."""
 _SOCK_DGRAM_BIT = 2
 """Set in SOCK_DGRAM and SOCK_RAW, but not in SOCK_STREAM or SOCK_SEQPACKET."""
 _TTY_INJECTION_IOCTLS = (0x5412, 0x541C)
@@ -240,7 +242,7 @@ def _emit_dispatch(asm: _Assembler, labels: Mapping[int, str]) -> None:
 
 def _allowed_socket_families(*, has_namespaces: bool, network: bool) -> tuple[int, ...]:
     if has_namespaces:
-        return _AF_UNIX, *_INET_FAMILIES
+        return _AF_UNIX, _AF_NETLINK, *_INET_FAMILIES
     return _INET_FAMILIES if network else ()
 
 
@@ -267,7 +269,11 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.label("socket")
     asm.load(_OFFSET_ARG0)
     for family in families:
-        asm.jump_if_equal(family, "allow")
+        asm.jump_if_equal(family, "netlink" if family == _AF_NETLINK else "allow")
+    asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
+    asm.label("netlink")
+    asm.load(_OFFSET_ARG2)
+    asm.jump_if_equal(_NETLINK_ROUTE, "allow")
     asm.label("eafnosupport")
     asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
     asm.label("ioctl")

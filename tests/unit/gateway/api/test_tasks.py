@@ -684,3 +684,29 @@ def test_only_the_owner_sends_live_input_even_without_javascript(auth_site: Site
     assert auth_site.post(f"{page_url}/stdin", data={"line": "", "close": "1"}, token=ann).location
     assert auth_site.judicator.read_input(job.task.id, 0, 0.0).data == "Änn\n".encode()
     assert auth_site.judicator.read_input(job.task.id, 5, 0.0).ended
+
+
+@pytest.mark.parametrize(
+    ("fields", "wall", "cpu"),
+    [
+        ({"limits": {"wall": 3600}}, 3600, 3600),
+        ({"limits": {"wall": 5}}, 5, 30),
+        ({"limits": {"cpu": 1}}, 1, 1),
+        ({"limits": {"cpu": 3600}}, 3600, 3600),
+        ({"limits": {"cpu": 1, "wall": 9}}, 9, 1),
+        ({"limits": {"cpu": 1}, "live_input": True}, 61, 1),
+        ({"limits": {"cpu": 1}, "interactor": VALID_TASK}, 6, 1),
+    ],
+)
+def test_a_time_limit_that_is_not_given_follows_the_other(
+    shared_site: Site, fields: dict[str, object], wall: float, cpu: float
+) -> None:
+    task = shared_site.post("/api/v1/tasks", json=VALID_TASK | fields).json or {}
+    limits = task["spec"]["execute"]["limits"]
+    assert (limits["wall"], limits["cpu"]) == (wall, cpu)
+
+
+def test_a_limit_above_the_cap_is_refused_with_the_name_of_the_setting(shared_site: Site) -> None:
+    response = shared_site.post("/api/v1/tasks", json=VALID_TASK | {"limits": {"cpu": 3601}})
+    assert "limits.cpu must" in response.text
+    assert "caps.cpu" in response.text

@@ -31,7 +31,13 @@ from accord.core.lifecycle.admission import active_preset, check_cases, check_ta
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.languages import CommandLine, Preset, get_preset, strip_top_directory
-from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, DEFAULT_EXECUTE_LIMITS, Limits
+from accord.core.model.limits import (
+    DEFAULT_COMPILE_LIMITS,
+    DEFAULT_EXECUTE_LIMITS,
+    MIN_LIMITS,
+    Limits,
+    override_limits,
+)
 from accord.core.model.result import Content
 from accord.core.model.serialization import constraints_of
 from accord.core.model.spec import (
@@ -71,6 +77,8 @@ _SPOOL_MEMORY_BYTES = 1 << 20
 """A larger case pack is built in a temporary file."""
 _CHUNKS_PER_YIELD = 100
 """This many test case contents are packed within a millisecond."""
+_INTERACTOR_WAIT_SECONDS = 5.0
+"""The interactor's turns count as the program's wall time."""
 _DEFAULT_REDUNDANCY = Redundancy()
 _MAX_REPLICAS = 100
 
@@ -279,7 +287,7 @@ def expand_short_form(document: Document, caps: Limits) -> Document:
             raise Invalid(
                 "There are no test cases. Give at least one, or omit cases.", field="cases"
             )
-        expanded["cases"] = [fill_case_limits(case, expanded["execute"]) for case in cases]
+        expanded["cases"] = [fill_case_limits(case, expanded["execute"], caps) for case in cases]
     return _expand_checks_and_retries(expanded, caps)
 
 
@@ -337,12 +345,12 @@ def _expand_check(check: Any, caps: Limits, field: str) -> Any:
     return expand_runnable(_require_object(check), caps, f"{field}.")
 
 
-def fill_case_limits(case: Any, execute: Any) -> Any:
+def fill_case_limits(case: Any, execute: Any, caps: Limits) -> Any:
     """If a test case sets some limits, take the others from the execute step."""
     if not isinstance(case, dict) or not isinstance(case_limits := case.get("limits"), dict):
         return case
     step_limits = execute.get("limits") if isinstance(execute, dict) else None
-    return {**case, "limits": {**_as_dict(step_limits), **case_limits}}
+    return {**case, "limits": override_limits(_as_dict(step_limits), case_limits, caps)}
 
 
 def _as_dict(value: object) -> Document:
@@ -376,7 +384,11 @@ def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Docu
             "files": _normalize_paths(files, f"{field_prefix}source.files"),
         }
     expanded["execute"] = _fill_step_defaults(
-        {**step, **top_level}, run_command, DEFAULT_EXECUTE_LIMITS, caps
+        {**step, **top_level},
+        run_command,
+        DEFAULT_EXECUTE_LIMITS,
+        caps,
+        _wait_allowance(document, field_prefix),
     )
     compile_step = expanded.get("compile", {} if language and language.compile else None)
     if isinstance(compile_step, dict):
@@ -430,16 +442,27 @@ def _normalize_paths(files: Document, field: str) -> Document:
     return normalized
 
 
+def _wait_allowance(program: Document, field_prefix: str) -> float:
+    """Return the seconds that a program with only a CPU limit may spend waiting for others."""
+    if field_prefix or program.get("live_input") or program.get("network"):
+        return DEFAULT_EXECUTE_LIMITS.wall
+    return _INTERACTOR_WAIT_SECONDS if program.get("interactor") else 0.0
+
+
 def _fill_step_defaults(
-    step: Document, command: CommandLine, defaults: Limits, caps: Limits
+    step: Document, command: CommandLine, defaults: Limits, caps: Limits, wait_seconds: float = 0.0
 ) -> Document:
+    """If only a CPU limit is given, the wall limit is that plus ``wait_seconds``."""
     filled = {name: value for name, value in step.items() if value is not None}
     filled.setdefault("command", command)
     default_limits = _capped_defaults(defaults, caps)
-    limits = filled.get("limits", default_limits)
-    filled["limits"] = (
-        {**msgspec.structs.asdict(default_limits), **limits} if isinstance(limits, dict) else limits
-    )
+    limits = filled.setdefault("limits", default_limits)
+    if isinstance(limits, dict):
+        base = msgspec.structs.asdict(default_limits)
+        if type(cpu := limits.get("cpu")) in (int, float):
+            wall = min(max(cpu, MIN_LIMITS.wall), caps.wall) + wait_seconds
+            limits = {"wall": min(caps.wall, wall), **limits}
+        filled["limits"] = override_limits(base, limits, caps)
     return filled
 
 
@@ -529,14 +552,14 @@ def _edited_document(task: Task, changes: Document, caps: Limits) -> Document:
     step = {name: getattr(spec.execute, name) for name in Step.__struct_fields__}
     for name in SHORT_FORM_FIELDS:
         if name in changes:
-            step[name] = _merge_step_field(step[name], changes[name])
+            step[name] = _merge_step_field(step[name], changes[name], caps)
     other_changes = {
         name: value for name, value in changes.items() if name not in SHORT_FORM_FIELDS
     }
     if "source" in other_changes:
         other_changes["source"] = _edit_source(spec, other_changes["source"])
     if isinstance(cases := other_changes.get("cases"), list):
-        other_changes["cases"] = [fill_case_limits(case, step) for case in cases]
+        other_changes["cases"] = [fill_case_limits(case, step, caps) for case in cases]
     fields = {name: getattr(spec, name) for name in Spec.__struct_fields__}
     return {
         **fields,
@@ -546,12 +569,12 @@ def _edited_document(task: Task, changes: Document, caps: Limits) -> Document:
     }
 
 
-def _merge_step_field(old: object, new: object) -> object:
+def _merge_step_field(old: object, new: object, caps: Limits) -> object:
     """Merge environment variables and limits key by key. Any other value is replaced."""
     if not isinstance(new, dict):
         return new
     if isinstance(old, Limits):
-        return {**msgspec.structs.asdict(old), **new}
+        return override_limits(msgspec.structs.asdict(old), new, caps)
     return {**old, **new} if isinstance(old, dict) else new
 
 

@@ -1,0 +1,75 @@
+"""Normalize test files that were saved on Windows: with a byte order mark, as UTF-16, or with CRLF.
+
+The built-in checker imports this module, so it must need only Python 3.8.
+"""
+
+from __future__ import annotations
+
+import codecs
+import itertools
+import re
+from collections.abc import Iterable, Iterator
+
+_SNIFF_BYTES = 4096
+_ENCODING_BY_MARK = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before the UTF-16 mark, which is its prefix
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_ENCODING_BY_PATTERN = (
+    (re.compile(rb"(?:[\t\n\r -~]\0)+\n\0"), "utf-16-le"),
+    (re.compile(rb"(?:\0[\t\n\r -~])+\0\n"), "utf-16-be"),
+)
+"""UTF-16 without a mark is recognized by a first line of ASCII characters."""
+_BINARY_CHAR_PATTERN = re.compile("[\0-\x08\x0e-\x19\x1c-\x1f]")
+
+
+def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) -> Iterator[bytes]:
+    r"""Yield a text file as UTF-8 with LF line endings and no byte order mark. Binary files are unchanged.
+
+    The start of the file decides which it is. With ``keep_plain_crlf``, a file that is already UTF-8
+    without a mark is unchanged too.
+
+    >>> b"".join(normalize_chunks(["é\r\n".encode("utf-16")])).decode()
+    'é\n'
+    >>> list(normalize_chunks([b"\x89PNG\r\n"]))
+    [b'\x89PNG\r\n']
+    """
+    remaining, head = iter(chunks), b""
+    for chunk in remaining:
+        head += chunk
+        if len(head) >= _SNIFF_BYTES:
+            break
+    content = itertools.chain([head], remaining)
+    encoding = _detect_encoding(head[:_SNIFF_BYTES])
+    if encoding is None or (encoding == "utf-8" and keep_plain_crlf):
+        return content
+    return _convert_line_endings(content if encoding == "utf-8" else _transcode(content, encoding))
+
+
+def _detect_encoding(head: bytes) -> str | None:
+    """Return the encoding of a file that begins with ``head``, or None if it is not text."""
+    marked = (name for mark, name in _ENCODING_BY_MARK if head.startswith(mark))
+    unmarked = (name for pattern, name in _ENCODING_BY_PATTERN if pattern.match(head))
+    encoding = next(itertools.chain(marked, unmarked), "utf-8")
+    try:
+        text = codecs.getincrementaldecoder(encoding)().decode(head)
+    except UnicodeDecodeError:
+        return None
+    return None if _BINARY_CHAR_PATTERN.search(text) else encoding
+
+
+def _transcode(chunks: Iterable[bytes], encoding: str) -> Iterator[bytes]:
+    errors = "surrogateescape" if encoding == "utf-8-sig" else "replace"
+    return (text.encode("utf-8", errors) for text in codecs.iterdecode(chunks, encoding, errors))
+
+
+def _convert_line_endings(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    held = b""
+    for chunk in chunks:
+        data = held + chunk
+        held = b"\r" if data.endswith(b"\r") else b""  # its LF may be in the next chunk
+        yield data[: len(data) - len(held)].replace(b"\r\n", b"\n")
+    yield held
