@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import re
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +29,18 @@ DEFAULT_PATH = "/usr/local/bin:/usr/bin:/bin"
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
 _MAX_VERSION_CHARS = 200
 _MAX_STACK_BYTES = 128 * MIB
+_JVM_OVERHEAD_BYTES = 40 * MIB
+"""What a JVM with the serial collector needs beside its heap."""
+_JAVA_YOUNG_FLAG = "-XX:NewRatio=11"
+"""An array must fit into the old generation, which by default is only two thirds of the heap."""
+_HEAP_RUNTIMES = ("java", "javac", "kotlinc", "node")
+_HEAP_FULL_PATTERN = re.compile(
+    rb"OutOfMemoryError(?:: (?:Java heap space|GC overhead|Requested array size)| thrown from)"
+    rb"|(?:JavaScript|JS) heap out of memory"
+)
+_DEAD_THREAD_PATTERN = re.compile(
+    rb'^Exception(?: in thread "[^\n]{0,200}"|:) java.lang.OutOfMemoryError', re.MULTILINE
+)
 _PERL_FLUSH_FLAG = (
     "-M5;$SIG{NUM63}=$SIG{XCPU}=sub{select STDOUT;$|=1;$SIG{$_[0]}='DEFAULT';kill $_[0],$$}"
 )
@@ -230,7 +243,9 @@ def add_runtime_flags(
     heap, stack = limits.memory * 3 // 4 // MIB, min(limits.memory // 8, _MAX_STACK_BYTES) // MIB
     name = argv[0].rpartition("/")[2]
     if name == "java" and not any("RAMPercentage" in arg for arg in argv):
-        return (argv[0], f"-Xmx{heap}m", f"-Xss{stack}m", *argv[1:])
+        if "-XX:+UseSerialGC" in argv:  # other collectors need more memory beside the heap
+            heap = max(heap, (limits.memory - max(_JVM_OVERHEAD_BYTES, limits.memory // 8)) // MIB)
+        return (argv[0], f"-Xmx{heap}m", _JAVA_YOUNG_FLAG, f"-Xss{stack}m", *argv[1:])
     if name == "javac":
         return (
             argv[0],
@@ -247,6 +262,16 @@ def add_runtime_flags(
     if name == "perl":
         return (argv[0], _PERL_FLUSH_FLAG, *argv[1:])
     return argv
+
+
+def has_filled_heap(argv: Sequence[str], result: CommandResult, stderr: bytes) -> bool:
+    """Return whether a runtime whose heap is sized to the memory limit failed because that was full.
+
+    A JVM exits with 0 if only a thread other than the main one dies.
+    """
+    if argv[0].rpartition("/")[2] not in _HEAP_RUNTIMES or not _HEAP_FULL_PATTERN.search(stderr):
+        return False
+    return result.exit_code != 0 or bool(_DEAD_THREAD_PATTERN.search(stderr))
 
 
 def go_memory_env(limits: Limits) -> dict[str, str]:

@@ -41,7 +41,14 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     A sealed memfd is passed to the program directly and is seekable. Anything else goes through a pipe.
     """
     pipes: tuple[int, int] | None = None
-    """Pipe descriptors that the program gets directly as stdin and stdout. The caller closes them."""
+    """Pipe descriptors that the program gets directly as stdin and stdout. The caller closes them.
+
+    If another command has their other ends, neither is charged while the other waits for a CPU.
+    """
+    on_start: Callable[[], None] | None = None
+    """Called once the sandbox has been asked to start the program."""
+    overtime: float = 1.0
+    """The program is killed only at this multiple of its time limits. ``limit`` is reported as usual."""
     processors: int = 0
     """The number of CPUs that it may use; 0 for all."""
     record_crash: bool = False
@@ -65,6 +72,7 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None = None
     signal: int | None = None
     wall_time: float
+    """Elapsed seconds, without the time for which other programs kept it from a CPU."""
     cpu_time: float
     peak_memory: int
     processes: int = 0
@@ -126,6 +134,7 @@ class Sandbox(Protocol):
 
         On return, all its processes are gone. Output beyond the limit is dropped. Raises SandboxError if
         the sandbox itself failed, never for what the program did; the sandbox can then only be closed.
+        Raises Starved if the machine is too busy to tell whether the program keeps its time limits.
         """
 
     def collect(
@@ -133,7 +142,8 @@ class Sandbox(Protocol):
     ) -> Iterator[OutputFile | str]:
         """Yield the regular files that match, sorted by path.
 
-        A string is the path of a match that was skipped: not a regular file, or over the caps.
+        A string is the path of a match that was skipped: not a regular file, or over the caps. Bytes
+        of a path that are not UTF-8 are written as %XX.
         """
 
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:

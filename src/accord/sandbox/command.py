@@ -14,17 +14,19 @@ import os
 import resource
 import select
 import signal
+import termios
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 
 from accord import syscalls
-from accord.core.model.errors import SandboxError
+from accord.core.model.errors import SandboxError, Starved
 from accord.core.model.limits import Limits
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
+from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.launch.bwrap import StartedSandbox
 from accord.sandbox.launch.mounts import FORK_SERVER_ENV, RUNTIME_DIR
@@ -39,10 +41,16 @@ finish within this time.
 _SAMPLE_INTERVALS_SECONDS = (0.005, 0.02)
 """(At the start of a command that no cgroup limits, otherwise.)"""
 _START_TIMEOUT_SECONDS = 30.0
-_WALL_GRACE_SECONDS = 1.0
-"""The init enforces the wall time limit. If it has not done so after this long, the host kills the
-program.
+_CPU_LIMIT_LEAD_SECONDS = 0.05
+"""A program this close to its CPU limit gets this much more wall time, so that the CPU limit is reported."""
+_CPU_BACKSTOP_FACTOR = 2
+"""RLIMIT_CPU only stops a program that this process fails to. It counts timer ticks, which on a busy
+machine run ahead of the precise CPU time.
 """
+_STARVED_MESSAGE = (
+    "The machine was too busy to measure the program's time. Reduce its load, or executor.slots."
+)
+_DONE_FIELDS = 7
 _KILL_TIMEOUT_SECONDS = 10.0
 """The sandbox is abandoned if a killed program has not exited after this long."""
 _CHUNK_BYTES = 64 << 10
@@ -84,6 +92,7 @@ class CommandRun:
         command: Command,
         argv_and_env: Sequence[bytes],
         *,
+        cpus: Sequence[int],
         has_cgroup: bool,
         reuses_files: bool = False,
     ) -> None:
@@ -95,8 +104,7 @@ class CommandRun:
         self.disk_usage: Sequence[DiskUsage] = ()
         """The most recent usage of the sandbox's writable directories."""
         self._limits = command.limits
-        self._wall_limit_micros = math.ceil(command.limits.wall * 1e6)
-        """The init measures wall time, because this process may be too busy to do it accurately."""
+        self._wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
         self._has_cgroup = has_cgroup
         self._wipe_mode = command.is_last + (command.is_last and reuses_files)
         """What the init may wipe after the command. 0: nothing; 1: everything; 2: all but the work
@@ -110,6 +118,7 @@ class CommandRun:
         self._killed_at: float | None = None
         self._flush_deadline: float | None = None
         self._stopped = False
+        self._wall_at_kill = 0.0
         self._exceeded_limits: set[str] = set()
         self._done_frame: SandboxFrame | None = None
         self._poll = select.poll()
@@ -119,9 +128,21 @@ class CommandRun:
         self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
         """Run the command. Raises InitExited if the connection to the init breaks, or SandboxError."""
+        if self._command.pipes is None:
+            return self._run(stdout, stderr, stop)
+        with self._wall_meter.interacting(self._command.pipes):
+            return self._run(stdout, stderr, stop)
+
+    def _run(self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event) -> CommandResult:
         pipes = _Pipes(self._command)
         try:
-            feeder = _StdinFeeder(pipes, self._poll, self._handlers) if pipes.stdin >= 0 else None
+            feeder = (
+                _StdinFeeder(
+                    pipes, self._poll, self._handlers, self._wall_meter.note_blocked_by_host
+                )
+                if pipes.stdin >= 0
+                else None
+            )
             self._start(pipes)
             self._started_at = self._clock.monotonic()
             self._next_sample_at = self._started_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
@@ -133,9 +154,8 @@ class CommandRun:
                     feeder.start()
                 while self._done_frame is None:
                     self._poll_once(stop)
-            ended_at = self._clock.monotonic()
             self._drain_output(pipes, sinks)
-            return self._build_result(ended_at - self._started_at, output, pipes.read_record())
+            return self._build_result(output, pipes.read_record())
         except ConnectionBroken as error:
             raise InitExited(str(error)) from error
         finally:
@@ -154,13 +174,9 @@ class CommandRun:
         """Ask the init to start the process."""
         command = self._command
         # Parsed by guest/init.py and guest/native_init.c; keep the three in sync.
-        header = b"%d %d %d %d %d %d" % (
-            *(len(command.argv), len(command.env), self._wipe_mode),
-            *(
-                command.record_crash,
-                self._wall_limit_micros,
-                _FAST_PATH_WAIT_MS[self._has_cgroup] - 1,
-            ),
+        header = b"%d %d %d %d %d" % (
+            *(len(command.argv), len(command.env), self._wipe_mode, command.record_crash),
+            _FAST_PATH_WAIT_MS[self._has_cgroup] - 1,
         )
         connection = self._sandbox.connection
         connection.set_timeout(_START_TIMEOUT_SECONDS)
@@ -172,6 +188,8 @@ class CommandRun:
         connection.send(verb, header, *self._argv_and_env, *rlimits, fds=pipes.child_fds)
         pipes.close_child_fds()
         self._register_handler(connection.socket.fileno(), self._receive_frame)
+        if command.on_start is not None:
+            command.on_start()
 
     def _wait_for_quick_exit(self) -> bool:
         """Wait briefly, and return whether the command has finished before it needed monitoring."""
@@ -203,6 +221,8 @@ class CommandRun:
     def _enforce_limits(self, now: float, stop: threading.Event) -> None:
         if self._killed_at is not None:
             if now - self._killed_at > _KILL_TIMEOUT_SECONDS:
+                if self._wall_meter.is_starved:
+                    raise Starved(_STARVED_MESSAGE)
                 raise SandboxError("A killed program did not exit.")
             return
         if stop.is_set():
@@ -211,8 +231,6 @@ class CommandRun:
         elif self._flush_deadline is not None:
             if now >= self._flush_deadline:
                 self._kill()
-        elif now - self._started_at >= self._limits.wall + _WALL_GRACE_SECONDS:
-            self._kill()
         elif now >= self._next_sample_at:
             self._sample_usage(now)
 
@@ -230,10 +248,32 @@ class CommandRun:
             self._on_limit_exceeded("disk")
         elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:
             self._on_limit_exceeded("memory")
-        elif sample.cpu >= self._limits.cpu:
+        elif sample.cpu >= self._limits.cpu * self._command.overtime:
             self._on_limit_exceeded("cpu")
         elif sample.processes > self._limits.processes:  # if the kernel does not limit them
             self._on_limit_exceeded("processes")
+        else:
+            self._enforce_wall_limit(sample.cpu)
+
+    def _enforce_wall_limit(self, cpu: float) -> None:
+        charged = self._wall_meter.sample_if_due(cpu)
+        wall_limit, cpu_limit = (
+            limit * self._command.overtime for limit in (self._limits.wall, self._limits.cpu)
+        )
+        if cpu + _CPU_LIMIT_LEAD_SECONDS >= cpu_limit:
+            wall_limit += _CPU_LIMIT_LEAD_SECONDS
+        if self._wall_meter.is_starved:
+            self._kill()
+        elif charged is not None and charged >= wall_limit and not self._has_unread_request():
+            self._wall_at_kill = charged
+            self._on_limit_exceeded("wall")
+
+    def _has_unread_request(self) -> bool:
+        """Return whether a fork of the init has yet to read its request. Killing it would end the init."""
+        has_started = self._pidfd >= 0 and self._sandbox.has_fork_server
+        return has_started and bool(
+            _count_bytes(self._sandbox.connection.socket.fileno(), termios.TIOCOUTQ)
+        )
 
     def _measure_disk(self, *, fresh: bool) -> tuple[int, int, bool]:
         """Return (bytes in the work directory and /tmp, bytes in /dev/shm, whether the disk limit is
@@ -257,7 +297,7 @@ class CommandRun:
 
     def _on_limit_exceeded(self, limit: str) -> None:
         self._exceeded_limits.add(limit)
-        if limit == "cpu" and self._command.record_crash and self._pidfd >= 0:
+        if limit in ("cpu", "wall") and self._command.record_crash and self._pidfd >= 0:
             self._flush_deadline = self._clock.monotonic() + _FLUSH_TIMEOUT_SECONDS
             self._send_signal(FLUSH_SIGNAL)
         else:
@@ -284,6 +324,8 @@ class CommandRun:
     def _read_output(self, sink: OutputSink, fd: int) -> None:
         data = _read_nonblocking(fd)
         if data:
+            if len(data) == _CHUNK_BYTES and _was_full(fd):
+                self._wall_meter.note_blocked_by_host()
             sink(data)
         elif data is not None:
             self._unregister_handler(fd)
@@ -303,7 +345,7 @@ class CommandRun:
                 self._send_signal()
             return
         frame.close()
-        if frame.verb != b"done" or len(frame.fields) != 5:
+        if frame.verb != b"done" or len(frame.fields) != _DONE_FIELDS:
             raise SandboxError("The sandbox init sent an invalid response.")
         self._done_frame = frame
 
@@ -316,17 +358,24 @@ class CommandRun:
                 if len(data) < _CHUNK_BYTES or "output" in self._exceeded_limits:
                     break
 
-    def _build_result(self, wall: float, output: _OutputLimiter, record: bytes) -> CommandResult:
-        """Build the command's result. ``wall`` is the host's upper bound on the wall time, in seconds."""
+    def _build_result(self, output: _OutputLimiter, record: bytes) -> CommandResult:
         _, _, over_disk_limit = self._measure_disk(fresh=True)
         total = self._meter.finish()
         if self._done_frame is None:
             raise SandboxError("The sandbox init did not respond.")
-        reported_micros = _parse_number(self._done_frame.fields[4])
-        if reported_micros >= self._wall_limit_micros:
+        started_at, ended_at, leader_active = (
+            _parse_number(field) / 1e6 for field in self._done_frame.fields[4:]
+        )
+        elapsed = min(self._wall_meter.elapsed, max(0.0, ended_at - started_at))
+        status, cpu, peak_memory = self._resolve_usage(self._done_frame, total, elapsed)
+        wall = max(
+            self._wall_at_kill, self._wall_meter.finish(started_at, ended_at, leader_active, cpu)
+        )
+        is_undecidable = self._wall_meter.is_undecidable and self._killed_at is None
+        if self._wall_meter.is_starved or (is_undecidable and cpu < self._limits.cpu):
+            raise Starved(_STARVED_MESSAGE)
+        if wall >= self._limits.wall:
             self._exceeded_limits.add("wall")
-        wall = min(wall, reported_micros / 1e6)
-        status, cpu, peak_memory = self._resolve_usage(self._done_frame, total, wall)
         code = _exit_code(status)
         if code == -FLUSH_SIGNAL and self._exceeded_limits:
             code = -signal.SIGKILL  # it had no handler, so report an ordinary kill
@@ -334,7 +383,7 @@ class CommandRun:
             self._exceeded_limits.add("disk")
         elif total.out_of_memory:
             self._exceeded_limits.add("memory")
-        if cpu >= self._limits.cpu or code == -signal.SIGXCPU:
+        if cpu >= self._limits.cpu:
             self._exceeded_limits.add("cpu")
         if code == -signal.SIGXFSZ or (
             code != 0 and self._largest_file_size() >= self._limits.file
@@ -424,7 +473,7 @@ def _can_use_fork_server(command: Command) -> bool:
 @functools.lru_cache
 def _encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # noqa: FBT001 - cache key
     """Return ``number soft hard`` for each rlimit. They apply to each process separately."""
-    cpu_seconds = math.ceil(limits.cpu)
+    cpu_seconds = math.ceil(limits.cpu * _CPU_BACKSTOP_FACTOR) + 1
     stack_bytes = min(limits.memory, MAX_STACK_BYTES)
     # The kernel caps a uid's in-flight descriptors (SCM_RIGHTS) at the sender's RLIMIT_NOFILE. Ours
     # must be higher than the program's, or the program could stop us from sending any.
@@ -450,6 +499,16 @@ def _read_nonblocking(fd: int) -> bytes | None:
         return os.read(fd, _CHUNK_BYTES)
     except BlockingIOError:
         return None
+
+
+def _count_bytes(fd: int, request: int) -> int:
+    return int.from_bytes(fcntl.ioctl(fd, request, bytes(4)), "little")
+
+
+def _was_full(pipe: int) -> bool:
+    """Return whether a pipe was about full before a chunk was read from it."""
+    capacity = fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ)
+    return _count_bytes(pipe, termios.FIONREAD) + 2 * _CHUNK_BYTES > capacity
 
 
 class _OutputLimiter:
@@ -540,8 +599,13 @@ class _StdinFeeder:
     """Copies the input into the command's stdin pipe as fast as the command reads it."""
 
     def __init__(
-        self, pipes: _Pipes, poll: select.poll, handlers: dict[int, Callable[[int], None]]
+        self,
+        pipes: _Pipes,
+        poll: select.poll,
+        handlers: dict[int, Callable[[int], None]],
+        on_backlog: Callable[[], None],
     ) -> None:
+        self._on_backlog = on_backlog
         self._pipes = pipes
         self._source = pipes.stdin_source
         self._target = pipes.stdin
@@ -582,6 +646,8 @@ class _StdinFeeder:
 
     def _on_ready(self, fd: int) -> None:
         self._poll.unregister(fd)
+        if fd == self._target and not _count_bytes(fd, termios.FIONREAD):
+            self._on_backlog()  # the program has read everything, and more was waiting here
         self._copy_chunk()
         if self._pipes.stdin >= 0:
             self._register_next()

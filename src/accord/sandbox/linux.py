@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import signal
 import stat
 import tempfile
@@ -456,19 +457,20 @@ class LinuxSandbox:
         self._begin_use()
         meter = self._running.account.create_meter(command.limits)
         started_at = self._clock.monotonic()
+        cpus = self._cpu_allocator.acquire(
+            self.init_pid, command.processors, self._running.last_cpus
+        )
+        self._running.last_cpus = cpus
         run = CommandRun(
             self._started,
             meter,
             self._clock,
             command,
             argv_and_env,
+            cpus=cpus,
             has_cgroup=self._has_cgroup,
             reuses_files=self._running.reused_files is not None,
         )
-        cpus = self._cpu_allocator.acquire(
-            self.init_pid, command.processors, self._running.last_cpus
-        )
-        self._running.last_cpus = cpus
         try:
             result = run(stdout, stderr, stop)
         except InitExited as error:
@@ -501,16 +503,20 @@ class LinuxSandbox:
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int
     ) -> Iterator[OutputFile | str]:
-        for path, size in self._list_matching_files(globs):
-            fits = max_files > 0 and size <= max_bytes
+        files = self._list_matching_files(globs)
+        paths = {path for path, _ in files}
+        for path, size in files:
+            name = _escape_undecodable(path)
+            fits = max_files > 0 and size <= max_bytes and (name == path or name not in paths)
+            paths.add(name)
             fd = self._open_regular_file(path, size) if size >= 0 and fits else None
             if fd is None:
-                yield os.fsencode(path).decode("utf-8", "replace")
+                yield name
                 continue
             max_files -= 1
             max_bytes -= size
             try:
-                yield OutputFile(path=path, size=size, chunks=_read_chunks(fd, size))
+                yield OutputFile(path=name, size=size, chunks=_read_chunks(fd, size))
             finally:
                 os.close(fd)
 
@@ -540,12 +546,8 @@ class LinuxSandbox:
 
     def _open_regular_file(self, path: str, size: int) -> int | None:
         """Return a descriptor of the file, or None unless it is still a regular file of that size."""
-        try:
-            path.encode()
-        except UnicodeEncodeError:
-            return None
         with self._init_request():
-            self._started.connection.send(b"open", _encode_path(path))
+            self._started.connection.send(b"open", path.encode(errors="surrogateescape"))
             frame = self._started.connection.recv()
         # The init is not trusted, so check the descriptor on the host too.
         file_stat = os.fstat(frame.fds[0]) if frame.verb == b"ok" and len(frame.fds) == 1 else None
@@ -670,6 +672,11 @@ def _encode_path(path: str) -> bytes:
         raise Invalid(f"The path {path!r} is not valid Unicode.", field="path") from error
 
 
+def _escape_undecodable(path: str) -> str:
+    """Write each byte of a listed path that is not UTF-8 as %XX, so that the path can be stored."""
+    return re.sub("[\udc80-\udcff]", lambda match: f"%{ord(match[0]) & 0xFF:02X}", path)
+
+
 def _response_text(response: SandboxFrame) -> str:
     """Return the init's message, truncated because untrusted code may have influenced it."""
     return b" ".join(response.fields)[:1000].decode("utf-8", "replace")
@@ -683,7 +690,11 @@ def _parse_file_entry(frame: SandboxFrame) -> tuple[str, int, int]:
         or len(frame.fields[0]) > _MAX_LISTED_PATH_BYTES
     ):
         raise ConnectionBroken("malformed file list")
-    return os.fsdecode(frame.fields[0]), int(frame.fields[1]), int(frame.fields[2])
+    return (
+        frame.fields[0].decode(errors="surrogateescape"),
+        int(frame.fields[1]),
+        int(frame.fields[2]),
+    )
 
 
 def _read_chunks(fd: int, size: int) -> Iterator[bytes]:

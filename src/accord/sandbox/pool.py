@@ -44,6 +44,7 @@ class RunningSandbox:
         self._released = False
         self._empty_usage = self._restored_usage = self._disk_usage()
         """The disk usage to expect after a wipe, without and with reused files."""
+        self._parent_state = self._read_parent_state()
         self.reused_files: ReusedFiles | None = None
         """The files kept from the previous test case for the next one."""
         try:
@@ -84,6 +85,17 @@ class RunningSandbox:
 
         The host verifies the result against the recorded disk usage, rather than trusting the init.
         """
+        return self._wipe_files() and self._read_parent_state() == self._parent_state
+
+    def _read_parent_state(self) -> tuple[int, ...]:
+        """Return what changes if a program touches the work directory's parent, which no wipe restores."""
+        try:
+            parent = os.stat("..", dir_fd=self.started.root_fds[0])
+        except OSError:  # a program has made the work directory inaccessible
+            return ()
+        return parent.st_ino, parent.st_ctime_ns, parent.st_atime_ns
+
+    def _wipe_files(self) -> bool:
         if (
             self.reused_files is not None
             and (modified := self.reused_files.poll_changes()) is not True

@@ -117,7 +117,7 @@ def serve_fuzzed_responses(seed: int, liar: FakeInit, fds: tuple[int, ...]) -> N
     usual: dict[bytes, list[tuple[bytes, ...]]] = {
         b"end": [(b"ok",)],
         b"unpack": [(b"ok",)],
-        b"run": [(b"ready",), (b"done", b"0", b"1", b"1", b"0", b"0")],
+        b"run": [(b"ready",), (b"done", b"0", b"1", b"1", b"0", b"0", b"0", b"0")],
         b"largest": [(b"size", b"1")],
         b"list": [(b"file", b"a", b"1", b"33188"), (b"file", b"b", b"1", b"33188"), (b"end",)],
         b"open": [(b"ok", b"1")],

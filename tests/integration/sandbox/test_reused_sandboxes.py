@@ -79,6 +79,7 @@ def dedicated_provider():
 STATE_PROBE = """
 import os
 found = []
+found.append(os.stat("/box/..").st_mode)
 for top in ("/box", "/tmp", "/dev/shm", "/dev/mqueue", "/dev/pts"):
     about = os.stat(top)
     found += [oct(about.st_mode), about.st_mtime > 1e9, os.listxattr(top)]
@@ -115,6 +116,9 @@ LEFTOVERS = {
     "a full disk": "open('/box/full', 'wb').write(bytes(15 << 20))",
     "a socket": "socket.socket(socket.AF_UNIX).bind('/tmp/socket')",
     "modes of the roots": "[os.chmod(p, 0) for p in ('/box', '/tmp', '/dev/shm')]",
+    "the mode of the roots' parent": "os.chmod('/box/..', 0o700)",
+    "swapped roots": "os.chdir('..'); os.chmod('.', 0o700);"
+    " [os.rename(*p) for p in (('box', 'x'), ('tmp', 'box'), ('x', 'tmp'))]; os.chmod('.', 0o555)",
     "times of a root": "os.utime('/box', (5, 5))",
     "attributes of a root": "os.setxattr('/box', 'user.left', b'x')",
     "an access list of a root": "os.setxattr('/tmp', 'system.posix_acl_default', bytes.fromhex("
@@ -129,6 +133,8 @@ LEFTOVERS = {
 }
 """Programs, keyed by what they would leave behind without the wipe."""
 FORCES_DISCARD = {
+    "the mode of the roots' parent",
+    "swapped roots",
     *("a deep tree", "very many files", "a connection", "a datagram", "a message queue"),
     *("a message queue of System V", "semaphores of System V", "shared memory of System V"),
 }

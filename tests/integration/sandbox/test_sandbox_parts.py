@@ -124,8 +124,9 @@ def test_filter_checks_syscall_arguments(machine):
     for family in (1, 2, 10):
         assert run_filter(program, audit, machine.socket, family) == ALLOW
     for family in (0, 3, 16, 17, 38, 40, 44):
-        assert run_filter(program, audit, machine.socket, family) == EAFNOSUPPORT
-        assert run_filter(program, audit, machine.socketpair, family) == EAFNOSUPPORT
+        assert run_filter(program, audit, machine.socket, family, 3, 12) == EAFNOSUPPORT
+        assert run_filter(program, audit, machine.socketpair, family, 3, 12) == EAFNOSUPPORT
+    assert run_filter(program, audit, machine.socket, 16, 3, 0) == ALLOW  # lists interfaces
     assert run_filter(program, audit, 435) == ENOSYS
 
 
@@ -504,7 +505,9 @@ def test_only_regular_files_of_the_reported_size_are_collected(liar):
 )
 def test_malformed_result_numbers_are_an_error(numbers, liar):
     command = Command(argv=("true",), env={}, limits=Limits())
-    thread = liar.respond_with((b"ready",), (b"done", *numbers), fds=[liar.running.started.pidfd])
+    thread = liar.respond_with(
+        (b"ready",), (b"done", *numbers, b"0", b"0"), fds=[liar.running.started.pidfd]
+    )
     with pytest.raises(SandboxError):
         liar.sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()
@@ -512,7 +515,7 @@ def test_malformed_result_numbers_are_an_error(numbers, liar):
 
 def test_impossible_cpu_time_is_capped(liar):
     command = Command(argv=("true",), env={}, limits=Limits())
-    done = (b"done", b"0", b"999999999999999", b"0", b"0", b"0")
+    done = (b"done", b"0", b"999999999999999", b"0", b"0", b"0", b"0", b"0")
     thread = liar.respond_with((b"ready",), done, fds=[liar.running.started.pidfd])
     ran = liar.sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
     thread.join()

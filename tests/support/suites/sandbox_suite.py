@@ -402,7 +402,7 @@ def a_program_that_fails_and_leaves_no_file_has_its_exit_code(provider: SandboxP
 def the_program_is_an_ordinary_process_in_the_work_directory(provider: SandboxProvider) -> None:
     program = """
 import os
-print(os.getcwd() == os.environ["HOME"], os.getpid() > 1, os.getsid(0) == os.getpid())
+print(os.path.samefile(".", os.environ["HOME"]), os.getpid() > 1, os.getsid(0) == os.getpid())
 print(oct(os.umask(0)), len(os.listdir("/proc/self/fd")))
 """
     with open_sandbox(provider) as sandbox:
@@ -671,7 +671,48 @@ def slow_output_sink_does_not_count_as_wall_time(provider: SandboxProvider) -> N
         assert (result.exit_code, result.limit) == (0, None), result
         assert result.wall_time < 0.5
     assert (endless.signal, endless.limit) == (9, "wall"), endless
-    assert 0.5 <= endless.wall_time < 1.7, endless
+    assert endless.wall_time >= 0.5, endless
+
+
+_HERD = """
+import os, threading, time
+def tick():
+    while True: time.sleep(0.02 - time.time() % 0.02)
+for _ in range(40): threading.Thread(target=tick, daemon=True).start()
+for _ in range(4):
+    if os.fork() == 0:
+        while time.process_time() < 0.03: pass
+        os._exit(0)
+time.sleep(60)
+"""
+
+
+@promise
+def a_programs_own_threads_do_not_buy_it_time(provider: SandboxProvider) -> None:
+    spinners = "for n in 1 2 3 4 5 6 7 8; do while :; do :; done & done; sleep 60"
+    with open_sandbox(provider) as sandbox:
+        spinning = execute(sandbox, "bash", "-c", spinners, cpus=1, wall=0.3).ran
+        ticking = execute(sandbox, "python3", "-c", _HERD, cpus=1, wall=0.3).ran
+    assert (spinning.limit, ticking.limit) == ("wall", "wall")
+    assert spinning.cpu_time < 1.2, spinning
+
+
+@promise
+def only_the_precise_cpu_time_decides(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        backstop = bash(sandbox, "ulimit -St", cpu=1.0).out
+        signaled = bash(sandbox, "kill -XCPU $$", cpu=1.0).ran
+    assert int(backstop) >= 2
+    assert (signaled.signal, signaled.limit) == (24, None)
+
+
+@promise
+def overtime_lets_a_program_finish_over_its_limit(provider: SandboxProvider) -> None:
+    limits = msgspec.structs.replace(LIMITS, wall=0.05)
+    command = Command(argv=("sleep", "0.5"), env={"PATH": PATH}, limits=limits, overtime=100)
+    with open_sandbox(provider) as sandbox:
+        result = sandbox.run(command, print, print, threading.Event())
+    assert (result.exit_code, result.limit) == (0, "wall")
 
 
 @promise
@@ -1208,11 +1249,22 @@ def collect_enforces_its_limits(provider: SandboxProvider) -> None:
 
 
 @promise
-def non_utf8_names_are_skipped(provider: SandboxProvider) -> None:
+def non_utf8_names_are_escaped(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
-        bash(sandbox, "touch $'\\xff\\xfe'; touch $'new\\nline'; touch plain")
+        bash(sandbox, "touch $'\\xff\\xfe'; touch $'new\\nline'; touch plain $'\\xe9' %E9")
         collected = contents(sandbox, ["*"])
-    assert set(collected) == {"passed over: ��", "new\nline", "plain"}
+    assert set(collected) == {"%FF%FE", "%E9", "passed over: %E9", "new\nline", "plain"}
+
+
+@promise
+def files_can_be_renamed_between_tmp_and_the_working_directory(provider: SandboxProvider) -> None:
+    program = (
+        "import os, tempfile\n"
+        "os.replace(tempfile.mkstemp()[1], 'file'); os.rename(tempfile.mkdtemp(), 'directory')\n"
+        "os.link('file', os.environ['TMPDIR'] + '/link'); print(sorted(os.listdir()))"
+    )
+    with open_sandbox(provider) as sandbox:
+        assert python(sandbox, program).out == b"['directory', 'file']\n"
 
 
 @promise

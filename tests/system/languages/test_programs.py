@@ -251,7 +251,7 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
     ),
     "php that fails tells it once": (
         program("php", "<?php trigger_error('no', E_USER_ERROR);"),
-        {"status": "run_failed", "stderr": "Fatal error: no in /box/main.php on line 1\n"},
+        {"status": "run_failed", "stderr": "Fatal error: no in /sandbox/box/main.php on line 1\n"},
     ),
     "a program that clears the screen": (
         program("python", "import os, sys\nsys.exit(os.system('clear 2>&1 | grep TERM') == 0)"),
@@ -295,11 +295,11 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
     ),
     "ruby that is live": (program("ruby", "puts 1; exit!(0)", execute={"live": True}), "1\n"),
     "ruby at its time limit": (
-        program("ruby", "puts 1; Process.kill('XCPU', $$); sleep"),
+        program("ruby", "puts 1; sleep", limits={"wall": 1}),
         {"verdict": "time_limit", "stdout": "1\n"},
     ),
     "perl at its time limit": (
-        program("perl", "print 1; kill XCPU, $$; sleep"),
+        program("perl", "print 1; sleep", limits={"wall": 1}),
         {"verdict": "time_limit", "stdout": "1"},
     ),
     "rust of the edition that cargo names": (

@@ -153,7 +153,7 @@ def test_language_falls_back_to_its_only_working_toolchain(tmp_path):
 def test_runtime_memory_flags_precede_the_command_arguments():
     limits = Limits(memory=400 * MIB)
     assert add_runtime_flags(("java", "-Xmx1g", "Main"), limits) == (
-        *("java", "-Xmx300m", "-Xss50m"),
+        *("java", "-Xmx300m", "-XX:NewRatio=11", "-Xss50m"),
         *("-Xmx1g", "Main"),
     )
     assert add_runtime_flags(("/usr/bin/node", "main.js"), limits, "/own") == (

@@ -41,8 +41,9 @@ def first_difference(
     normalized = b"".join(normalize_chunks([expected], keep_plain_crlf=True))
     difference = _find_difference(type_, options, normalized, actual)
     # A program may have been asked to write the mark, or UTF-16.
-    if difference and normalized != expected and actual[:2] == expected[:2]:
-        return _find_difference(type_, options, expected, actual) if type_ != "json" else difference
+    if difference and normalized != expected:
+        actual = b"".join(normalize_chunks([actual], keep_plain_crlf=True))
+        return _find_difference(type_, options, normalized, actual)
     return difference
 
 

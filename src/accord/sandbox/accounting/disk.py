@@ -37,8 +37,8 @@ class DiskUsage(msgspec.Struct, frozen=True):
 
 
 class DiskMeter:
-    """Measures with statvfs, for sandboxes whose work directory, /tmp and /dev/shm are separate tmpfs
-    mounts.
+    """Measures with statvfs, for sandboxes whose work directory and /tmp share one tmpfs, and whose
+    /dev/shm is another. The usage of /tmp is included in that of the work directory.
     """
 
     in_memory = True
@@ -46,7 +46,9 @@ class DiskMeter:
 
     def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002
         """Return the usage of each directory. Unless ``fresh`` is set, a recent result may be reused."""
-        return [_usage_from_statvfs(os.fstatvfs(root)) for root in roots]
+        work, shm = (_usage_from_statvfs(os.fstatvfs(root)) for root in (roots[0], roots[2]))
+        # The root of the shared tmpfs is not the program's.
+        return [DiskUsage(work.used_bytes, work.file_count - 1, work.full), DiskUsage(0, 0), shm]
 
     def is_over_limit(self, roots: Sequence[int]) -> bool:  # noqa: ARG002 - tmpfs enforces it
         """Return whether the files exceed a limit that the file system does not enforce."""

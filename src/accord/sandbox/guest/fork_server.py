@@ -103,7 +103,6 @@ def _become_program(connection: FrameSocket, syscall: int) -> None:
         os.closerange(first_fd, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
     os.umask(0o022)
     _signal.signal(_signal.SIGINT, _signal.default_int_handler)
-    _signal.signal(_signal.SIGALRM, _signal.SIG_DFL)
     for number, soft, hard in request.rlimits:
         current_hard = resource.getrlimit(number)[1]
         if current_hard != resource.RLIM_INFINITY:

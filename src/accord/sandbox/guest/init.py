@@ -12,7 +12,8 @@ Requests and responses (see frames.py):
   or ``lacks`` with the files that the archive does contain
 - ``restore`` with a snapshot's descriptor → ``ok | bad | full | fail``
 - ``run`` with two to four descriptors → ``ready`` with the program's pidfd (unless it exits at
-  once), then ``done status cpu_micros rss wiped wall_micros``.
+  once), then ``done status cpu rss wiped started ended active``. Times are in microseconds; ``active``
+  is how long the main thread ran or waited for a CPU. The executor enforces the time limits.
 - ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py)
 - ``largest`` → ``size bytes`` of the largest file
 - ``list max_entries max_path_bytes`` → ``file``…, ``end``
@@ -54,8 +55,6 @@ if TYPE_CHECKING:
 _PR_SET_DUMPABLE = 4
 _PR_GET_DUMPABLE = 3
 _MAX_ETXTBSY_ATTEMPTS = 50
-_FLUSH_SIGNAL, _FLUSH_TIMEOUT_SECONDS = 63, 0.2
-"""Must match the host's values in command.py."""
 _SYS_PIDFD_OPEN = 434
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
 """The work directory comes first."""
@@ -293,8 +292,6 @@ class RunRequest:
         header, rest = frame.fields[0].split(b" "), frame.fields[1:]
         argc, envc = int(header[0]), int(header[1])
         self.recorded = header[3] == b"1"
-        self.wall_limit = int(header[4]) / 1e6
-        """In seconds."""
         self.argv = rest[:argc]
         self.env = dict(pair.split(b"=", 1) for pair in rest[argc : argc + envc])
         self.rlimits = [tuple(map(int, item.split(b" "))) for item in rest[argc + envc :]]
@@ -313,6 +310,7 @@ class _ProgramRunner:
     def run(self, frame: SandboxFrame) -> None:
         request = RunRequest(frame)
         start_time_read, start_time_write = os.pipe()
+        own_wait = _read_schedstat("self")[1]
         pid = os.fork()
         if pid == 0:
             _exec_child(request, self._work_dir, self._confinement, start_time_write)
@@ -326,11 +324,13 @@ class _ProgramRunner:
         started_at = float(os.read(start_time_read, 32) or _now())
         os.close(start_time_read)
         usage = _Reaper()
-        with _WallTimer(pid, started_at, request.wall_limit, flush_first=request.recorded) as limit:
-            status = usage.reap(pid)
+        ended_at = usage.wait_for_exit(pid, own_wait)
+        active = sum(_read_schedstat(pid))
+        status = usage.reap(pid)
         self._confinement.kill_other_processes()
         usage.reap(-1)
-        numbers = [status, int(usage.cpu * 1e6), usage.max_rss_kib, 0, int(limit.elapsed * 1e6)]
+        times = (int(seconds * 1e6) for seconds in (started_at, ended_at, active))
+        numbers = [status, int(usage.cpu * 1e6), usage.max_rss_kib, 0, *times]
         self._connection.send(b"done", *[b"%d" % number for number in numbers])
 
 
@@ -358,36 +358,14 @@ def _handle_wipe(
         connection.send(b"clean")
 
 
-class _WallTimer:
-    """Measures a program's wall time and kills it at the limit, even if the executor is too busy to do so."""
-
-    def __init__(self, pid: int, started_at: float, limit: float, *, flush_first: bool) -> None:
-        self._pid = pid
-        self._flush_first = flush_first
-        """True if the program is asked to flush its output before it is killed."""
-        self._started_at = started_at
-        self._limit = limit
-        self.elapsed = 0.0
-
-    def __enter__(self) -> _WallTimer:
-        _signal.signal(_signal.SIGALRM, self._on_alarm)
-        remaining = max(1e-6, self._started_at + self._limit - _now())
-        _signal.setitimer(_signal.ITIMER_REAL, remaining, _FLUSH_TIMEOUT_SECONDS)
-        return self
-
-    def _on_alarm(self, *_: object) -> None:
-        """Check the clock before acting, because programs can send SIGALRM too."""
-        overdue = _now() - self._started_at - self._limit
-        if not self.elapsed and overdue >= 0:
-            should_flush = self._flush_first and overdue < _FLUSH_TIMEOUT_SECONDS
-            try:
-                os.kill(self._pid, _FLUSH_SIGNAL if should_flush else _signal.SIGKILL)
-            except ProcessLookupError:  # it has just exited
-                return
-
-    def __exit__(self, *_: object) -> None:
-        self.elapsed = _now() - self._started_at
-        _signal.setitimer(_signal.ITIMER_REAL, 0)
+def _read_schedstat(pid: int | str) -> tuple[float, float]:
+    """Return the seconds that a process has run and has waited for a CPU; zeros if they are not reported."""
+    try:
+        with open(f"/proc/{pid}/schedstat", "rb", 0) as file:  # noqa: PTH123 - pathlib is slow to import
+            ran, waited, _ = file.read(128).split()
+    except OSError:
+        return 0.0, 0.0
+    return int(ran) / 1e9, int(waited) / 1e9
 
 
 def _now() -> float:
@@ -401,13 +379,26 @@ class _Reaper:
         self.cpu = 0.0
         self.max_rss_kib = 0
 
-    def reap(self, pid: int) -> int:
-        """Wait for ``pid``, reaping orphans meanwhile, and return its status. With -1, wait for all
-        children.
+    def wait_for_exit(self, pid: int, own_wait: float) -> float:
+        """Reap orphans until ``pid`` exits, and return when it did. It is not reaped.
+
+        ``own_wait`` is this process's run queue time before it started ``pid``. On a busy machine it
+        learns of the exit late, by as much as that has grown since ``pid`` was last seen alive.
         """
         while True:
+            wait_now = _read_schedstat("self")[1]
+            if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT | os.WNOHANG) is None:
+                own_wait = wait_now
+            exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+            if exited is None or exited.si_pid == pid:
+                return _now() - (_read_schedstat("self")[1] - own_wait)
+            self.reap(exited.si_pid)
+
+    def reap(self, pid: int) -> int:
+        """Wait for ``pid`` and return its status. With -1, wait for all children."""
+        while True:
             try:
-                reaped_pid, status, usage = os.wait4(-1, 0)
+                reaped_pid, status, usage = os.wait4(pid, 0)
             except ChildProcessError:
                 return 0
             self.cpu += usage.ru_utime + usage.ru_stime

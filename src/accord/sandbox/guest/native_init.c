@@ -20,15 +20,13 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
-#include <sys/time.h>
 #include <sys/wait.h>
 #include <sys/xattr.h>
 #include <time.h>
 #include <unistd.h>
 
 #define MAX_EXEC_ATTEMPTS 50
-#define FLUSH_SIGNAL 63 /* see command.py */
-#define FLUSH_GRACE_MICROS 200000
+#define MIN_SCHEDSTAT_MICROS 5000 /* half the shortest wall limit */
 #define MAX_FRAME_BYTES 65600 /* fits one file chunk; the interpreter handles larger frames */
 #define ROOT_COUNT 3
 #define MAX_FDS 4 /* stdin, stdout, stderr, and the crash record pipe */
@@ -130,19 +128,18 @@ static void send_frame(int connection, int fd, const char *verb, const unsigned 
         _exit(0);
 }
 
-/* -- wall time limit ------------------------------------------------------------------------ */
+/* -- timing a program ---------------------------------------------------------------------- */
 
-static volatile unsigned long start_micros, limit_micros; /* of the running program */
+static volatile unsigned long start_micros; /* of the running program */
+static unsigned long own_wait_micros; /* our run queue time when the program was last seen alive */
 static int quick_exit_millis; /* a program that exits within this time gets no "ready" frame */
-static volatile pid_t timed_pid;
-static volatile int flush_state; /* 1: ask the program to flush before killing it; 2: already asked */
-static int executor_socket; /* for use in the signal handler */
+static int own_schedstat_fd = -1;
 
 /* Whether a forked child has not yet read its request, which must not leak to the next program. */
-static int has_unread_fork(void)
+static int has_unread_fork(int connection)
 {
     char head[12];
-    ssize_t received = recv(executor_socket, head, sizeof head, MSG_PEEK | MSG_DONTWAIT);
+    ssize_t received = recv(connection, head, sizeof head, MSG_PEEK | MSG_DONTWAIT);
     return received > 0 && memmem(head, received, "fork", 4);
 }
 
@@ -153,40 +150,33 @@ static unsigned long now(void)
     return time.tv_sec * 1000000UL + time.tv_nsec / 1000;
 }
 
-/* Programs can send SIGALRM too, so the handler checks the clock instead of trusting the signal. */
-static void on_alarm(int number)
+/* Returns the microseconds that a thread has waited for a CPU, plus those it ran if ``with_run``. */
+static unsigned long read_schedstat(int fd, int with_run)
 {
-    unsigned long used = now() - start_micros;
-    (void)number;
-    if (timed_pid <= 0 || used < limit_micros || has_unread_fork())
-        return;
-    if (!flush_state || used >= limit_micros + FLUSH_GRACE_MICROS)
-        kill(timed_pid, SIGKILL);
-    else if (flush_state == 1) {
-        flush_state = 2;
-        kill(timed_pid, FLUSH_SIGNAL);
-    }
+    char text[80] = {0}, *end;
+    unsigned long ran;
+    if (pread(fd, text, sizeof text - 1, 0) <= 0)
+        return 0;
+    ran = strtoul(text, &end, 10);
+    return (strtoul(end, NULL, 10) + (with_run ? ran : 0)) / 1000;
 }
 
-/* Enforces the wall time limit here, because a busy executor may be late. */
-static void start_timer(pid_t pid)
+static unsigned long read_active_micros(pid_t pid)
 {
-    struct sigaction action = {.sa_handler = on_alarm, .sa_flags = SA_RESTART};
-    unsigned long used = now() - start_micros, left = used < limit_micros ? limit_micros - used : 1;
-    struct itimerval timer = {.it_value = {left / 1000000, left % 1000000},
-                              .it_interval = {0, FLUSH_GRACE_MICROS}};
-    timed_pid = pid;
-    sigaction(SIGALRM, &action, NULL);
-    setitimer(ITIMER_REAL, &timer, NULL);
+    char path[40];
+    unsigned long micros;
+    int fd;
+    sprintf(path, "/proc/%d/schedstat", pid);
+    fd = open(path, O_RDONLY | O_CLOEXEC);
+    micros = read_schedstat(fd, 1);
+    close(fd);
+    return micros;
 }
 
-static unsigned long stop_timer(void)
+static void start_timing(void)
 {
-    static const struct itimerval none;
-    unsigned long used = now() - start_micros;
-    timed_pid = 0;
-    setitimer(ITIMER_REAL, &none, NULL);
-    return used;
+    own_wait_micros = read_schedstat(own_schedstat_fd, 0);
+    start_micros = now();
 }
 
 /* -- starting a program --------------------------------------------------------------------- */
@@ -202,7 +192,6 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
     *envc = strtoul(word, &word, 10);
     request->last = strtoul(word, &word, 10);
     request->has_record = strtoul(word, &word, 10) != 0;
-    limit_micros = strtoul(word, &word, 10);
     quick_exit_millis = strtoul(word, &word, 10);
 }
 
@@ -321,7 +310,6 @@ static void reset_signals(void)
     signal(SIGPIPE, SIG_DFL);
     signal(SIGXFSZ, SIG_DFL);
     signal(SIGINT, SIG_DFL);
-    signal(SIGALRM, SIG_DFL);
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, none, NULL, 8);
 }
 
@@ -364,13 +352,13 @@ static pid_t spawn_program(int directory, const struct request *request)
 /* -- waiting for a program ------------------------------------------------------------------ */
 
 struct exit_info {
-    unsigned long status, micros, rss, wall;
+    unsigned long status, micros, rss, ended, active;
 };
 
-static pid_t reap(int options, int *status, struct exit_info *used)
+static pid_t reap(pid_t which, int options, int *status, struct exit_info *used)
 {
     struct rusage usage;
-    pid_t pid = wait4(-1, status, options | __WALL, &usage);
+    pid_t pid = wait4(which, status, options | __WALL, &usage);
     if (pid > 0) {
         used->micros += (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * 1000000UL +
                         usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
@@ -386,12 +374,33 @@ static void kill_remaining(struct exit_info *used)
 {
     int status;
     pid_t pid;
-    while ((pid = reap(WNOHANG, &status, used)) > 0)
+    while ((pid = reap(-1, WNOHANG, &status, used)) > 0)
         ;
     if (pid == 0) {
         kill(-1, SIGKILL);
-        while (reap(0, &status, used) > 0 || errno == EINTR)
+        while (reap(-1, 0, &status, used) > 0 || errno == EINTR)
             ;
+    }
+}
+
+/* Returns when the program exited, without reaping it. On a busy machine we learn of that late, by as
+   long as we have waited for a CPU since it was last seen alive. */
+static unsigned long reap_orphans_until_exit(pid_t pid, struct exit_info *used)
+{
+    const int options = WEXITED | WNOWAIT | __WALL;
+    for (;;) {
+        siginfo_t info = {0};
+        unsigned long waited = read_schedstat(own_schedstat_fd, 0);
+        int status;
+        if (waitid(P_ALL, 0, &info, options | WNOHANG) == 0 && !info.si_pid) {
+            own_wait_micros = waited;
+            waitid(P_ALL, 0, &info, options);
+            waited = read_schedstat(own_schedstat_fd, 0);
+        }
+        if (info.si_pid == pid || (!info.si_pid && errno != EINTR))
+            return now() - (waited - own_wait_micros);
+        if (info.si_pid)
+            reap(info.si_pid, 0, &status, used);
     }
 }
 
@@ -399,17 +408,16 @@ static void kill_remaining(struct exit_info *used)
 static void wait_for_exit(int connection, pid_t pid, struct exit_info *used)
 {
     int status = 0;
-    pid_t reaped;
     struct pollfd end = {.fd = (int)syscall(SYS_pidfd_open, pid, 0), .events = POLLIN};
     if (poll(&end, 1, quick_exit_millis) <= 0) /* also if a signal interrupts the poll */
         send_frame(connection, end.fd, "ready", NULL, 0);
     close(end.fd);
-    do
-        reaped = reap(0, &status, used);
-    while (reaped != pid && (reaped > 0 || errno == EINTR));
-    if (has_unread_fork())
+    used->ended = reap_orphans_until_exit(pid, used);
+    if (now() - start_micros >= MIN_SCHEDSTAT_MICROS)
+        used->active = read_active_micros(pid);
+    reap(pid, 0, &status, used);
+    if (has_unread_fork(connection))
         _exit(1); /* the child was killed before it read its request */
-    used->wall = stop_timer();
     used->status = status;
     kill_remaining(used);
 }
@@ -487,15 +495,17 @@ static int try_clean(const int *roots, int first)
 static void wait_and_report(int connection, const int *roots, pid_t pid, const struct request *request)
 {
     struct exit_info used = {.status = 126 << 8};
-    unsigned long numbers[5];
+    unsigned long numbers[7];
     if (pid > 0)
         wait_for_exit(connection, pid, &used);
     numbers[0] = used.status;
     numbers[1] = used.micros;
     numbers[2] = used.rss;
     numbers[3] = request->last && try_clean(roots, request->last - 1);
-    numbers[4] = used.wall;
-    send_frame(connection, -1, "done", numbers, 5);
+    numbers[4] = start_micros;
+    numbers[5] = used.ended;
+    numbers[6] = used.active;
+    send_frame(connection, -1, "done", numbers, 7);
 }
 
 static void run_program(int connection, const int *roots, size_t size)
@@ -511,12 +521,9 @@ static void run_program(int connection, const int *roots, size_t size)
         null = open("/dev/null", O_RDONLY | O_CLOEXEC);
     request.fds[0] = count == 2 ? null : fds[0];
     memcpy(request.fds + 1, fds + count - 2, 2 * sizeof(int));
-    start_micros = now();
-    flush_state = request.has_record;
+    start_timing();
     pid = spawn_program(roots[0], &request);
-    if (pid > 0)
-        start_timer(pid);
-    else
+    if (pid < 0)
         dprintf(fds[count - 1], "accord: the program could not be started: %s\n", strerror(errno));
     if (null >= 0)
         close(null);
@@ -583,9 +590,8 @@ static int peek_fork_request(int connection, struct request *request)
     if (!peek_frame(connection, "fork") || recv(connection, head, sizeof head - 1, MSG_PEEK) < 16)
         return 0;
     parse_request_header(request, head + 16, &none, &none);
-    flush_state = request->has_record;
     scrub_memory();
-    start_micros = now();
+    start_timing();
     return 1;
 }
 
@@ -598,13 +604,12 @@ int serve(int connection, int work, int tmp, int shm, int fork)
     const int roots[ROOT_COUNT] = {work, tmp, shm};
     int none[MAX_FDS];
     size_t size;
-    executor_socket = connection;
+    if (own_schedstat_fd < 0)
+        own_schedstat_fd = open("/proc/self/schedstat", O_RDONLY | O_CLOEXEC);
     if (mqueue_fd < 0)
         record_clean_state();
-    if (fork > 0) {
-        start_timer(fork);
+    if (fork > 0)
         wait_and_report(connection, roots, fork, &fork_request);
-    }
     for (;;) {
         if (peek_fork_request(connection, &fork_request))
             return 1;

@@ -13,6 +13,8 @@ from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 
 WORK_DIR = "/box"
+_SCRATCH_DIR = "/sandbox"
+"""One mount holds the work directory and /tmp, which are links into it: rename(2) cannot cross mounts."""
 RUNTIME_DIR = "/etc/accord/python"
 """Holds the hooks that run inside programs: exception reports for Python, output flushing for Node.js and
 Ruby.
@@ -70,7 +72,7 @@ def runtime_files() -> dict[str, str]:
 
 
 HOST_RUNTIME_DIR = Path(__file__).parents[1] / "guest" / "runtime"
-_RESERVED_TARGETS = ("/proc", "/dev", WORK_DIR)
+_RESERVED_TARGETS = ("/proc", "/dev", WORK_DIR, _SCRATCH_DIR)
 
 
 class BwrapFeatures(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,7 +155,10 @@ def resolver_files() -> dict[str, str]:
 
 
 def scratch_mount_args(disk: int) -> list[str]:
-    """Return the arguments for /proc, /dev and the writable /box, /tmp and /dev/shm (``disk`` bytes each)."""
+    """Return the arguments for /proc, /dev and the writable directories.
+
+    /box and /tmp share ``disk`` bytes, and /dev/shm has as many again.
+    """
     size = ["--size", str(disk)]
     return [
         *("--proc", "/proc", "--dev", "/dev"),
@@ -162,8 +167,13 @@ def scratch_mount_args(disk: int) -> list[str]:
         *("--mqueue", "/dev/mqueue"),  # lets the init detect leftover queues
         *("--remount-ro", "/dev"),  # otherwise a tmpfs without a size limit
         *("--remount-ro", "/dev/mqueue"),  # mq_open still works
-        *("--perms", "1777", *size, "--tmpfs", "/tmp"),  # noqa: S108
-        *("--perms", "0755", *size, "--tmpfs", WORK_DIR),
+        *(*size, "--tmpfs", _SCRATCH_DIR),
+        *("--perms", "1777", "--dir", f"{_SCRATCH_DIR}/tmp"),
+        *("--perms", "0755", "--dir", f"{_SCRATCH_DIR}{WORK_DIR}"),
+        *("--chmod", "0555", _SCRATCH_DIR),
+        # Relative, so that bubblewrap can follow them to mount something under /tmp.
+        *("--symlink", f".{_SCRATCH_DIR}/tmp", "/tmp"),  # noqa: S108
+        *("--symlink", f".{_SCRATCH_DIR}{WORK_DIR}", WORK_DIR),
         *("--dir", "/var", "--symlink", "/tmp", "/var/tmp", "--dir", "/run"),  # noqa: S108
         *("--setenv", "PATH", DEFAULT_PATH, "--setenv", "LANG", "C.UTF-8"),
     ]

@@ -61,7 +61,8 @@ class Compile {
 
         @Override
         public boolean isNameCompatible(String name, Kind kind) {
-            return true;
+            // javac also asks whether this is package-info.java or module-info.java.
+            return !name.endsWith("-info") || super.isNameCompatible(name, kind);
         }
     }
 

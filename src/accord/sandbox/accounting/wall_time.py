@@ -1,0 +1,319 @@
+"""Measures a command's wall time as it would be on an idle machine, with or without cgroups.
+
+The command is charged for the time in which none of its threads wanted a CPU, plus its CPU time divided by
+the number of CPUs that it wanted. The kernel reports how long each thread ran and waited for a CPU
+(``/proc/PID/schedstat``), which is sampled here.
+
+Threads also wait for each other, and that must not buy time. So no more is deducted than other programs
+demonstrably took (``WallMeter._max_deduction``).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+_MIN_INTERVAL_SECONDS, _MAX_INTERVAL_SECONDS = 0.02, 0.25
+_SAMPLES_PER_REMAINING_TIME = 20
+"""Samples get more frequent as the limit nears, so that runs far from it cost almost nothing."""
+_LATE_SAMPLE_SECONDS = 0.05
+_MISSING_PROGRAM_SECONDS = 1.0
+"""If neither a program nor the init is active for this long, the init hangs, and time is charged again."""
+STARVATION_WINDOW_SECONDS = 30.0
+MIN_PROGRESS = 0.005
+"""A command is starved if it is charged less than this fraction of a whole window."""
+
+
+class _ThreadSample(NamedTuple):
+    state: bytes
+    born_at: float
+    """In seconds since boot."""
+    ran: float
+    waited: float
+    """Seconds in the run queue. The kernel adds a wait only once it is over."""
+
+
+class _Thread(msgspec.Struct):
+    ran: float = 0.0
+    active: float = 0.0
+    """The seconds of running and waiting that have been accounted for."""
+    max_unreported_wait: float = 0.0
+    """Positive if it was runnable at the last sample."""
+    was_alone: bool = False
+    """True if no other thread was active in the last interval."""
+
+    def advance(self, reported: float, interval: float) -> float:
+        """Return its active seconds in this interval; negative if the last estimate was too high."""
+        seconds = min(interval, reported + self.max_unreported_wait - self.active)
+        if not self.was_alone:  # the excess overlapped with other threads, so it was not deducted
+            seconds = max(0.0, seconds)
+        self.active += seconds
+        return seconds
+
+
+class WallMeter:
+    """Measures one command, from just before the init is asked to start it. Times are in seconds."""
+
+    def __init__(self, init_pid: int, cpus: Sequence[int], limit: float) -> None:
+        self._init_pid = init_pid
+        self._cpus = cpus
+        self._limit = limit
+        self._started_at = self._sampled_at = _now()
+        self._interval = self._plan_interval(0.0)
+        self._threads: dict[int, _Thread] = {}
+        self._leader = 0
+        """The program's pid, once a sample has seen it."""
+        self._missing_since: float | None = None
+        self._is_single_threaded = True
+        self._charged = self._cpu = self._partner_cpu = 0.0
+        self._proven_wait = 0.0
+        """The longest that one thread waited, beyond what the command's other threads can have caused."""
+        self._baseline: tuple[float, float, dict[int, float]] | None = None
+        """The time, the command's CPU time and each CPU's idle time at the first sample."""
+        self._window_start = (self._started_at, 0.0)
+        self._blocked_by_host = False
+        self._partner: WallMeter | None = None
+        self._partner_pipe = -1
+        self._has_ended = False
+        self.is_starved = False
+        """True if other programs leave it almost no CPU time."""
+        self.is_undecidable = False
+        """True after ``finish`` if it exceeds the limit only by time that no sample has seen."""
+
+    @property
+    def elapsed(self) -> float:
+        """The real time since the command was started."""
+        return _now() - self._started_at
+
+    @contextlib.contextmanager
+    def interacting(self, pipes: tuple[int, int]) -> Iterator[None]:
+        """Pair this command with the one at the other end of its pipes, whose waits delay it too."""
+        key = frozenset(os.fstat(fd).st_ino for fd in pipes)
+        self._partner_pipe = pipes[0]
+        with _pairing_lock:
+            if (partner := _meter_by_pipes.setdefault(key, self)) is not self:
+                self._partner, partner._partner = partner, self
+        try:
+            yield
+        finally:
+            self._has_ended = True
+            with _pairing_lock:
+                _meter_by_pipes.pop(key, None)
+
+    def note_blocked_by_host(self) -> None:
+        """Record that the program had to wait until this process served one of its pipes."""
+        self._blocked_by_host = True
+
+    def sample_if_due(self, cpu: float) -> float | None:
+        """Return the time charged so far, or None if no sample was taken. ``cpu`` is its CPU time."""
+        if _now() < self._sampled_at + self._interval:
+            return None
+        init = _read_thread(self._init_pid, self._init_pid)
+        if init is None or _read(f"/proc/{self._init_pid}/task/{self._init_pid}/children") is None:
+            return self.elapsed  # this kernel cannot tell
+        processes = _read_tree(self._init_pid)
+        now = _now()
+        leader = self._leader or next(iter(processes), 0)
+        if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
+            # It has not started or has exited. In both cases the init knows when.
+            if init.state == b"R" or self._missing_since is None:
+                self._missing_since = now
+            if now - self._missing_since < _MISSING_PROGRAM_SECONDS:
+                self._check_progress(now)
+                return None
+        elif not self._leader:
+            self._leader, self._missing_since = leader, None
+            age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
+            self._started_at = self._sampled_at = min(now, max(self._sampled_at, now - age))
+        samples = {tid: item for threads in processes.values() for tid, item in threads.items()}
+        self._account(samples, cpu, now)
+        self._check_progress(now)
+        charged = self._limit_deduction(now)
+        self._interval = self._plan_interval(charged)
+        return charged
+
+    def finish(self, started_at: float, ended_at: float, leader_active: float, cpu: float) -> float:
+        """Return the charged time, given the init's timestamps and the main thread's final activity."""
+        was_sampled = bool(self._leader)
+        if not was_sampled:
+            self._started_at = self._sampled_at = max(self._started_at, min(started_at, _now()))
+        ended_at = max(self._sampled_at, min(ended_at, _now()))
+        interval = ended_at - self._sampled_at
+        leader = self._threads.pop(self._leader, None) or _Thread()
+        leader.max_unreported_wait = 0.0
+        activity = [leader.advance(leader_active, interval)] if leader_active else []
+        activity += [interval for thread in self._threads.values() if thread.max_unreported_wait]
+        if self._partner or self._blocked_by_host:
+            activity.append(interval)
+        certain = self._charged + (cpu - self._cpu) / len(self._cpus)
+        self._charge(interval, activity, cpu - self._cpu)
+        self._cpu = cpu
+        self._proven_wait = max(self._proven_wait, leader_active - cpu)
+        charged = self._limit_deduction(ended_at)
+        # Threads other than the main one may have waited unseen since the last sample.
+        is_exact = was_sampled and self._is_single_threaded
+        was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
+        self.is_undecidable = was_late and not is_exact and certain < self._limit <= charged
+        return charged
+
+    def _account(self, own: dict[int, _ThreadSample], cpu: float, now: float) -> None:
+        interval, self._sampled_at = now - self._sampled_at, now
+        samples = {**self._read_partner(), **own}
+        self._is_single_threaded &= len(samples) <= 1
+        previous, self._threads = self._threads, {}
+        activity: dict[int, float] = {}
+        partner_cpu = 0.0
+        for tid, sample in samples.items():
+            known = previous.pop(tid, None)
+            thread = self._threads[tid] = known or _Thread()
+            if tid not in own:
+                partner_cpu += min(interval, sample.ran - thread.ran)
+            still_waiting = thread.max_unreported_wait if sample.ran == thread.ran else 0.0
+            thread.max_unreported_wait = still_waiting + interval if sample.state == b"R" else 0.0
+            thread.ran = sample.ran
+            activity[tid] = thread.advance(sample.ran + sample.waited, interval)
+            if known is None:  # a partner's thread has a history
+                thread.active = max(thread.active, sample.ran + sample.waited)
+        # A thread that was runnable and has exited took its last wait with it.
+        activity |= {tid: interval for tid, gone in previous.items() if gone.max_unreported_wait}
+        if self._blocked_by_host or self._awaits_end_of_input():
+            activity[0], self._blocked_by_host = interval, False
+        active_count = sum(seconds > 0 for seconds in activity.values())
+        for tid, thread in self._threads.items():
+            thread.was_alone = active_count == 1 and activity[tid] > 0
+        self._charge(interval, list(activity.values()), cpu - self._cpu + partner_cpu)
+        self._cpu = cpu
+        self._partner_cpu += partner_cpu
+        for sample in own.values():
+            caused_by_itself = max(0.0, cpu - sample.ran) / len(self._cpus)
+            self._proven_wait = max(self._proven_wait, sample.waited - caused_by_itself)
+        self._baseline = self._baseline or (now, cpu, _read_idle_seconds())
+
+    def _charge(self, interval: float, activity: Sequence[float], cpu: float) -> None:
+        """Charge an interval in which threads were active for these times, and used ``cpu`` together."""
+        refund = sum(seconds for seconds in activity if seconds < 0)
+        total = max(
+            sum(activity) - refund, cpu
+        )  # the CPU time includes processes that no sample saw
+        parallelism = min(len(self._cpus), max(1.0, total / interval)) if interval > 0 else 1
+        self._charged += max(0.0, interval - total) - refund + cpu / parallelism
+
+    def _limit_deduction(self, now: float) -> float:
+        """Return the charged time, corrected for waits that other programs cannot have caused."""
+        elapsed = now - self._started_at
+        deduction = max(0.0, elapsed - self._charged)
+        if deduction > self._proven_wait:
+            deduction = min(deduction, self._max_deduction())
+        return elapsed - deduction
+
+    def _max_deduction(self) -> float:
+        """Return how long other programs kept its CPUs busy.
+
+        Under a CPU quota, threads wait while CPUs are idle, so a wait that is proven counts too.
+        """
+        if self._baseline is None:
+            return float("inf")
+        since, cpu_before, idle_before = self._baseline
+        cpus = {*self._cpus, *(self._partner._cpus if self._partner else ())}
+        idle_now = _read_idle_seconds()
+        idle = sum(idle_now.get(cpu, 0.0) - idle_before.get(cpu, 0.0) for cpu in cpus)
+        own = self._cpu - cpu_before + self._partner_cpu
+        others = max(0.0, len(cpus) * (_now() - since) - idle - own) / len(self._cpus)
+        return max(self._proven_wait, since - self._started_at + others)
+
+    def _read_partner(self) -> dict[int, _ThreadSample]:
+        if self._partner is None or self._partner._has_ended:
+            return {}
+        init_pid = self._partner._init_pid
+        samples = {
+            tid: item for tree in _read_tree(init_pid).values() for tid, item in tree.items()
+        }
+        init = _read_thread(init_pid, init_pid)  # it starts the partner, and reports its exit
+        return {**samples, init_pid: init} if init else samples
+
+    def _awaits_end_of_input(self) -> bool:
+        """Return whether the partner has ended, but this process has not closed its end of the pipe yet."""
+        if self._partner is None or not self._partner._has_ended:
+            return False
+        poll = select.poll()
+        poll.register(self._partner_pipe, select.POLLHUP)
+        return not poll.poll(0)
+
+    def _check_progress(self, now: float) -> None:
+        since, charged_before = self._window_start
+        if now - since >= STARVATION_WINDOW_SECONDS:
+            charged = self._limit_deduction(self._sampled_at)
+            self.is_starved |= charged - charged_before < (now - since) * MIN_PROGRESS
+            self._window_start = (now, charged)
+
+    def _plan_interval(self, charged: float) -> float:
+        interval = (self._limit - charged) / _SAMPLES_PER_REMAINING_TIME
+        return min(_MAX_INTERVAL_SECONDS, max(_MIN_INTERVAL_SECONDS, interval))
+
+
+_meter_by_pipes: dict[frozenset[int], WallMeter] = {}
+_pairing_lock = threading.Lock()
+
+
+def _now() -> float:
+    return time.monotonic()  # noqa: TID251 - must be the clock of the init's timestamps
+
+
+def _read(path: str) -> bytes | None:
+    """Return a /proc file, or None if its process has exited. Several times faster than ``open``."""
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            return os.read(fd, 4096)
+        finally:
+            os.close(fd)
+    except OSError:
+        return None
+
+
+def _read_thread(pid: int, tid: int) -> _ThreadSample | None:
+    # The state comes first: a thread that is asleep by then has reported all its waits.
+    stat = _read(f"/proc/{pid}/task/{tid}/stat")
+    schedstat = _read(f"/proc/{pid}/task/{tid}/schedstat")
+    if not stat or not schedstat:
+        return None
+    fields = stat.rpartition(b")")[2].split()
+    ran, waited, _ = schedstat.split()
+    return _ThreadSample(
+        fields[0], int(fields[19]) / _TICKS_PER_SECOND, int(ran) / 1e9, int(waited) / 1e9
+    )
+
+
+def _read_tree(init_pid: int) -> dict[int, dict[int, _ThreadSample]]:
+    """Return the threads of the init's descendants, by pid and thread id. Its oldest child comes first."""
+    processes: dict[int, dict[int, _ThreadSample]] = {}
+    pending = _read_children(init_pid, init_pid)
+    for pid in pending:
+        try:
+            tids = [int(name) for name in os.listdir(f"/proc/{pid}/task")]  # noqa: PTH208 - faster
+        except OSError:  # it has exited
+            continue
+        threads = {tid: sample for tid in tids if (sample := _read_thread(pid, tid))}
+        if pid in threads:
+            processes[pid] = threads
+        pending.extend(child for tid in tids for child in _read_children(pid, tid))
+    return processes
+
+
+def _read_children(pid: int, tid: int) -> list[int]:
+    return [int(word) for word in (_read(f"/proc/{pid}/task/{tid}/children") or b"").split()]
+
+
+def _read_idle_seconds() -> dict[int, float]:
+    """Return how long each CPU has been idle since boot."""
+    with open("/proc/stat", "rb") as file:  # noqa: PTH123 - faster
+        rows = [line.split() for line in file if line.startswith(b"cpu")][1:]
+    return {int(row[0][3:]): (int(row[4]) + int(row[5])) / _TICKS_PER_SECOND for row in rows}

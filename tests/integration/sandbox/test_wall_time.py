@@ -1,0 +1,111 @@
+"""Waiting for a CPU that other programs use does not count against the wall limit."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+import pytest
+
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+from accord.core.model.errors import Starved
+from accord.ports.sandbox import Command
+from accord.sandbox.accounting import wall_time
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS, PATH, execute, open_sandbox
+from tests.support.uids import FIRST_UID
+
+pytestmark = pytest.mark.timeout(300)
+
+BUSY_PROCESSES = 5
+WALL_SECONDS = 0.5
+"""Each program needs about a third of this, and would take twice this beside the busy processes."""
+SPIN = "import os, sys, threading, time\ndef spin(s):\n e = time.thread_time() + s\n while time.thread_time() < e: pass\n"
+PROGRAMS = {
+    "one thread": "spin(0.15)",
+    "threads": "[threading.Thread(target=spin, args=(0.05,)).start() for _ in range(3)]",
+    "processes": "for _ in range(5):\n if not os.fork(): spin(0.03); os._exit(0)\n os.wait()",
+}
+
+
+@pytest.fixture(scope="module", params=["auto", "poll"])
+def provider(request):
+    """A provider whose sandboxes all run on one CPU."""
+    allowed = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(allowed)})
+    try:
+        provider = LinuxSandboxProvider(
+            SandboxSettings(cgroup=request.param), SystemClock(), FIRST_UID
+        )
+    finally:
+        os.sched_setaffinity(0, allowed)
+    provider.isolation()
+    yield provider
+    provider.close()
+
+
+@pytest.fixture(autouse=True)
+def _busy_cpu(provider):
+    # A session each, because the scheduler may give a whole session the share of one process.
+    argv = ["sh", "-c", "while kill -0 $PPID; do :; done"]
+    processes = [subprocess.Popen(argv, start_new_session=True) for _ in range(BUSY_PROCESSES)]
+    for process in processes:
+        os.sched_setaffinity(process.pid, {min(os.sched_getaffinity(0))})
+    yield
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+def run_python(provider, code):
+    with open_sandbox(provider) as sandbox:
+        return execute(sandbox, "python3", "-c", SPIN + code, wall=WALL_SECONDS).ran
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_program_is_not_charged_for_waiting(provider, name):
+    result = run_python(provider, PROGRAMS[name])
+    assert (result.exit_code, result.limit) == (0, None), result
+    assert result.wall_time > 0.14
+
+
+def test_a_program_is_charged_for_sleeping(provider):
+    assert run_python(provider, "time.sleep(5)").limit == "wall"
+
+
+def test_a_program_is_not_charged_while_its_interactor_waits(provider):
+    (question_read, question_write), (reply_read, reply_write) = os.pipe(), os.pipe()
+
+    def run(slot, code, pipes, wall):
+        limits = msgspec.structs.replace(LIMITS, wall=wall)
+        argv = ("python3", "-uc", SPIN + code)
+        command = Command(
+            argv=argv, env={"PATH": PATH}, limits=limits, pipes=pipes, on_start=started.set
+        )
+        sandbox = provider.open(slot, DISK_BYTES)
+        try:
+            return sandbox.run(command, print, print, threading.Event())
+        finally:
+            sandbox.close()
+
+    started = threading.Event()
+    interactor = "for _ in range(15): input(); spin(0.01); print()"
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(run, 1, interactor, (question_read, reply_write), 5.0)
+        started.wait()
+        program = "for _ in range(15): print(); input()"
+        result = run(0, program, (reply_read, question_write), WALL_SECONDS)
+    for fd in (question_read, question_write, reply_read, reply_write):
+        os.close(fd)
+    assert (result.exit_code, result.limit) == (0, None), result
+
+
+def test_a_starved_program_gets_no_verdict(provider, monkeypatch):
+    monkeypatch.setattr(wall_time, "STARVATION_WINDOW_SECONDS", 0.3)
+    monkeypatch.setattr(wall_time, "MIN_PROGRESS", 0.6)
+    with pytest.raises(Starved):
+        run_python(provider, "spin(5)")
