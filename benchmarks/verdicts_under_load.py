@@ -49,7 +49,7 @@ time.sleep(sleep_ms / 1000)
 }
 """,
 }
-"""Each computes until its process has used the given CPU time, then sleeps. Java's clock omits up to 20 ms."""
+"""Each computes until it has used the given CPU time, then sleeps. Java's clock omits up to 20 ms."""
 KINDS = {
     "computes 90 %": (0.9, 0.0, "ok"),
     "computes 130 %": (1.3, 0.0, "time_limit"),

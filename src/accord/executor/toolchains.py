@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import re
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -24,7 +24,11 @@ pytestmark = pytest.mark.timeout(300)
 BUSY_PROCESSES = 5
 WALL_SECONDS = 0.5
 """Each program needs about a third of this, and would take twice this beside the busy processes."""
-SPIN = "import os, sys, threading, time\ndef spin(s):\n e = time.thread_time() + s\n while time.thread_time() < e: pass\n"
+SPIN = """import os, threading, time
+def spin(seconds):
+    end = time.thread_time() + seconds
+    while time.thread_time() < end: pass
+"""
 PROGRAMS = {
     "one thread": "spin(0.15)",
     "threads": "[threading.Thread(target=spin, args=(0.05,)).start() for _ in range(3)]",

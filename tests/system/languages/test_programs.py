@@ -81,6 +81,40 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
         ),
         "3\n",
     ),
+    "java files without a package": (
+        files(
+            "java",
+            files={"Main.java": f"class Main {{ {JAVA} {{ new B(); }} }}", "B.java": "class B {}"},
+        ),
+        {"status": "success", "compile_stderr": ""},
+    ),
+    "java with one large array": (
+        program(
+            "java",
+            f"class Main {{ {JAVA} {{ System.out.print(new int[47_000_000].length); }} }}",
+            limits={"memory": 256 << 20},
+        ),
+        "47000000",
+    ),
+    "java with a full heap": (
+        program(
+            "java",
+            f"class Main {{ {JAVA} {{ Object[] o = null;"
+            " while (true) o = new Object[] {o, new long[9999]}; } }",
+            limits={"memory": 128 << 20},
+        ),
+        {"verdict": "memory_limit"},
+    ),
+    "javascript with a full heap": (
+        program(
+            "javascript", "for (const a = []; ; ) a.push([a.length]);", limits={"memory": 256 << 20}
+        ),
+        {"verdict": "memory_limit"},
+    ),
+    "javascript that lists interfaces": (
+        program("javascript", "console.log(...Object.keys(require('os').networkInterfaces()))"),
+        "lo\n",
+    ),
     "java without a main": (program("java", "class A { }"), {"status": "compile_failed"}),
     "java deep recursion": (
         program(

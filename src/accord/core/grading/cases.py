@@ -146,7 +146,7 @@ def deciding_case_index(cases: Sequence[CaseResult]) -> int:
 
 
 def make_case_result(
-    result: Result, share: float, stdout: tuple[int, int], stderr: tuple[int, int]
+    result: Result, share: float, stdout: tuple[int, int], stderr: tuple[int, int], runs: int = 1
 ) -> CaseResult:
     """Convert the result of a single run to a test case's result.
 
@@ -166,6 +166,7 @@ def make_case_result(
         stderr=stderr,
         feedback=result.feedback,
         share=share,
+        runs=runs,
     )
 
 

@@ -261,6 +261,7 @@ class _CaseDetails(msgspec.Struct, frozen=True, array_like=True):
     feedback: Feedback | None
     share: float
     index: int | None
+    runs: int = 1
 
 
 _decode_details = Decoder(tuple[_CaseDetails, ...])

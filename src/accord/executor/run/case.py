@@ -6,7 +6,7 @@ A task without test cases is judged by the same function. ``cases`` decides whic
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -17,10 +17,11 @@ from accord.core.grading.case_pack import TestSet, expand_spec, sample_indexes
 from accord.core.grading.cases import spec_for_case
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
 from accord.core.grading.checks import CheckResult
+from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.replica import Phase, is_comparison_number
-from accord.core.model.result import Content, ErrorClass, Result, Verdict
+from accord.core.model.result import Content, ErrorClass, Result, StepResult, Verdict
 from accord.core.model.spec import Spec
 from accord.executor.run.checker import run_checker
 from accord.executor.run.checker_runner import CheckerRunner, RunOutput
@@ -31,6 +32,11 @@ from accord.executor.run.workspace import StepOutcome, Workspace
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 
 _USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
+_PROBLEM_OVERTIME = 1.25
+"""A problem's test case may run on to this multiple of its time limits. One that ends by then is
+borderline: the CPU time of the same run varies by about as much.
+"""
+_MAX_BORDERLINE_RUNS = 3
 _PYTHON_MAIN_FILE = "main.py"
 _NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
 """Never matches across lines, which would take hours on a program full of empty lines."""
@@ -71,6 +77,8 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     """stdout and stderr."""
     file_paths: dict[Digest, str] = {}
     """The files that hold the result's output files."""
+    runs: int = 1
+    """How often it ran. This is the fastest run."""
 
 
 def judge(
@@ -82,6 +90,7 @@ def judge(
     *,
     points: float = 1.0,
     hidden_index: int | None = None,
+    overtime: float = 1.0,
 ) -> tuple[Result, float]:
     """Run the prepared program once and check it. Return its result and the share of ``points`` it earned.
 
@@ -89,7 +98,11 @@ def judge(
     the program or a checker cannot be run.
     """
     execute = partial(
-        workspace.execute, spec.execute, outputs, record_exceptions=hidden_index is None
+        workspace.execute,
+        spec.execute,
+        outputs,
+        record_exceptions=hidden_index is None,
+        overtime=overtime,
     )
     interactor_output = None
     if spec.interactor is not None:
@@ -102,7 +115,7 @@ def judge(
         with (
             run.context.open_live_input(run.assignment.task.id)
             if spec.live_input
-            else workspace.open_stdin(spec.execute.stdin)
+            else workspace.open_stdin(spec.execute.stdin, outputs.read)
         ) as stdin:
             step, verdict = execute(stdin=stdin)
         check = CheckResult(verdict)
@@ -163,12 +176,50 @@ def create_checker_runner(
 
 
 def run_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> CaseOutcome:
-    """Run all passes of a test case, each in a clean sandbox. Raises if it cannot be run.
+    """Run a test case; a problem's again while it ends just over a time limit. Raises if it cannot be run.
 
     If the workspace is open, it must be prepared and unused. It is cleaned up afterwards.
     """
+    fastest, runs = _run_passes(run, workspace, plan, index, f"case-{index}-"), 1
+    while plan.is_problem and runs < _MAX_BORDERLINE_RUNS and _is_borderline(fastest.result):
+        runs += 1
+        outcome = _run_passes(run, workspace, plan, index, f"case-{index}.{runs}-")
+        fastest, slower = sorted((fastest, outcome), key=_slowness)
+        spilled = (stream.path for stream in slower.streams if isinstance(stream, SpilledStream))
+        for path in (*spilled, *slower.file_paths.values()):
+            Path(path).unlink(missing_ok=True)
+    return replace(fastest, runs=runs)
+
+
+def _is_borderline(result: Result) -> bool:
+    """Return whether the program exceeded a time limit, but ended by itself within the overtime."""
+    step = result.execute or StepResult()
+    return result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None
+
+
+def _slowness(outcome: CaseOutcome) -> tuple[bool, float]:
+    step = outcome.result.execute or StepResult()
+    seconds = step.cpu_time if step.limit == "cpu" else step.wall_time
+    return outcome.result.verdict is Verdict.TIME_LIMIT, seconds
+
+
+def _read_case_input(run: Run, plan: CasePlan, index: int, content: Content) -> Iterator[bytes]:
+    """Yield an input, normalized if it is a test file that was saved on Windows.
+
+    Submitters who write their own test cases may mean a CRLF. Checks normalize their expected outputs.
+    """
+    case, chunks = plan.spec.cases[index], run.read(content)
+    if content == case.stdin or (plan.is_problem and content == case.expected):
+        return normalize_chunks(chunks, keep_plain_crlf=not plan.is_problem)
+    return chunks
+
+
+def _run_passes(
+    run: Run, workspace: Workspace, plan: CasePlan, index: int, file_prefix: str
+) -> CaseOutcome:
+    """Run all passes of a test case once, each in a clean sandbox."""
     case, is_hidden = plan.spec.cases[index], index in plan.hidden_indexes
-    outputs = Outputs(run, f"case-{index}-")
+    outputs = Outputs(run, file_prefix, partial(_read_case_input, run, plan, index))
     checker = create_checker_runner(
         run,
         outputs,
@@ -189,6 +240,7 @@ def run_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> Case
                 checker,
                 points=case.points,
                 hidden_index=hidden_index,
+                overtime=_PROBLEM_OVERTIME if plan.is_problem else 1.0,
             )
         finally:
             workspace.clean_up()

@@ -73,7 +73,7 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
-        if _needs_snapshot(plan.spec):
+        if _needs_snapshot(plan):
             snapshot = run.directory / "prepared"
             workspace.save_snapshot(snapshot)
             plan = replace(plan, snapshot=snapshot)
@@ -127,9 +127,10 @@ def _ends_task(spec: Spec, verdict: Verdict) -> bool:
     return spec.stop_at_failure and verdict is not Verdict.OK
 
 
-def _needs_snapshot(spec: Spec) -> bool:
+def _needs_snapshot(plan: CasePlan) -> bool:
     """Return False for a single run, and for few test cases of one small source file."""
-    if len(spec.cases) * max_passes(spec) == 1:
+    spec = plan.spec
+    if len(spec.cases) * max_passes(spec) == 1 and not plan.is_problem:  # which may repeat a case
         return False
     if spec.compile or spec.data or (spec.source and spec.source.zip):
         return True
@@ -269,7 +270,9 @@ class CaseMerger:
                     merged.append(chunk)
             ranges[name] = start, merged.size
         self._merge_output_files(outcome)
-        self._results.append(make_case_result(outcome.result, outcome.share, **ranges))
+        self._results.append(
+            make_case_result(outcome.result, outcome.share, **ranges, runs=outcome.runs)
+        )
         self._steps.append(step)
         self._discard_files(outcome)
 

@@ -48,10 +48,13 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
             for path, chunks in request.files.items():
                 run.raise_if_stopped()
                 workspace.sandbox.write(path, chunks())
-            request.on_start()
             with _open_stdin(run, workspace, request) as stdin:
                 step, verdict = workspace.execute(
-                    spec.execute, outputs, stdin=stdin, pipes=request.pipes
+                    spec.execute,
+                    outputs,
+                    stdin=stdin,
+                    pipes=request.pipes,
+                    on_start=request.on_start,
                 )
             return CheckerOutput(
                 verdict=verdict,

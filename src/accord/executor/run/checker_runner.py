@@ -19,6 +19,7 @@ from accord.core.grading import checker_protocols, checks
 from accord.core.grading.checker_protocols import CheckerOutput
 from accord.core.grading.checks import Check, CheckResult
 from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
+from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import Invalid
 from accord.core.model.result import Content, Feedback, StepResult, Verdict, inline_content
 from accord.core.model.spec import CheckerProgram, Interactor, Spec
@@ -76,7 +77,7 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     pipes: Pipes | None = None
     """An interactor's pipes, which replace stdin and stdout."""
     on_start: Callable[[], None] = _do_nothing
-    """Called just before the checker starts."""
+    """Called once the checker has been started."""
     mounts: tuple[Mount, ...] = ()
 
 
@@ -138,7 +139,7 @@ class CheckerRunner:
         check = Check(config=checker, checks_correctness=True, is_interactor=True, points=points)
         files = {
             checker_protocols.INPUT_PATH: self._chunk_source(stdin),
-            checker_protocols.EXPECTED_OUTPUT_PATH: self._chunk_source(expected),
+            checker_protocols.EXPECTED_OUTPUT_PATH: self._expected_source(expected),
         }
         files |= checker_protocols.feedback_dir_placeholder(checker) | self._feedback_files
         size = sum(content.size for content in (stdin, expected) if content)
@@ -217,7 +218,7 @@ class CheckerRunner:
         self, check: Check, program: CheckerProgram, output: RunOutput
     ) -> CheckResult | None:
         files = self._checker_files((check,), output, everything=True)
-        files[checker_protocols.EXPECTED_OUTPUT_PATH] = self._chunk_source(check.expected_output)
+        files[checker_protocols.EXPECTED_OUTPUT_PATH] = self._expected_source(check.expected_output)
         files |= checker_protocols.feedback_dir_placeholder(program) | self._feedback_files
         stdin = files[checks.output_path(program)] if program.protocol == "kattis" else None
         size = _checker_input_bytes((check,), output)
@@ -259,6 +260,11 @@ class CheckerRunner:
         if everything:
             files[checker_protocols.INPUT_PATH] = self._chunk_source(output.stdin)
         return files
+
+    def _expected_source(self, content: Content | None) -> ChunkSource:
+        """Return the expected output for a custom checker, without a byte order mark or UTF-16."""
+        source = self._chunk_source(content)
+        return lambda: normalize_chunks(source(), keep_plain_crlf=True)
 
     def _chunk_source(self, content: Content | None) -> ChunkSource:
         return (lambda: self._read(content)) if content else tuple

@@ -6,7 +6,14 @@ import errno
 from collections.abc import Iterator
 
 from accord import logs
-from accord.core.model.errors import CheckerFailed, Corrupt, Invalid, NotFound, SandboxError
+from accord.core.model.errors import (
+    CheckerFailed,
+    Corrupt,
+    Invalid,
+    NotFound,
+    SandboxError,
+    Starved,
+)
 from accord.core.model.result import ErrorClass, Failure
 from accord.executor.cache.disk import Stopped
 from accord.executor.run.context import Run
@@ -66,6 +73,8 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
         return ErrorClass.INTERNAL_FAIL, "An input file of the task no longer exists."
     if isinstance(error, Stopped):
         return ErrorClass.INTERNAL_FAIL, "The run was stopped."
+    if isinstance(error, Starved):
+        return ErrorClass.STARVED, error.message
     if isinstance(error, CheckerFailed):
         return ErrorClass.CHECKER_FAIL, error.message
     if isinstance(error, (SandboxError, Corrupt)):

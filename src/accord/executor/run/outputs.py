@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -20,15 +20,19 @@ STREAM_NAMES = ("stdout", "stderr")
 COMPILE_PREFIX = "compile_"
 """Starts the names of the compile step's streams."""
 
+ContentReader = Callable[[Content], Iterator[bytes]]
+
 
 class Outputs:
     """Captures and files in the replica's directory, whose names start with ``prefix``.
 
     Those without a prefix are the task's own: users follow their streams and phases live.
+    ``read_input`` replaces ``Run.read``.
     """
 
-    def __init__(self, run: Run, prefix: str = "") -> None:
+    def __init__(self, run: Run, prefix: str = "", read_input: ContentReader | None = None) -> None:
         self._run = run
+        self._read_input = read_input or run.read
         self._prefix = prefix
         self.is_live = not prefix
         self.streams: dict[str, OutputCapture] = {}
@@ -87,7 +91,7 @@ class Outputs:
         """Yield the bytes of an input, or of a file that was saved here."""
         path = self.blob_paths.get(content.digest)
         if path is None:
-            yield from self._run.read(content)
+            yield from self._read_input(content)
             return
         with path.open("rb", buffering=0) as file:
             yield from read_fd_chunks(file.fileno())

@@ -17,13 +17,15 @@ from accord.core.model.result import StepResult, Verdict
 from accord.core.model.spec import Step
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.executor.spool import OutputCapture
-from accord.executor.toolchains import add_runtime_flags
+from accord.executor.toolchains import add_runtime_flags, has_filled_heap
 from accord.ports.sandbox import Command, CommandResult, Sandbox
 from accord.sandbox.guest.unzip import write_all
 from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
 
 _MAX_MEMORY_STDIN_BYTES = 64 << 20
 """Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""
+_HEAP_ERROR_SEARCH_BYTES = 256 << 10
+"""The end of stderr that is searched. The error is followed by a stack trace of up to 1,024 frames."""
 _UNBUFFERED_ENV = {"PYTHONUNBUFFERED": "1", "PERL5OPT": "-M5;$|=1"}
 """Makes interpreters flush every line."""
 _STDBUF_ENV = {"_STDBUF_O": "L"}
@@ -113,6 +115,14 @@ def hit_file_limit(stderr: OutputCapture) -> bool:
     """
     head = stderr.read(0, MAX_INLINE_STREAM_BYTES)
     return b"File size limit exceeded" in head or b"File too large" in head
+
+
+def hit_heap_limit(step: Step, result: CommandResult, stderr: OutputCapture) -> bool:
+    """Return whether a runtime ran out of the heap that the memory limit gives it."""
+    if result.limit or not stderr.size or isinstance(step.command, str):
+        return False
+    start = max(0, stderr.size - _HEAP_ERROR_SEARCH_BYTES)
+    return has_filled_heap(step.command, result, stderr.read(start, _HEAP_ERROR_SEARCH_BYTES))
 
 
 def step_result(result: CommandResult, secrets: Sequence[str]) -> StepResult:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
@@ -27,10 +27,11 @@ from accord.executor.cache.environments import environment_variables
 from accord.executor.cache.precompiled import read_support_file
 from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
-from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
+from accord.executor.run.outputs import COMPILE_PREFIX, ContentReader, Outputs
 from accord.executor.run.step import (
     build_argv,
     hit_file_limit,
+    hit_heap_limit,
     live_output_env,
     open_anonymous_file,
     run_command,
@@ -281,11 +282,13 @@ class Workspace:
 
     # -- run a step ----------------------------------------------------------------------
 
-    def open_stdin(self, content: Content | None) -> AbstractContextManager[int | None]:
+    def open_stdin(
+        self, content: Content | None, read: ContentReader | None = None
+    ) -> AbstractContextManager[int | None]:
         """Return a context with a descriptor of the content, or with None if it is empty."""
         if content is None or not content.size:
             return nullcontext()
-        chunks = self._run.read(content)
+        chunks = (read or self._run.read)(content)
         return open_anonymous_file(content.size, chunks, self._run.directory.parent)
 
     def execute(
@@ -296,14 +299,19 @@ class Workspace:
         stdin: int | None = None,
         pipes: Pipes | None = None,
         record_exceptions: bool = False,
+        overtime: float = 1.0,
+        on_start: Callable[[], None] | None = None,
     ) -> StepOutcome:
         """Run the prepared program. ``pipes`` connect it to another one, instead of stdin and stdout.
 
+        ``overtime`` and ``on_start`` are those of ``Command``.
         Raises Stopped, SandboxError, or OSError if its output cannot be kept.
         """
         command = replace(
             self._build_command(step, stdin, (), record_exceptions=record_exceptions),
             pipes=pipes,
+            overtime=overtime,
+            on_start=on_start,
             processors=self._run.cpu_count,
             is_last=not self._spec.outputs,
         )
@@ -327,7 +335,9 @@ class Workspace:
             raise SandboxError("Another program on the machine killed the run.")
         for stream in streams:
             stream.raise_write_error()  # an incomplete output must not be judged
-        return result
+        return (
+            replace(result, limit="memory") if hit_heap_limit(step, result, streams[1]) else result
+        )
 
     def _build_command(
         self, step: Step, stdin: int | None, wrapper: Sequence[str], *, record_exceptions: bool

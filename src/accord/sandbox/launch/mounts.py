@@ -168,7 +168,7 @@ def scratch_mount_args(disk: int) -> list[str]:
         *("--remount-ro", "/dev"),  # otherwise a tmpfs without a size limit
         *("--remount-ro", "/dev/mqueue"),  # mq_open still works
         *(*size, "--tmpfs", _SCRATCH_DIR),
-        *("--perms", "1777", "--dir", f"{_SCRATCH_DIR}/tmp"),
+        *("--perms", "1777", "--dir", f"{_SCRATCH_DIR}/tmp"),  # noqa: S108
         *("--perms", "0755", "--dir", f"{_SCRATCH_DIR}{WORK_DIR}"),
         *("--chmod", "0555", _SCRATCH_DIR),
         # Relative, so that bubblewrap can follow them to mount something under /tmp.

@@ -226,3 +226,23 @@ def test_program_cannot_leak_hidden_test_case(client):
     assert SECRET not in str(list(client.events(task.id)))
     for name in ("stdout", "stderr"):
         assert SECRET.encode() not in client.file(task.id, name)
+
+
+SPINS_FOR_ITS_INPUT = """#include <stdio.h>
+#include <time.h>
+int main(void) {
+    int ms;
+    if (scanf("%d", &ms) == 1) while (clock() < ms * 1000L) for (volatile int i = 0; i < 100000; i++);
+    puts("done");
+}
+"""
+
+
+def test_a_case_passes_just_under_its_limit_and_runs_again_just_over_it(client):
+    cases = [{"stdin": ms, "expected": "done"} for ms in ("930", "1020")]
+    client.put_problem(
+        "near-limit", {"groups": [{"cases": cases}], "limits": {"cpu": 1, "wall": 60}}
+    )
+    task = client.wait(client.submit_to("near-limit", SPINS_FOR_ITS_INPUT, language="c").id, 120)
+    assert [(case.verdict, case.runs) for case in task.cases] == [("ok", 1), ("time_limit", 3)]
+    assert "the fastest run counts" in task.explanation

@@ -299,6 +299,15 @@ def finished_task(**result: Any) -> Task:
             " See stderr for details.",
         ),
         (
+            {
+                "verdict": Verdict.RUNTIME_ERROR,
+                "execute": make_step_result(exit_code=None, signal=31),
+            },
+            "The program was killed by signal 31 (SIGSYS) on e1 after 500 ms (runtime error)."
+            " The sandbox killed it for a forbidden system call. 32-bit binaries and 32-bit system"
+            " calls (int 0x80) are not allowed; build it as a 64-bit program.",
+        ),
+        (
             {"verdict": Verdict.MEMORY_LIMIT, "execute": make_step_result(limit="memory")},
             "The program was stopped at its memory limit (256 MiB) on e1 after 500 ms"
             " (memory limit). Make it use less, or submit it again with a larger limits.memory.",

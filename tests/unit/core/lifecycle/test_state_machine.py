@@ -299,6 +299,15 @@ def test_t7_more_errors_than_allowed_fail_the_task() -> None:
     assert len(task.replicas) == 3
 
 
+def test_a_starved_replica_is_retried_and_is_no_error() -> None:
+    task = running_task(max_error_replicas=1)
+    for number in range(4):
+        starved = Reported(**{**REPLICA_0, "number": number}, end=make_failure(ErrorClass.STARVED))
+        task = apply_events(task, starved, at=NOW + 100 * number)
+        task = apply_events(task, Tick(), claim("e1", number + 1), at=NOW + 100 * number + 99)
+    assert status_of(task) is Status.RUNNING
+
+
 def test_bad_input_ends_the_task_at_once() -> None:
     task = apply_events(
         running_task(), Reported(**REPLICA_0, end=make_failure(ErrorClass.BAD_INPUT))

@@ -367,6 +367,10 @@ def test_report_emits_success_then_valid():
             make_finished_replica(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.BAD_INPUT),
             [ReputationEventKind.EXCUSED],
         ),
+        (
+            make_finished_replica(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.STARVED),
+            [ReputationEventKind.EXCUSED],
+        ),
     ],
 )
 def test_replica_outcome_maps_to_reputation_events(replica, expected):

@@ -12,7 +12,7 @@ import pytest
 from accord.core.grading import case_pack, checks
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import Status, status_of
-from accord.core.model.errors import SandboxError
+from accord.core.model.errors import SandboxError, Starved
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
@@ -298,6 +298,73 @@ def test_packed_cases_run_like_inline_cases(bench):
     assert [case.verdict for case in outcome.cases] == ["ok", "wrong_answer", "ok"]
     assert outcome.execute.stdout.inline == b"123"
     assert outcome.points == 2
+
+
+def late(seconds: float, **changes: Any) -> ScriptedProgram:
+    return ScriptedProgram(echo_stdin=True, limit="cpu", wall_time=seconds, **changes)
+
+
+@pytest.mark.parametrize(
+    ("problem", "programs", "verdict", "cpu_time"),
+    [
+        ("sums", [late(1.1), ScriptedProgram(echo_stdin=True, wall_time=0.9)], "ok", 0.9),
+        ("sums", [late(1.2), late(1.05), late(1.1)], "time_limit", 1.05),
+        ("sums", [late(1.25, signal=9)], "time_limit", 1.25),
+        ("", [late(1.01)], "time_limit", 1.01),
+    ],
+    ids=["faster", "always late", "killed", "no problem"],
+)
+def test_a_problems_borderline_case_runs_again(bench, problem, programs, verdict, cpu_time):
+    remaining = iter(programs)
+    bench.provider.acts["cat"] = lambda _: next(remaining)
+    bench.provider.acts["cc"] = ScriptedProgram(files={"main": b"x"})
+    spec = packed_spec(bench, problem, cases=(make_case(b"1", b"1"),))
+    (case,) = result(run(bench, **spec, compile=make_compile_step(command=("cc",)))).cases
+    assert (case.verdict, case.cpu_time, case.runs) == (verdict, cpu_time, len(programs))
+    assert all("main" in sandbox.files for sandbox in bench.provider.sandboxes)
+
+
+@pytest.mark.parametrize(
+    ("problem", "stdin", "received"),
+    [
+        ("sums", b"1\r\n", b"1\n"),
+        ("sums", "1\r\n".encode("utf-16"), b"1\n"),
+        ("", "1\r\n".encode("utf-8-sig"), b"1\n"),
+        ("", b"1\r\n", b"1\r\n"),
+    ],
+)
+def test_test_files_from_windows_are_normalized(bench, problem, stdin, received):
+    groups = (case_pack.TestGroup(sample=True, number=1),)
+    spec = packed_spec(bench, problem, cases=(make_case(stdin, stdin),), groups=groups)
+    outcome = result(run(bench, **spec))
+    assert outcome.execute is not None
+    assert (outcome.verdict, outcome.execute.stdout.inline) == ("ok", received)
+
+
+def test_a_starved_case_is_an_infrastructure_failure(bench):
+    bench.provider.acts["cat"] = ScriptedProgram(fails=Starved())
+    assert failure(run(bench, **packed_spec(bench))).error_class is ErrorClass.STARVED
+
+
+@pytest.mark.parametrize(
+    ("runtime", "stderr", "exit_code", "verdict"),
+    [
+        ("java", b"Caused by: java.lang.OutOfMemoryError: Java heap space", 1, "memory_limit"),
+        (
+            "java",
+            b'Exception in thread "T" java.lang.OutOfMemoryError: Java heap space',
+            0,
+            "memory_limit",
+        ),
+        ("java", b"java.lang.OutOfMemoryError: Java heap space", 0, "ok"),
+        ("java", b"java.lang.OutOfMemoryError: unable to create native thread", 1, "runtime_error"),
+        ("node", b"FATAL ERROR: JavaScript heap out of memory", 134, "memory_limit"),
+        ("cat", b"FATAL ERROR: JavaScript heap out of memory", 134, "runtime_error"),
+    ],
+)
+def test_a_full_heap_is_the_memory_limit(bench, runtime, stderr, exit_code, verdict):
+    bench.provider.acts[runtime] = ScriptedProgram(stderr=stderr, exit_code=exit_code)
+    assert result(run(bench, execute=make_step(command=(runtime,)))).verdict == verdict
 
 
 def test_a_pack_is_fetched_once(bench):
