@@ -17,9 +17,10 @@ from tests.support.running_server import clean_env
 EXAMPLES = ROOT / "examples"
 
 
-def test_run_starts_a_temporary_server_and_cleans_up(tmp_path):
+@pytest.mark.parametrize("options", [[], ["--quorum", "2", "--distinct", "none"]])
+def test_run_needs_no_server_and_cleans_up(tmp_path, options):
     env = {"TMPDIR": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "share")}
-    result = run_accord(None, "run", "-", "-l", "python", stdin=b"print(6 * 7)", **env)
+    result = run_accord(None, "run", "-", "-l", "python", *options, stdin=b"print(6 * 7)", **env)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"42\n", b"")
     assert list(tmp_path.iterdir()) == []
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Protocol
 from urllib.parse import quote
 
 from typer import Option
@@ -32,6 +32,12 @@ OutputDirectory = Annotated[
     ),
 ]
 Force = Annotated[bool, Option("--force", help="Overwrite existing files.")]
+
+
+class TaskFiles(Protocol):
+    """The part of a ``Client`` that reads a task's streams and output files."""
+
+    def file(self, task_id: str, name: str, start: int = 0, /) -> bytes: ...
 
 
 def get(
@@ -99,7 +105,7 @@ def check_download_options(patterns: object, output_dir: Path | None, *, force: 
 
 
 def save_requested_files(
-    client: Client, task: Task, patterns: Sequence[str], output_dir: Path | None, *, force: bool
+    client: TaskFiles, task: Task, patterns: Sequence[str], output_dir: Path | None, *, force: bool
 ) -> list[Path]:
     """Download the files that the user asked for with ``patterns``, and return their paths.
 
@@ -132,12 +138,12 @@ def _output_paths(task: Task) -> list[str]:
     return [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
 
 
-def _save_output_files(client: Client, task: Task, directory: Path, *, force: bool) -> list[Path]:
+def _save_output_files(client: TaskFiles, task: Task, directory: Path, *, force: bool) -> list[Path]:
     return _download_files(client, task.id, _output_paths(task), directory, force=force)
 
 
 def _download_files(
-    client: Client, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
+    client: TaskFiles, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
 ) -> list[Path]:
     """Raises CliError if a path leaves the directory, or if a file exists and ``force`` is not set."""
     saved = []

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import select
+import socket
 import stat
 import sys
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
+from urllib.parse import urlsplit
 
 from typer import Argument, Exit
 
@@ -23,6 +26,7 @@ from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.download import (
     Force,
     OutputDirectory,
+    TaskFiles,
     check_download_options,
     save_requested_files,
 )
@@ -36,10 +40,14 @@ from accord.core.model.languages import (
     strip_top_directory,
 )
 
+if TYPE_CHECKING:
+    from accord.cli.user.in_process import FinishedTask
+
 EXIT_COMPILE_FAILED = 65
 EXIT_TIME_LIMIT = 124
 EXIT_MEMORY_LIMIT = 137
 EXIT_OTHER_FAILURE = 1
+_CONNECT_TIMEOUT_SECONDS = 1.0
 _STDIN_TIMEOUT_SECONDS = 5.0
 """How long to wait for the first byte on stdin if ``--stdin`` was not given."""
 _EXCLUDED_DIRECTORIES = frozenset({".git", ".venv", "__pycache__", "node_modules"})
@@ -81,8 +89,8 @@ def run(
 
     Files that match --output-files are downloaded when the program ends.
 
-    If no server is running on this machine, a temporary one is started for the run. Ctrl-C
-    cancels the program.
+    If no server is running on this machine, this command runs the sandbox itself. For options that
+    need a scheduler, such as --quorum, it starts a temporary server. Ctrl-C cancels the program.
 
     Examples:
       accord run main.cpp --stdin input.txt --wall 10 --memory 256M
@@ -104,15 +112,26 @@ def run(
     piped = options.stdin is None and file != "-" and _has_piped_stdin()
     fields = submission_fields(file, options, "-" if piped else options.stdin)
     fields["live"] = not fields.keys() & _CHECKING_FIELDS
-    with _connect_or_start(url, token) as client:
+
+    def finish(task: Task, files: TaskFiles, exit_code: int) -> Exit:
+        if patterns and exit_code != EXIT_INTERRUPTED:
+            saved = save_requested_files(files, task, patterns, output_dir, force=force)
+            if not saved and task.ok:
+                print_error("the program wrote no file that matches --output-files")
+        return Exit(exit_code)
+
+    has_server = url is not None or _has_local_server(token)
+    if not has_server:
+        with _run_in_process(fields) as finished:
+            if finished is not None:
+                task = finished.task
+                raise finish(task, finished, _report(task, finished, describe_verdict(task)))
+    with connect(url, token) if has_server else _start_temporary_server() as client:
         task = client.submit(**resolve_dependency_ids(client, fields))
         exit_code = follow_task(client, task.id)
         if patterns and exit_code != EXIT_INTERRUPTED:
             task = client.get(task.id)
-            saved = save_requested_files(client, task, patterns, output_dir, force=force)
-            if not saved and task.ok:
-                print_error("the program wrote no file that matches --output-files")
-    raise Exit(exit_code)
+        raise finish(task, client, exit_code)
 
 
 def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dict[str, Any]:
@@ -152,24 +171,49 @@ def wait_for_input(fd: int, timeout: float) -> bool:
     return sys.platform == "win32" or bool(select.select([fd], [], [], timeout)[0])
 
 
-@contextmanager
-def _connect_or_start(url: str | None, token: str | None) -> Iterator[Client]:
-    """Connect to a server. If no URL is given and none runs locally, start a temporary one."""
+def _has_local_server(token: str | None) -> bool:
+    address = urlsplit(DEFAULT_URL)
+    with socket.socket() as probe:  # the usual answer is no, and the HTTP library is slow to import
+        probe.settimeout(_CONNECT_TIMEOUT_SECONDS)
+        if probe.connect_ex((address.hostname, address.port)) == errno.ECONNREFUSED:
+            return False
     with Client(DEFAULT_URL, token) as client:
-        needs_temporary_server = url is None and not is_reachable(client)
-    if not needs_temporary_server:
-        with connect(url, token) as client:
-            yield client
-        return
+        return is_reachable(client)
+
+
+@contextmanager
+def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
+    """Run a task here and copy its output. Yield None if it needs a server, which also retries failures."""
     if not has_server_extra():
         raise CliError(
             f"No server responds at {DEFAULT_URL}. Specify one with --url or ACCORD_URL. Running a program "
             f"without a server needs the server extra. {server_extra_hint()}",
             EXIT_UNAVAILABLE,
         )
+    from accord.cli.user import in_process
+
+    if not in_process.can_run(fields):
+        yield None
+        return
+    writer = OutputWriter()
+    with ExitStack() as stack:
+        try:
+            finished = stack.enter_context(in_process.run_task(fields, writer.write))
+        except KeyboardInterrupt:
+            print_error("cancelled")
+            raise
+        if finished is None:
+            writer.start_again()
+        else:
+            writer.write_remaining(finished.task, finished)
+        yield finished
+
+
+@contextmanager
+def _start_temporary_server() -> Iterator[Client]:
     from accord.cli.admin.launcher import temporary_server
 
-    with temporary_server() as (temporary_url, secret), Client(temporary_url, secret) as client:
+    with temporary_server() as (url, secret), Client(url, secret) as client:
         yield client
 
 
@@ -295,14 +339,51 @@ def read_file_or_stdin(file: str) -> bytes:
     return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
 
 
+class OutputWriter:
+    """Writes each byte of a task's stdout and stderr to this process's, once and in order."""
+
+    def __init__(self) -> None:
+        self._bytes_written = {"stdout": 0, "stderr": 0}
+        self._attempt: int | None = None
+
+    def write(self, stream: str, attempt: int | None, offset: int, data: bytes) -> None:
+        """Write the part of a chunk that continues the stream. Other streams are ignored."""
+        if stream not in self._bytes_written:
+            return
+        if self._attempt not in (None, attempt):
+            self.start_again()
+        self._attempt = attempt
+        written = self._bytes_written[stream]
+        if offset <= written:
+            self._append(stream, data[written - offset :])
+
+    def start_again(self) -> None:
+        """Tell the user that what was written so far is void."""
+        if any(self._bytes_written.values()):
+            print_error("the machine was lost, so the program starts again")
+        self._bytes_written = dict.fromkeys(self._bytes_written, 0)
+
+    def write_remaining(self, task: Task, files: TaskFiles) -> None:
+        """Write the rest from a done task's result, because live output may lag or have gaps."""
+        if task.verdict is not None and task.status != "compile_failed":
+            for stream, written in self._bytes_written.items():
+                self._append(stream, files.file(task.id, stream, written))
+
+    def _append(self, stream: str, data: bytes) -> None:
+        if data:
+            destination = sys.stdout.buffer if stream == "stdout" else sys.stderr.buffer
+            destination.write(data)
+            destination.flush()
+            self._bytes_written[stream] += len(data)
+
+
 class OutputStreamer:
-    """Copies a task's stdout and stderr to this process's, byte for byte, as they arrive."""
+    """Copies a task's stdout and stderr from a server to this process's, as they arrive."""
 
     def __init__(self, client: Client, task_id: str) -> None:
         self._client = client
         self._task_id = task_id
-        self._bytes_written = {"stdout": 0, "stderr": 0}
-        self._attempt: int | None = None
+        self._writer = OutputWriter()
 
     def copy_available(self) -> None:
         """Copy the output produced so far."""
@@ -320,44 +401,18 @@ class OutputStreamer:
             for event in self._client.events(self._task_id):
                 self._handle_event(event)
         task = self._client.wait(self._task_id)
-        if task.verdict is not None and _reached_execution(task):
-            self._write_remaining()
+        self._writer.write_remaining(task, self._client)
         return task
 
     def _handle_event(self, event: Event) -> None:
-        if event.stream not in self._bytes_written:
-            return
-        if self._attempt not in (None, event.replica):
-            print_error("the machine was lost, so the program starts again")
-            self._bytes_written = dict.fromkeys(self._bytes_written, 0)
-        self._attempt = event.replica
-        written = self._bytes_written[event.stream]
-        new_data = event.data[max(0, written - event.offset) :]
-        if event.offset <= written and new_data:
-            self._write(event.stream, new_data)
-
-    def _write(self, stream: str, data: bytes) -> None:
-        destination = sys.stdout.buffer if stream == "stdout" else sys.stderr.buffer
-        destination.write(data)
-        destination.flush()
-        self._bytes_written[stream] += len(data)
-
-    def _write_remaining(self) -> None:
-        """Write the remaining output from the result, because live output may lag or have gaps."""
-        for stream, written in self._bytes_written.items():
-            rest = self._client.file(self._task_id, stream, written)
-            if rest:
-                self._write(stream, rest)
-
-
-def _reached_execution(task: Task) -> bool:
-    return task.status != "compile_failed"
+        self._writer.write(event.stream, event.replica, event.offset, event.data)
 
 
 def follow_task(client: Client, task_id: str) -> int:
     """Stream a task's output and return its exit code. Ctrl-C or a broken pipe cancels the task."""
     try:
-        return report_outcome(OutputStreamer(client, task_id).copy_until_done(), client)
+        task = OutputStreamer(client, task_id).copy_until_done()
+        return _report(task, client, describe_outcome(task, client))
     except (KeyboardInterrupt, BrokenPipeError) as error:
         _cancel_and_wait(client, task_id)
         if isinstance(error, BrokenPipeError):
@@ -376,11 +431,10 @@ def _cancel_and_wait(client: Client, task_id: str) -> None:
         print_error(f"interrupted; task {task_id} may still run: {error}")
 
 
-def report_outcome(task: Task, client: Client) -> int:
-    """Return the exit code for a done task. Unless the program exited normally, print the reason."""
+def _report(task: Task, files: TaskFiles, description: str) -> int:
+    """Return the exit code for a done task. Print its compile error and description, if it has them."""
     if _has_compile_error(task):
-        _print_compiler_output(task, client)
-    description = describe_outcome(task, client)
+        _print_compiler_output(task, files)
     if description:
         print_error(description)
     return exit_code_of(task)
@@ -392,19 +446,23 @@ def _has_compile_error(task: Task) -> bool:
 
 def describe_outcome(task: Task, client: Client) -> str:
     """Describe how a task ended. Return an empty string if the program simply exited."""
+    if task.status == "cancelled":
+        return "the task was cancelled"
+    return client.explain(task.id) if task.verdict is None else describe_verdict(task)
+
+
+def describe_verdict(task: Task) -> str:
+    """Like ``describe_outcome``, for a task that has a verdict."""
+    verdict = task.verdict or ""
     if _has_compile_error(task):
         reason = f", because it hit the limit {task.limit}" if task.limit else ""
         return f"the program does not compile{reason}"
-    if task.status == "cancelled":
-        return "the task was cancelled"
-    if task.verdict is None:
-        return client.explain(task.id)
-    if task.verdict.endswith("_limit"):
+    if verdict.endswith("_limit"):
         return _describe_exceeded_limit(task)
     if task.signal is not None:
         return f"the program was killed by {_signal_name(task.signal)}"
     if task.feedback is not None:
-        return f"{task.verdict.replace('_', ' ')}: {task.feedback.message}{_score_suffix(task)}"
+        return f"{verdict.replace('_', ' ')}: {task.feedback.message}{_score_suffix(task)}"
     return format_score(task)
 
 
@@ -416,7 +474,7 @@ def format_score(task: Task) -> str:
 
 
 def _score_suffix(task: Task) -> str:
-    return f" ({format_score(task)})" if task.cases else ""
+    return f" ({format_score(task)})" if task.case_count else ""
 
 
 def exit_code_of(task: Task) -> int:
@@ -434,9 +492,9 @@ def exit_code_of(task: Task) -> int:
     return task.exit_code if task.exit_code is not None else EXIT_OTHER_FAILURE
 
 
-def _print_compiler_output(task: Task, client: Client) -> None:
+def _print_compiler_output(task: Task, files: TaskFiles) -> None:
     for stream in ("compile_stdout", "compile_stderr"):
-        sys.stderr.buffer.write(client.file(task.id, stream))
+        sys.stderr.buffer.write(files.file(task.id, stream))
     sys.stderr.buffer.flush()
 
 

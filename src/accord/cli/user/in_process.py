@@ -1,0 +1,295 @@
+"""Runs one task in the command's own process, for ``accord run`` on a machine without a server.
+
+The gateway's parser admits the task and the executor's ``run_replica`` runs it, so limits and verdicts are
+those of a server. There is no scheduler: what needs one is left to a temporary server.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import tempfile
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, NoReturn
+
+from msgspec.structs import replace
+
+from accord import client
+from accord.cli.connection import merge_settings
+from accord.cli.errors import EXIT_UNAVAILABLE, CliError
+from accord.clock import SystemClock, SystemIds
+from accord.config import Settings
+from accord.core.grading.cases import number_of_cases, score_of
+from accord.core.lifecycle.status import status_of_result
+from accord.core.model.errors import NotFound, NotSupported
+from accord.core.model.ids import Digest, RegistrationId, UserName
+from accord.core.model.result import Content, Result, StepResult
+from accord.core.model.spec import Environments, auxiliary_programs
+from accord.core.model.task import Task
+from accord.core.model.user import LOCAL_USER
+from accord.core.scheduling.executor import Executor, ExecutorInfo, toolchain_language
+from accord.core.scheduling.matching import ExecutorResources, requirement_class, unmet_requirement
+from accord.executor import host_info
+from accord.executor.cache.compiled import CompileCache
+from accord.executor.cache.disk import DiskCache, SingleFlight
+from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.probe import create_sandbox_provider
+from accord.executor.run.context import Run, RunContext, RunObserver, StopReason
+from accord.executor.run.replica import RunOutcome, run_replica
+from accord.executor.spool import OutputCapture
+from accord.executor.toolchains import Toolchains, merge_presets
+from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
+from accord.gateway.api.intake.task import TaskParser
+from accord.ports.reports import Assignment
+from accord.ports.sandbox import SandboxProvider
+
+SUPPORTED_FIELDS = frozenset(
+    {
+        *("language", "requires", "source", "archive", "compile", "execute"),
+        *("args", "env", "stdin", "limits", "umask", "live", "outputs"),
+        *("check", "expected", "interactor", "cases", "stop_at_failure"),
+        *("name", "labels", "priority"),
+    }
+)
+"""Arguments of ``Client.submit``. A task with any other goes to a server."""
+MAX_CASES = 10
+"""They run one after the other here. More are worth the start of a server, which uses every core."""
+_CHUNK_BYTES = 1 << 20
+_REGISTRATION = RegistrationId("local")
+
+WriteOutput = Callable[[str, int, int, bytes], None]
+"""Takes the stream's name, the attempt (a rerun starts the streams again), an offset and bytes."""
+
+
+def can_run(fields: Mapping[str, Any]) -> bool:
+    """Return whether ``run_task`` honors all of these arguments of ``Client.submit``."""
+    given = {name for name, value in fields.items() if value is not None}
+    return given <= SUPPORTED_FIELDS and len(fields.get("cases", ())) <= MAX_CASES
+
+
+class FinishedTask:
+    """A task that has run to a verdict: ``task`` and ``file`` are as a ``Client`` would return them."""
+
+    def __init__(self, task: Task, result: Result, paths: Mapping[Digest, Path]) -> None:
+        self._paths = paths
+        self._files = {
+            f"outputs/{path}": file for path, file in sorted(result.output_files.items())
+        }
+        step, score = result.execute or result.compile or StepResult(), score_of(task.spec, result)
+        self.task = client.Task(
+            id=task.id,
+            status=status_of_result(result).value,
+            verdict=result.verdict.value,
+            exit_code=step.exit_code,
+            signal=step.signal,
+            limit=step.limit,
+            feedback=client.Feedback(message=result.feedback.message) if result.feedback else None,
+            score=score[0] if score else None,
+            max_score=score[1] if score else None,
+            case_count=number_of_cases(task.spec),
+            outputs=[{"name": name} for name in self._files],
+        )
+        for prefix, ran in (("compile_", result.compile), ("", result.execute)):
+            streams = ran or StepResult()
+            self._files |= {f"{prefix}stdout": streams.stdout, f"{prefix}stderr": streams.stderr}
+
+    def file(self, _task_id: str, name: str, offset: int = 0, /) -> bytes:
+        content: Content = self._files[name]
+        if content.inline is not None:
+            return content.inline[offset:]
+        with self._paths[content.digest].open("rb") as file:
+            file.seek(offset)
+            return file.read()
+
+
+@contextlib.contextmanager
+def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[FinishedTask | None]:
+    """Run a task, and keep its files during the block. Yield None if it failed without a verdict.
+
+    Raises Invalid for a bad task or setting, SandboxError if there is no safe sandbox, and CliError if this
+    machine lacks what the task needs. On any exception, such as Ctrl-C, the program is killed first.
+    """
+    with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
+        directory = Path(name, "executor")
+        directory.mkdir()
+        settings, blobs = merge_settings(None, Path(name), {}), _MemoryBlobs()
+        task = _admit(fields, settings, blobs)
+        provider = create_sandbox_provider(settings, reuse_self_test=True)
+        try:
+            toolchains = _probe_languages(task, settings, provider)
+            info = _describe_machine(task, settings, provider, toolchains)
+            machine = ExecutorResources(info.slots, info.cores, info.memory)
+            streams = _LiveStreams()
+            run = Run(
+                context=_create_context(settings, directory, provider, toolchains, blobs),
+                assignment=Assignment(task=task, number=0, registration=_REGISTRATION),
+                directory=directory / "replica",
+                cpu_count=machine.cpus_for(machine.required_by(task.spec)),
+                observer=streams,
+            )
+            outcome = _run_and_stream(run, streams, write_output)
+        finally:
+            provider.close()
+        end = outcome.finished.end
+        yield FinishedTask(task, end, outcome.files) if isinstance(end, Result) else None
+
+
+def _admit(fields: Mapping[str, Any], settings: Settings, blobs: _MemoryBlobs) -> Task:
+    ids, now = SystemIds(), SystemClock().now()
+    pending = PendingBlobs(blobs, ids, LOCAL_USER, ThreadSharing(), admin=True)
+    new_task = TaskParser(settings, pending, LOCAL_USER, admin=True).parse(client.spec(**fields))
+    pending.send([new_task])
+    return Task(id=ids.new_task_id(now), user=LOCAL_USER, spec=new_task.spec, add_time=now)
+
+
+def _probe_languages(task: Task, settings: Settings, provider: SandboxProvider) -> Toolchains:
+    """Probe only the languages of the program and its checkers. Raises SandboxError."""
+    provider.isolation()  # a probe would report this failure as a missing language
+    needed = {program.language for program in (task.spec, *auxiliary_programs(task.spec).values())}
+    presets = {
+        name: preset
+        for name, preset in merge_presets(settings.executor.languages).items()
+        if toolchain_language(name) in needed
+    }
+    toolchains = Toolchains(settings.sandbox.mounts, Path.home(), presets, use_cache=True)
+    toolchains.probe(provider, 1)
+    return toolchains
+
+
+def _describe_machine(
+    task: Task, settings: Settings, provider: SandboxProvider, toolchains: Toolchains
+) -> ExecutorInfo:
+    """Return this machine as an executor. Raises CliError if a server would leave the task pending."""
+    info = host_info.executor_info(
+        replace(settings.executor, benchmark=1.0),  # measuring it is slow, and only credit needs it
+        key="",
+        registration=_REGISTRATION,
+        languages=toolchains.versions,
+        isolation=provider.isolation(),
+    )
+    min_isolation = settings.judicator.min_isolation
+    unmet = unmet_requirement(Executor(info=info), requirement_class(task), min_isolation)
+    if not unmet:
+        return info
+    from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
+
+    details = [
+        *(f"{reason.rstrip('.')}." for reason in toolchains.probe_failures.values()),
+        "To see what this machine has, run: accord doctor",
+    ]
+    if f"isolation {min_isolation}" in unmet:
+        details = [explain_weak_isolation(info.isolation, min_isolation, inspect_host())]
+    message = f"This machine cannot run the program, which needs {' and '.join(unmet)}."
+    raise CliError(" ".join([message, *details]), EXIT_UNAVAILABLE)
+
+
+def _create_context(
+    settings: Settings,
+    directory: Path,
+    provider: SandboxProvider,
+    toolchains: Toolchains,
+    blobs: _MemoryBlobs,
+) -> RunContext:
+    clock = SystemClock()
+    cache, calls = DiskCache(directory / "cache", 0), SingleFlight(clock)
+    inputs = InputFetcher(blobs, cache, calls, clock, SystemIds())
+    return RunContext(
+        sandbox_provider=provider,
+        inputs=inputs,
+        compile_cache=CompileCache(cache, calls, toolchains),
+        toolchains=toolchains,
+        libraries=LibraryCache(directory / "libraries", provider, clock),
+        environments=EnvironmentCache(directory / "environments", 0, provider, inputs, clock),
+        settings=settings.sandbox,
+        clock=clock,
+        open_live_input=_reject_live_input,
+    )
+
+
+def _reject_live_input(_: str) -> NoReturn:
+    raise NotSupported("Live input needs a server.")
+
+
+class _LiveStreams(RunObserver):
+    """Hands the program's streams from the run's thread to the thread that prints them."""
+
+    def __init__(self) -> None:
+        self.changed = threading.Event()
+        self._captures: dict[str, list[OutputCapture]] = {"stdout": [], "stderr": []}
+        """One for each attempt."""
+        self._offsets: defaultdict[OutputCapture, int] = defaultdict(int)
+
+    def add_stream(self, name: str, capture: OutputCapture) -> None:
+        if name in self._captures:
+            self._captures[name].append(capture)
+
+    def notify_output(self) -> None:
+        self.changed.set()
+
+    def copy_available(self, write_output: WriteOutput) -> None:
+        """Pass on the next chunk of each stream. It is empty once the run has ended."""
+        attempt = min(map(len, self._captures.values())) - 1
+        for name, captures in self._captures.items() if attempt >= 0 else ():
+            capture = captures[attempt]
+            data = capture.read(self._offsets[capture], _CHUNK_BYTES)
+            write_output(name, attempt, self._offsets[capture], data)
+            self._offsets[capture] += len(data)
+            if data:
+                self.changed.set()  # there may be more
+
+
+def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) -> RunOutcome:
+    """Run in another thread, so that neither a slow reader nor a signal holds up the limits."""
+    outcomes: list[RunOutcome] = []
+
+    def work() -> None:
+        outcomes.append(run_replica(run))
+        streams.changed.set()
+
+    thread = threading.Thread(target=work, name="run")
+    thread.start()
+    try:
+        while not outcomes:
+            streams.changed.wait()
+            streams.changed.clear()
+            streams.copy_available(write_output)
+        streams.copy_available(write_output)  # in case a rerun has come and gone
+    except BaseException:
+        run.control.cancel(StopReason.CANCELLED)
+        raise
+    finally:
+        thread.join()
+    return outcomes[0]
+
+
+class _MemoryBlobs:
+    """The task's inputs that are too large to inline."""
+
+    def __init__(self) -> None:
+        self._uploads: defaultdict[str, bytearray] = defaultdict(bytearray)
+        self._blobs: dict[Digest, bytearray] = {}
+
+    def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+        self._uploads[upload][offset:] = data
+
+    def commit_blob(self, upload: str, _user: UserName) -> None:
+        data = self._uploads.pop(upload, bytearray())
+        self._blobs[Digest(hashlib.sha256(data).hexdigest())] = data
+
+    def blob_size(self, digest: Digest, _user: UserName) -> int | None:
+        return len(self._blobs[digest]) if digest in self._blobs else None
+
+    allow_blob = blob_size
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        if digest not in self._blobs:
+            raise NotFound(f"There is no blob {digest}.")
+        return bytes(self._blobs[digest][offset : offset + size])
+
+    def environments(self, _user: UserName) -> Environments:
+        return Environments()

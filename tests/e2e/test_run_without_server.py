@@ -1,0 +1,142 @@
+"""``accord run`` on a machine without a server behaves as it does with one."""
+
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+
+import psutil
+import pytest
+
+from accord.cli.task_options import TASK_OPTIONS
+from accord.cli.user.in_process import can_run
+from tests.support.command_line import accord, start_accord
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import clean_env
+from tests.support.waiting import poll_until
+
+FILES = {
+    "echo.py": "import sys; print(sys.argv[1:], len(sys.stdin.read())); sys.exit('bye')",
+    "double.py": "print(2 * int(input()))",
+    "flood.py": "print('x' * 3_000_000)",
+    "grow.py": "x = b'x' * (1 << 30)",
+    "spin.py": "print('before')\nwhile True: pass",
+    "limits.sh": "ulimit -n -f -s; umask; nproc; df /box | tail -1; env | grep -v ACCORD_TASK | sort",
+    "crash.sh": "kill -SEGV $$",
+    "write.sh": "mkdir d; seq 9999 > d/a.txt; cat large.in > b.txt",
+    "broken.c": "int main( {",
+    "project/main.c": '#include <stdio.h>\nint main() { puts("hi"); return 3; }',
+    "checker.py": "import sys; print('too even'); sys.exit(1)",
+    "large.in": "1" * 300_000,
+    "cases/a.in": "1",
+    "cases/a.ans": "2",
+    "cases/b.in": "2",
+    "cases/b.ans": "5",
+}
+COMMANDS = {
+    "echo.py -a one -a 'two three' --stdin large.in": 1,
+    "flood.py": 0,
+    "flood.py --max-output 1K": 1,
+    "grow.py --memory 64M": 137,
+    "spin.py --cpu 200ms": 124,
+    "limits.sh --umask 027 --disk 8M --secret-env PASSWORD": 0,
+    "crash.sh": 139,
+    "write.sh --file large.in --output-files '**/*.txt' -o out": 0,
+    "broken.c": 65,
+    "project": 3,
+    "double.py --cases cases": 1,
+    "double.py --stdin cases/a.in --expected cases/a.ans --check json": 0,
+    "double.py --stdin cases/a.in --checker checker.py": 1,
+    "double.py --memory 100G": 1,
+}
+"""The arguments of ``accord run``, and its exit code."""
+
+
+@pytest.fixture
+def directory(tmp_path):
+    for name, text in FILES.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+def run_here(directory, *arguments, python_options=(), **env):
+    argv = [sys.executable, *python_options, "-m", "accord", "run", *arguments]
+    return subprocess.run(
+        argv, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, env=clean_env(**env)
+    )
+
+
+def take_output_files(directory):
+    files = {path: path.read_bytes() for path in directory.glob("out/**/*.txt")}
+    shutil.rmtree(directory / "out", ignore_errors=True)
+    return files
+
+
+@pytest.mark.parametrize(("command", "exit_code"), COMMANDS.items())
+def test_output_and_exit_code_are_those_of_a_server(server, directory, command, exit_code):
+    arguments = shlex.split(command)
+    if arguments[0] in ("broken.c", "project") and shutil.which("gcc") is None:
+        skip_missing_dependency("There is no gcc here. make deps-system installs it.")
+    remote = accord(server, "run", *arguments, cwd=directory, PASSWORD="hunter2")
+    remote_files = take_output_files(directory)
+    local = run_here(directory, *arguments, PASSWORD="hunter2")
+    assert (local.returncode, remote.returncode) == (exit_code, exit_code), local.stderr
+    assert (local.stdout, local.stderr) == (remote.stdout, remote.stderr)
+    assert take_output_files(directory) == remote_files
+
+
+def test_a_second_run_starts_no_server_compiler_or_probe(directory):
+    cache = str(directory / "cache")
+    arguments = ("double.py", "--stdin", "cases/a.in")
+    assert run_here(directory, *arguments, XDG_CACHE_HOME=cache).stdout == b"2\n"
+    entries = {path: path.stat().st_mtime_ns for path in directory.glob("cache/*/*/*")}
+    kinds = [path.name.rpartition("-")[0] for path in entries]
+    assert (kinds.count("probe"), kinds.count("self-test")) == (1, 1)
+    second = run_here(directory, *arguments, python_options=["-Ximporttime"], XDG_CACHE_HOME=cache)
+    assert second.stdout == b"2\n"
+    assert {path: path.stat().st_mtime_ns for path in directory.glob("cache/*/*/*")} == entries
+    imported = {line.split()[-1] for line in second.stderr.decode().splitlines()}
+    assert not imported & {"flask", "gevent", "psutil", "pydantic", "thriftpy2", "urllib3"}
+
+
+@pytest.mark.parametrize(
+    "field", ["after", "environment", "key", "network", "on_finish", "public", "redundancy", "retry"]
+)
+def test_what_needs_a_scheduler_is_left_to_a_server(field):
+    assert can_run({"language": "python", "source": b"", field: None})
+    assert not can_run({"language": "python", "source": b"", field: "given"})
+
+
+def test_a_missing_language_is_an_error_and_not_a_wait(directory):
+    result = run_here(directory, "double.py", "-l", "python@2.1")
+    assert result.returncode == os.EX_UNAVAILABLE
+    assert b"needs language python 2.1" in result.stderr
+
+
+def test_isolation_is_never_weaker_than_a_server_requires(directory):
+    result = run_here(directory, "flood.py", ACCORD_SANDBOX_BACKEND="unsafe-none")
+    assert (result.returncode, result.stdout) == (os.EX_UNAVAILABLE, b"")
+    assert b"needs isolation bwrap+poll" in result.stderr
+
+
+def test_output_is_live_and_ctrl_c_kills_the_program(directory):
+    (directory / "tmp").mkdir()
+    with start_accord(None, "run", str(directory / "spin.py"), "--stdin", os.devnull, TMPDIR=str(directory / "tmp")) as process:
+        assert process.stdout
+        assert process.stdout.readline() == b"before\n"
+        descendants = psutil.Process(process.pid).children(recursive=True)
+        process.send_signal(signal.SIGINT)
+        assert process.communicate(timeout=60) == (b"", b"accord: cancelled\n")
+    assert process.returncode == 130
+    assert list((directory / "tmp").iterdir()) == []
+    poll_until(lambda: not any(map(is_alive, descendants)), description="the sandbox is gone")
+
+
+def is_alive(process):
+    try:
+        return process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
