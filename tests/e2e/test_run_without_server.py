@@ -10,7 +10,6 @@ import sys
 import psutil
 import pytest
 
-from accord.cli.task_options import TASK_OPTIONS
 from accord.cli.user.in_process import can_run
 from tests.support.command_line import accord, start_accord
 from tests.support.missing_dependency import skip_missing_dependency
@@ -103,7 +102,8 @@ def test_a_second_run_starts_no_server_compiler_or_probe(directory):
 
 
 @pytest.mark.parametrize(
-    "field", ["after", "environment", "key", "network", "on_finish", "public", "redundancy", "retry"]
+    "field",
+    ["after", "environment", "key", "network", "on_finish", "public", "redundancy", "retry"],
 )
 def test_what_needs_a_scheduler_is_left_to_a_server(field):
     assert can_run({"language": "python", "source": b"", field: None})
@@ -124,7 +124,14 @@ def test_isolation_is_never_weaker_than_a_server_requires(directory):
 
 def test_output_is_live_and_ctrl_c_kills_the_program(directory):
     (directory / "tmp").mkdir()
-    with start_accord(None, "run", str(directory / "spin.py"), "--stdin", os.devnull, TMPDIR=str(directory / "tmp")) as process:
+    with start_accord(
+        None,
+        "run",
+        str(directory / "spin.py"),
+        "--stdin",
+        os.devnull,
+        TMPDIR=str(directory / "tmp"),
+    ) as process:
         assert process.stdout
         assert process.stdout.readline() == b"before\n"
         descendants = psutil.Process(process.pid).children(recursive=True)

@@ -13,7 +13,9 @@ from accord.executor.toolchains import Toolchains, merge_presets
 from accord.sandbox.linux import LinuxSandboxProvider
 
 
-def create_sandbox_provider(settings: Settings) -> LinuxSandboxProvider:
+def create_sandbox_provider(
+    settings: Settings, *, reuse_self_test: bool = False
+) -> LinuxSandboxProvider:
     """Return the configured provider. Raises SandboxError if a mount is unsafe or sandboxing is
     unavailable.
     """
@@ -23,6 +25,7 @@ def create_sandbox_provider(settings: Settings) -> LinuxSandboxProvider:
         SystemClock(),
         settings.executor.first_uid,
         temp_dir=Path(settings.data) / "executor",
+        reuse_self_test=reuse_self_test,
     )
 
 

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from accord import user_cache
 from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.globs import compile_globs
@@ -55,7 +56,7 @@ from accord.sandbox.launch.backends import (
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
-from accord.sandbox.selftest import NoHold, SelfTest
+from accord.sandbox.selftest import NoHold, SelfTest, identify_host
 
 _RESPONSE_TIMEOUT_SECONDS = 120.0
 """Enough for the init to write, unpack or list a few hundred megabytes."""
@@ -96,7 +97,8 @@ class LinuxSandboxProvider:
     """Creates sandboxes with the strongest backend that works on this machine.
 
     Archives are buffered in ``temp_dir``. When running as root, each slot gets its own uid, starting at
-    ``first_uid``.
+    ``first_uid``. With ``reuse_self_test``, a self-test that the same bubblewrap sandbox has passed since
+    the machine booted is not repeated.
     """
 
     def __init__(
@@ -105,6 +107,8 @@ class LinuxSandboxProvider:
         clock: Clock,
         first_uid: int = 200_000,
         temp_dir: Path | None = None,
+        *,
+        reuse_self_test: bool = False,
     ) -> None:
         if first_uid <= 0:
             raise SandboxError(
@@ -113,6 +117,7 @@ class LinuxSandboxProvider:
         self._settings = settings
         self._clock = clock
         self._first_uid = first_uid
+        self._reuse_self_test = reuse_self_test
         self._temp_dir = temp_dir
         self._accounting = choose_accounting(settings.cgroup, clock)
         self._spawner = Spawner()
@@ -221,6 +226,23 @@ class LinuxSandboxProvider:
 
     def _run_self_test(self) -> dict[str, str]:
         """Return the outcome of each attack; empty for the backend that does not isolate."""
+        launcher = self._backends.launcher
+        if not (self._reuse_self_test and isinstance(launcher, BwrapLauncher)):
+            return self._attack_sandbox()
+        sandbox = (
+            launcher.identify(),
+            self._settings,
+            self._accounting.level,
+            self._uid_for_slot(0),
+        )
+        checks = user_cache.get_or_compute(
+            "self-test",
+            (sandbox, identify_host()),
+            lambda: msgspec.json.encode(self._attack_sandbox()),
+        )
+        return msgspec.json.decode(checks, type=dict[str, str])
+
+    def _attack_sandbox(self) -> dict[str, str]:
         sandbox = self._open(0, _SELF_TEST_DISK_BYTES, (), "")
         try:
             if self._backends.backend == UNSAFE:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord import syscalls
+from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command, Sandbox
@@ -36,6 +36,7 @@ _LIMITS = Limits(
 )
 _UNUSED_PID = (1 << 22) - 1
 """The highest possible pid, which is almost never in use."""
+_PACKAGE_DIR = Path(__file__).parent
 _HOST_SHM_DIR = "/dev/shm"  # noqa: S108 - may be the host's only world-accessible directory
 
 
@@ -137,6 +138,22 @@ VICTIM_SOURCE = (
     "import os, select; os.write(2, b'!'); gone = select.poll(); gone.register(2, 0); gone.poll()"
 )
 """Exits when its stderr pipe is closed, so that it cannot outlive a killed executor."""
+
+
+def identify_host() -> tuple[object, ...]:
+    """Return a key that changes with each boot, with this process's confinement, and with this package."""
+    status = Path("/proc/self/status").read_text().splitlines()
+    return (
+        Path("/proc/sys/kernel/random/boot_id").read_text(),
+        [Path("/proc/self/ns", name).readlink() for name in ("mnt", "user")],
+        [
+            line
+            for line in status
+            if line.startswith(("Uid", "Gid", "Cap", "NoNewPrivs", "Seccomp"))
+        ],
+        sorted(map(user_cache.identify_file, _PACKAGE_DIR.glob("**/*.py"))),
+        user_cache.identify_file(_PACKAGE_DIR / "guest" / "native_init.c"),
+    )
 
 
 def _kill_and_close(pidfd: int) -> None:

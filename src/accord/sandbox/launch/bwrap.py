@@ -295,6 +295,11 @@ class BwrapLauncher:
             wait_for_init(host_socket, child, stderr_read, uid), has_fork_server=use_fork_server
         )
 
+    def identify(self) -> tuple[object, ...]:
+        """Return a key that changes with the programs and options that build a sandbox."""
+        programs = map(user_cache.identify_file, (self._bwrap, self.interpreter))
+        return (*programs, self.features, self._library_fd is None)
+
     def _base_argv(self, disk: int, extra_mounts: Sequence[Mount]) -> list[str]:
         stage_path = self._spawner.stage_path
         return [
