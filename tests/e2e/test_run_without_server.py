@@ -98,7 +98,7 @@ def test_a_second_run_starts_no_server_compiler_or_probe(directory):
     assert second.stdout == b"2\n"
     assert {path: path.stat().st_mtime_ns for path in directory.glob("cache/*/*/*")} == entries
     imported = {line.split()[-1] for line in second.stderr.decode().splitlines()}
-    assert not imported & {"flask", "gevent", "psutil", "pydantic", "thriftpy2", "urllib3"}
+    assert imported & {"flask", "gevent", "psutil", "pydantic", "thriftpy2", "urllib3"} == set()
 
 
 @pytest.mark.parametrize(

@@ -91,7 +91,7 @@ def report_error(error: Exception) -> int:
         print_error(error.message)
         return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE
     if isinstance(error, AccordError | BootError | CliError):
-        print_error(str(error))
+        print_error(error.message if isinstance(error, AccordError) else str(error))
         return error.exit_code if isinstance(error, CliError) else EXIT_FAILURE
     if isinstance(error, PermissionError) and error.filename:
         print_error(

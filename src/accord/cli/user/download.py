@@ -138,7 +138,9 @@ def _output_paths(task: Task) -> list[str]:
     return [str(file["name"]).removeprefix("outputs/") for file in task.outputs]
 
 
-def _save_output_files(client: TaskFiles, task: Task, directory: Path, *, force: bool) -> list[Path]:
+def _save_output_files(
+    client: TaskFiles, task: Task, directory: Path, *, force: bool
+) -> list[Path]:
     return _download_files(client, task.id, _output_paths(task), directory, force=force)
 
 
