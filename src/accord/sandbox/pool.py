@@ -180,6 +180,8 @@ def wait_for_exit(pidfd: int, timeout: float) -> bool:
 
 
 IDLE_TTL_SECONDS = 120.0
+_SPARE_TTL_SECONDS = 5.0
+"""A slot that has been idle this long keeps only one sandbox: a second one saves 20 ms, and takes 3 MiB."""
 _LARGE_IDLE_TTL_SECONDS = 1.0
 """For sandboxes with large reused files. If there is another test case, it starts immediately."""
 
@@ -334,14 +336,22 @@ class SandboxPool:
         while not (
             self._closed or self._to_destroy or self._spare_requests or self._expired_sandboxes()
         ):
-            idle = self._idle_sandboxes()
             now = self._clock.monotonic()
-            oldest = min((item.idle_since for item in idle), default=now)
-            self._clock.wait(self._changed, max(0.0, oldest + self._idle_ttl - now))
+            deadlines = [self._expires_at(idle) for idle in self._idle_sandboxes()]
+            # A release does not wake this thread, but may bring a spare's deadline forward.
+            latest = now + (_SPARE_TTL_SECONDS if self._spares else self._idle_ttl)
+            self._clock.wait(self._changed, max(0.0, min([latest, *deadlines]) - now))
+
+    def _expires_at(self, idle: _IdleSandbox) -> float:
+        deadline = idle.idle_since + self._idle_ttl
+        last_used = self._last_used.get(idle.key.slot)
+        if idle.owner or last_used is None:
+            return deadline
+        return min(deadline, max(idle.idle_since, last_used.idle_since) + _SPARE_TTL_SECONDS)
 
     def _expired_sandboxes(self) -> list[_IdleSandbox]:
-        cutoff = self._clock.monotonic() - self._idle_ttl
-        return [idle for idle in self._idle_sandboxes() if idle.idle_since <= cutoff]
+        now = self._clock.monotonic()
+        return [idle for idle in self._idle_sandboxes() if self._expires_at(idle) <= now]
 
     def _evict_expired(self) -> None:
         for idle in self._expired_sandboxes():

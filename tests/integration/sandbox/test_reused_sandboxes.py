@@ -548,6 +548,18 @@ def test_a_spare_is_made_for_the_next_user(dedicated_provider):
     assert wait_for_spare(dedicated_provider) is not spare
 
 
+def test_an_idle_slot_keeps_only_one_sandbox(dedicated_provider, monkeypatch):
+    monkeypatch.setattr("accord.sandbox.pool._SPARE_TTL_SECONDS", 0.05)
+    sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
+    spare = os.dup(wait_for_spare(dedicated_provider).started.pidfd)
+    sandbox.close()
+    assert wait_for_exit(spare, 30.0)
+    os.close(spare)
+    again = dedicated_provider.open(0, DISK_BYTES, user=USER)
+    assert again._running is sandbox._running
+    again.close()
+
+
 def test_idle_sandboxes_are_closed():
     provider = make_provider()
     provider._pool._idle_ttl = 0.2

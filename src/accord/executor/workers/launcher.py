@@ -23,9 +23,10 @@ _EXIT_TIMEOUT_SECONDS = 10.0
 _TEMPLATE_TIMEOUT_SECONDS = 120.0
 """The template responds within a second, but an overloaded machine takes much longer to start it."""
 _TEMPLATE_MAIN = (
-    "import sys; sys.path[:] = sys.argv[2:]; "
+    "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:]; "
     "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
 )
+"""A collection would leave holes in the template's pages, which each worker would then fill and copy."""
 
 
 class WorkerProcess(Protocol):

@@ -53,6 +53,7 @@ def _serve(executor: Connection) -> None:
         provider = error
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps the workers
     gc.freeze()  # a collection in a worker would copy every page that has an object
+    gc.enable()
     while True:
         slot = executor.recv()
         connections = Connections(*(_receive_connection(executor) for _ in Connections._fields))
