@@ -40,7 +40,7 @@ def find_v1_base(controller: str, proc_mounts: str, proc_cgroup: str) -> Path:
     if mount is None:
         raise CgroupUnavailable(f"the cgroup v1 controller {controller} is not mounted")
     for base in (mount / _find_own_cgroup(controller, proc_cgroup), mount):
-        if _is_writable(base):
+        if _can_create_cgroup(base):
             return base
     raise CgroupUnavailable(f"this user cannot create cgroups in {mount}")
 
@@ -61,7 +61,7 @@ def acquire_v2_base(clock: Clock) -> Path:
             base = mount / (own.parent if own.name == _LEAF_NAME else own)
             # Only systemd creates init.scope. Without it, nobody else manages what we can write to.
             if (mount / "init.scope").is_dir() and not (
-                _is_writable(base) and (own.name == _LEAF_NAME or _is_delegated(own))
+                os.access(base, os.W_OK) and (own.name == _LEAF_NAME or _is_delegated(own))
             ):
                 own = _move_to_new_scope(mount, own, clock)
                 base = mount / own
@@ -83,7 +83,7 @@ def _check_controllers(cgroup: Path) -> set[str]:
 
 def _enable_controllers(base: Path, clock: Clock) -> None:
     controllers = _check_controllers(base)
-    if not _is_writable(base):
+    if not _can_create_cgroup(base):
         raise CgroupUnavailable(f"this user cannot create cgroups in {base}")
     is_root = not (base / "cgroup.type").exists()
     for _ in range(_MAX_ENABLE_ATTEMPTS):
@@ -244,8 +244,15 @@ def _read_if_exists(path: Path) -> str:
         return ""
 
 
-def _is_writable(cgroup: Path) -> bool:
-    return os.access(cgroup, os.W_OK, effective_ids=True)
+def _can_create_cgroup(base: Path) -> bool:
+    """Try it, because a security module may forbid what the permissions allow."""
+    probe = base / f"{CGROUP_PREFIX}{unique_process_name()}-probe{threading.get_native_id()}"
+    try:
+        probe.mkdir()
+        probe.rmdir()
+    except OSError:
+        return False
+    return True
 
 
 def _find_mount(fs_type: str, controller: str, proc_mounts: str) -> Path | None:
