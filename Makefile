@@ -106,6 +106,7 @@ TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
   /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
+  /usr/lib/systemd/user/dbus.socket:dbus-user-session \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.
@@ -122,7 +123,7 @@ $(APIS):
 
 deps-system: $(APIS) ## Install the Debian packages for the full test suite (as root)
 	@missing=; for pair in $(TOOLS); do \
-	  command -v "$${pair%%:*}" >/dev/null || missing="$$missing $${pair##*:}"; done; \
+	  command -v "$${pair%%:*}" >/dev/null || [ -f "$${pair%%:*}" ] || missing="$$missing $${pair##*:}"; done; \
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \
 	if [ -z "$$missing" ]; then echo 'All packages are installed.'; exit 0; fi; \
 	if ! command -v apt-get >/dev/null; then \

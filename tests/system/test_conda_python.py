@@ -1,0 +1,94 @@
+"""The README's first steps, as an ordinary user with conda-forge's newest supported Python.
+
+That build lacks several functions of ``os``, ``signal`` and ``fcntl`` (see ``accord.syscalls``).
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from accord.core.model.errors import Unavailable
+from accord.programs.conda_forge import install_packages
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.other_user import public_directory
+from tests.support.paths import ROOT
+from tests.support.running_server import clean_env
+from tests.support.uids import FIRST_UID
+
+pytestmark = pytest.mark.timeout(900)
+
+_PYTHON_SPEC = "python <3.15"
+"""The newest supported version. Some dependencies have no wheels for 3.15, and would be compiled."""
+_CHECKOUT_FILES = "Makefile pyproject.toml setup.py constraints.txt README.md LICENSE"
+
+
+@pytest.fixture(scope="module")
+def shell():
+    """Runs a script as the user, in a copy of the checkout after ``make setup``, and returns its output."""
+    uid = FIRST_UID + 200 if os.geteuid() == 0 else None
+    with public_directory() as directory:
+        try:
+            install_packages([_PYTHON_SPEC], directory / "conda")
+        except Unavailable as error:
+            skip_missing_dependency(error.message)
+        home = directory / "home"
+        ignored = shutil.ignore_patterns("__pycache__", "*.egg-info")
+        shutil.copytree(ROOT / "src", home / "src", ignore=ignored)
+        for name in _CHECKOUT_FILES.split():
+            shutil.copy(ROOT / name, home)
+        if uid:
+            subprocess.run(["chown", "-R", f"{uid}:{uid}", home], check=True)
+        path = f"{directory}/conda/bin:/usr/local/bin:/usr/bin:/bin"
+        # Not the outer make's variables, nor the directories of another user.
+        env = {
+            name: value
+            for name, value in clean_env(HOME=str(home), PATH=path, TMPDIR=str(home)).items()
+            if not name.startswith(("MAKE", "PYTHON", "XDG_"))
+        }
+
+        def run(script):
+            process = subprocess.run(
+                ["bash", "-ec", script],
+                cwd=home,
+                env=env,
+                user=uid,
+                group=uid,
+                extra_groups=[] if uid else None,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+            )
+            assert process.returncode == 0, process.stdout + process.stderr
+            return process.stdout
+
+        run("make setup")
+        assert str(directory / "conda") in (home / ".venv" / "pyvenv.cfg").read_text()
+        yield run
+
+
+def test_a_file_runs_without_a_server(shell):
+    script = """echo 'print("hello", 6 * 7)' > hello.py; .venv/bin/accord run hello.py"""
+    assert shell(script) == "hello 42\n"
+
+
+def test_the_doctor_finds_a_safe_sandbox(shell):
+    assert "attacks were blocked" in shell(".venv/bin/accord doctor")
+
+
+def test_a_server_runs_tasks_and_batches(shell):
+    script = """
+    PATH=$PWD/.venv/bin:$PATH
+    coproc accord up --port 0
+    server=$COPROC_PID
+    trap 'kill $server; wait $server' EXIT
+    read -r _ _ _ url <&${COPROC[0]}
+    echo 'print(int(input()) * 7)' > times.py
+    echo 6 > input
+    accord run times.py --url $url < input
+    accord batch submit --template 'echo $(( {n} * {n} ))' --param n=1..5 --wait --url $url >&2
+    """
+    assert shell(script) == "42\n"
