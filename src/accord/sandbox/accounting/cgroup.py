@@ -200,7 +200,10 @@ class CgroupV2(CgroupManager):
 
     def __init__(self, clock: Clock, base: Path) -> None:
         if _CPU_CONTROLLER not in (base / "cgroup.subtree_control").read_text().split():
-            self.fallback_reason = "slots may get different shares of the CPU, because the cpu controller is not delegated"
+            self.fallback_reason = (
+                "slots may get different shares of the CPU, because cgroup v2 has no cpu "
+                "controller here"
+            )
         super().__init__(clock, [base])
 
     def create_account(self, name: str, init_pid: int) -> Account:
