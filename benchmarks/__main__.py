@@ -2,6 +2,8 @@
 
 from benchmarks import (
     bounds,
+    capacity,
+    claims,
     cluster,
     compiles,
     echo,
@@ -22,9 +24,11 @@ def main() -> None:
         compiles,
         store,
         judicator,
+        capacity,
         idle,
         million,
         cluster,
+        claims,
         startup,
     ):
         print(f"== {module.__name__}")
