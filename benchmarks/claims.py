@@ -58,8 +58,8 @@ def main() -> None:
         directory = Path(temp_dir) / "cluster"
         cluster = RunningCluster(directory, judicators=3, executors=0, gateways=1)
         os.environ[CA_DIR_VARIABLE] = str(directory / "authority")
-        cluster.start()
         try:
+            cluster.start()
             addresses, ratios = judicator_addresses(directory), []
             for number in range(options.rounds):
                 one, three = (
