@@ -202,6 +202,7 @@ class ScriptedSandboxProvider:
         network: bool = False,
         snapshot_fd: int | None = None,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> ScriptedSandbox:
         """Create a sandbox. Raises ``open_fails`` if it is set."""
         if self.open_fails is not None:

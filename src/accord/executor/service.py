@@ -26,6 +26,7 @@ from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.exposure_gate import ExposureGate
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.network_guard import check_firewall
@@ -351,6 +352,7 @@ class ExecutorService:
             launcher=self._workers,
             shared=self._create_shared_parts(),
             spool=self._spool,
+            gate=ExposureGate(self._clock),
             on_no_slots=self._on_no_slots,
         )
         self._poller = Poller(state, self._polls, settings)

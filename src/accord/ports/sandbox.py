@@ -199,6 +199,7 @@ class SandboxProvider(Protocol):
         network: bool = False,
         snapshot_fd: int | None = None,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> Sandbox:
         """Return a clean sandbox for one task.
 
@@ -211,6 +212,9 @@ class SandboxProvider(Protocol):
 
         ``preload_module`` is a module of the host's Python that ``python3 main.py`` will import. It may be
         imported before the program starts.
+
+        A ``confidential`` sandbox is for hidden test cases. It is never reused as any other kind, and its
+        file locks have no effect, because other sandboxes could read them.
 
         Raises SandboxError, and whatever ``Sandbox.restore`` raises.
         """

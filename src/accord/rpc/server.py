@@ -14,7 +14,7 @@ import resource
 import socket
 import ssl
 import threading
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
@@ -144,6 +144,7 @@ class _Connection:
         self.frame_deadline = math.inf
         """When (monotonic) the next frame must have started."""
         self.closed = False
+        self.is_evicted = False
         self.node: Peer | None = None
         """The caller, if it has a certificate."""
         self.certificate_expires_at = math.inf
@@ -183,7 +184,8 @@ class RpcServer:
         service: called from many threads at once.
         address: ``host:port``, where port 0 picks a free port, or the path of a Unix socket.
         clock: for timeouts.
-        max_connections: further connections are closed at once, with a warning in the log.
+        max_connections: a further connection replaces one without a certificate, or else is closed at
+            once, with a warning in the log.
         unauthenticated_idle_timeout: seconds in which a new connection must start its first frame, and
             a client without a certificate each later one.
         frame_timeout: seconds allowed to receive a whole frame.
@@ -296,8 +298,24 @@ class RpcServer:
             _log.error("A connection could not be accepted", extra=extra)
             self._clock.wait(self._changed, 1.0)
 
+    def _evict_anonymous(self) -> bool:
+        """Shut down the oldest connection without a certificate of the host that has the most.
+
+        Otherwise anyone could keep the nodes out by filling the port. Return False if there is none.
+        """
+        by_host: defaultdict[str, list[_Connection]] = defaultdict(list)
+        with self._lock:
+            for connection in self._connections.values() if self._security else ():
+                if connection.node is None and not connection.is_evicted:
+                    by_host[connection.peer.rpartition(":")[0]].append(connection)
+            if by_host:
+                oldest = max(by_host.values(), key=len)[0]
+                oldest.is_evicted = True
+                shut_down(oldest.sock, socket.SHUT_RDWR)
+        return bool(by_host)
+
     def _add_connection(self, sock: socket.socket, peer: str) -> None:
-        full = len(self._connections) >= self._max_connections
+        full = len(self._connections) >= self._max_connections and not self._evict_anonymous()
         if full and not self._was_full:
             extra = {"action": "full", "connections": self._max_connections, "peer": peer}
             _log.warning("There are too many connections; new ones are closed", extra=extra)

@@ -265,6 +265,7 @@ class LinuxSandboxProvider:
         network: bool = False,
         snapshot_fd: int | None = None,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> Sandbox:
         self.isolation()
         sandbox = self._open(
@@ -275,6 +276,7 @@ class LinuxSandboxProvider:
             network=network,
             snapshot_fd=snapshot_fd,
             preload_module=preload_module,
+            confidential=confidential,
         )
         if snapshot_fd is not None:
             try:
@@ -294,9 +296,17 @@ class LinuxSandboxProvider:
         network: bool = False,
         snapshot_fd: int | None = None,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> LinuxSandbox:
         mounts = (*self._settings.mounts, *mounts)
-        key = pool_key(slot, disk, mounts, network=network, preload_module=preload_module)
+        key = pool_key(
+            slot,
+            disk,
+            mounts,
+            network=network,
+            preload_module=preload_module,
+            confidential=confidential,
+        )
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
         return LinuxSandbox(
@@ -320,6 +330,7 @@ class LinuxSandboxProvider:
             key.mounts,
             network=key.network,
             preload_module=key.preload_module,
+            confidential=key.confidential,
         )
         return RunningSandbox(started, f"{key.slot}-{next(_SANDBOX_IDS)}", self._accounting)
 

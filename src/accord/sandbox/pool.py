@@ -198,13 +198,20 @@ class PoolKey(msgspec.Struct, frozen=True):
     """(device, inode) of each mount source, so that a replaced directory changes the key."""
     network: bool = False
     preload_module: str = ""
+    confidential: bool = False
 
 
 def pool_key(
-    slot: int, disk: int, mounts: Sequence[Mount], *, network: bool, preload_module: str = ""
+    slot: int,
+    disk: int,
+    mounts: Sequence[Mount],
+    *,
+    network: bool,
+    preload_module: str = "",
+    confidential: bool = False,
 ) -> PoolKey:
     mount_inodes = tuple(_device_and_inode(mount.source) for mount in mounts)
-    return PoolKey(slot, disk, tuple(mounts), mount_inodes, network, preload_module)
+    return PoolKey(slot, disk, tuple(mounts), mount_inodes, network, preload_module, confidential)
 
 
 def _device_and_inode(path: str) -> tuple[int, int] | None:

@@ -421,3 +421,13 @@ def test_only_gateways_and_judicators_get_tracebacks(served: TlsJudicator) -> No
         ):
             client.tokens()
     assert [bool(call.traceback) for call in calls] == [True, False, False]
+
+
+def test_anonymous_connections_cannot_fill_the_port(served: TlsJudicator) -> None:
+    served.server._max_connections = 2
+    with (
+        raw_connection(served.server.address),
+        raw_connection(served.server.address),
+        served.node("gateway") as client,
+    ):
+        assert client.ping().name

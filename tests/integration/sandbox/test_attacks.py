@@ -116,7 +116,7 @@ def with_network(features):
     return [*arguments[: at + 1], "--share-net", *arguments[at + 1 :]]
 
 
-def nothing_filtered(machine, *, allow_unmapped_memory=True):
+def nothing_filtered(machine, **options):
     return bytes.fromhex("06000000" + "0000ff7f")
 
 
@@ -360,6 +360,8 @@ def test_dangerous_syscalls_are_rejected(sandbox):
         "unshare": (272, new_user),
         "clone": (56, new_user | 17, 0, 0, 0, 0),
         "clone3": (435, 0, 0),
+        "futex WAIT_REQUEUE_PI": (202, 0, 11, 0, 0, 0),
+        "futex CMP_REQUEUE_PI": (202, 0, 12 | 128, 1, 0, 0),
         "keyctl": (250, 0, -3, 0),
         "add_key": (248, 0, 0, 0, 0, 0),
         "bpf": (321, 0, 0, 0),
@@ -387,6 +389,8 @@ def test_dangerous_syscalls_are_rejected(sandbox):
     errors = msgspec.json.decode(python(sandbox, program).out)
     expected = dict.fromkeys(syscalls, "EPERM") | {
         "clone3": "ENOSYS",
+        "futex WAIT_REQUEUE_PI": "ENOSYS",
+        "futex CMP_REQUEUE_PI": "ENOSYS",
         "socket vsock": "EAFNOSUPPORT",
         "socket netlink": "EAFNOSUPPORT",
         "socketpair netlink": "EAFNOSUPPORT",

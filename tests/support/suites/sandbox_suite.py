@@ -87,6 +87,7 @@ class SingleUserProvider:
         network: bool = False,
         snapshot_fd: int | None = None,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> Sandbox:
         """Open a sandbox, by default for the fixed user."""
         return self._provider.open(
@@ -97,6 +98,7 @@ class SingleUserProvider:
             network=network,
             snapshot_fd=snapshot_fd,
             preload_module=preload_module,
+            confidential=confidential,
         )
 
     def close(self) -> None:

@@ -48,7 +48,15 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
         "stdout_truncated",
     },
     "Batch": {"cancel_requested_at", "cushion", "reduce", "links", "omitted", "template"},
-    "Problem": {"audience", "created", "language_limits", "links", "scoring_submission", "show"},
+    "Problem": {
+        "audience",
+        "created",
+        "exam",
+        "language_limits",
+        "links",
+        "scoring_submission",
+        "show",
+    },
     "Executor": {
         "address",
         "benchmark",

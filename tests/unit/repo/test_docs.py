@@ -17,6 +17,7 @@ PAGES = [
     ROOT / "README.md",
     ROOT / "CONTRIBUTING.md",
     ROOT / "CHANGELOG.md",
+    ROOT / "SECURITY.md",
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 ARCHITECTURE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
@@ -116,3 +117,11 @@ def test_every_rule_cited_in_core_is_documented():
             assert rule in stated, (
                 f"{module.name} cites {rule}, which docs/reference/redundancy.md does not state"
             )
+
+
+def test_every_test_that_the_threat_model_names_exists():
+    text = (ROOT / "docs" / "threat-model.md").read_text(encoding="utf-8")
+    links = re.findall(r'\]\((\.\./tests/\S+) "(\w+)"\)', text)
+    assert len(links) == text.count("../tests/")
+    for path, name in links:
+        assert f"def {name}(" in (ROOT / "docs" / path).read_text(encoding="utf-8"), name

@@ -137,6 +137,9 @@ class ProblemOut(ApiDocument):
         description="The maximum number of submissions per user; null if unlimited."
     )
     scoring_submission: str = Field(description="The submission whose score counts: best or last.")
+    exam: bool = Field(
+        description="Whether hidden test cases run apart from all students' programs."
+    )
     audience: dict[str, Any] | None = Field(
         description="The users who may see the problem; null for submitters."
     )
@@ -426,6 +429,9 @@ def submission_factory(problem: str) -> Callable[[TaskParser], Callable[[object]
         else (version.closes, _attempts_left(version, who.user))
     )
     _check_open(closes)
+    if caller_teaches(version):  # so that it need not be kept apart from the caller's other runs
+        case_pack = msgspec.structs.replace(version.case_pack, reader=who.user)
+        version = msgspec.structs.replace(version, case_pack=case_pack)
 
     def bind_intake(intake: TaskParser) -> Callable[[object], NewTask]:
         def convert(document: object) -> NewTask:

@@ -171,7 +171,7 @@ class ProblemIntake:
             statement=statement,
             samples=tuple(self._inline_samples(samples)),
             groups=tuple(map(_summarize_group, groups)),
-            case_pack=replace(make_pack_ref(tests, pack), samples=len(samples)),
+            case_pack=replace(make_pack_ref(tests, pack), samples=len(samples), exam=problem.exam),
         )
 
     def _read_chunks(self, source: Content) -> Iterator[bytes]:

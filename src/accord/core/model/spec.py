@@ -334,6 +334,10 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The number of leading test cases that are public samples."""
     show: str = "tests"
     """How much submitters see, copied from the problem's rules."""
+    exam: bool = False
+    """True if the problem is an exam."""
+    reader: UserName = UserName("")
+    """The submitter, if they may read the hidden test cases anyway."""
 
 
 # -- scheduling -- ---------------------------------------------------------------------------

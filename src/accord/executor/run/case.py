@@ -17,6 +17,7 @@ from accord.core.grading.case_pack import TestSet, expand_spec, sample_indexes
 from accord.core.grading.cases import spec_for_case
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
 from accord.core.grading.checks import CheckResult
+from accord.core.grading.exposure import has_confidential_cases
 from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
@@ -25,7 +26,7 @@ from accord.core.model.result import Content, ErrorClass, Result, StepResult, Ve
 from accord.core.model.spec import Spec
 from accord.executor.run.checker import run_checker
 from accord.executor.run.checker_runner import CheckerRunner, RunOutput
-from accord.executor.run.context import Run
+from accord.executor.run.context import NO_CASE_CUTOFF, Run
 from accord.executor.run.interactor import Pipes
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
 from accord.executor.run.workspace import StepOutcome, Workspace
@@ -55,6 +56,8 @@ class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
     is_problem: bool = False
     hidden_indexes: frozenset[int] = frozenset()
     """The hidden test cases, whose outputs must not be disclosed."""
+    first_confidential: int = NO_CASE_CUTOFF
+    """The index from which on the task's user may not read the test cases."""
     snapshot: Path | None = None
     """The prepared work directory; None if the source is written for each test case."""
 
@@ -328,6 +331,9 @@ def load_cases(run: Run) -> CasePlan:
         test_set=tests,
         is_problem=bool(pack_ref.problem),
         hidden_indexes=hidden_indexes,
+        first_confidential=pack_ref.samples
+        if has_confidential_cases(run.assignment.task)
+        else NO_CASE_CUTOFF,
     )
 
 

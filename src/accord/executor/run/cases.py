@@ -22,6 +22,7 @@ from accord.core.grading.cases import (
     max_passes,
     spill_case_results,
 )
+from accord.core.grading.exposure import starts_confidential
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
 from accord.core.model.result import CaseResult, Content, Failure, Result, StepResult, Verdict
@@ -36,7 +37,7 @@ from accord.executor.run.case import (
     run_case,
 )
 from accord.executor.run.checker import CHECKER_SNAPSHOT_PREFIX
-from accord.executor.run.context import CaseChunk, Run
+from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReason
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
 from accord.executor.run.workspace import MAX_OUTPUT_NAME_BYTES, Workspace
@@ -67,13 +68,15 @@ _decode_chunk_report = serialization.Decoder(ChunkReport)
 def run_cases(run: Run, outputs: Outputs) -> Result:
     """Prepare the program and run all test cases. Raises if one of them cannot be run."""
     plan = load_cases(run)
+    run.is_confidential = starts_confidential(run.assignment.task)
     with create_case_workspace(run, plan) as workspace:
         workspace.open()
         compiled, verdict = workspace.prepare(outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
-        if _needs_snapshot(plan):
+        is_switching = plan.first_confidential != NO_CASE_CUTOFF and not run.is_confidential
+        if _needs_snapshot(plan) or (is_switching and plan.spec.compile):
             snapshot = run.directory / "prepared"
             workspace.save_snapshot(snapshot)
             plan = replace(plan, snapshot=snapshot)
@@ -81,8 +84,11 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
         queue = CaseQueue(run, plan, merger)
         run.started = True
         run.enter_phase(Phase.RUNNING)
-        while (index := queue.take()) is not None:
-            queue.record(_try_case(run, workspace, plan, index))
+        _run_released_cases(run, workspace, plan, queue)
+        if queue.has_held_cases:
+            _switch_to_confidential(run, workspace)
+            queue.release_held_cases()
+            _run_released_cases(run, workspace, plan, queue)
     merger.discard_unmerged()
     for path in filter(None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))):
         path.unlink(missing_ok=True)
@@ -92,12 +98,28 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
     return merger.build_result(compiled)
 
 
+def _run_released_cases(run: Run, workspace: Workspace, plan: CasePlan, queue: CaseQueue) -> None:
+    while (index := queue.take()) is not None:
+        queue.record(_try_case(run, workspace, plan, index))
+
+
+def _switch_to_confidential(run: Run, workspace: Workspace) -> None:
+    """Wait until no visible run could learn of the hidden test cases. Raises Stopped."""
+    workspace.clean_up()  # the compiler's
+    if not run.observer.wait_for_privacy():
+        run.started = False  # only the samples ran, and repeating them is free
+        run.control.cancel(StopReason.HANDED_BACK)
+    run.raise_if_stopped()
+    run.is_confidential = True
+
+
 def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
     """Run test cases that another slot has lent, until one is no longer needed. Never raises."""
     outcomes: list[CaseOutcome] = []
     run.started = True
     try:
         plan = replace(load_cases(run), snapshot=Path(chunk.snapshot) if chunk.snapshot else None)
+        run.is_confidential = chunk.indexes[0] >= plan.first_confidential
         with create_case_workspace(run, plan) as workspace:
             for index in filter(run.control.needs_case, chunk.indexes):
                 report = _try_case(run, workspace, plan, index)
@@ -139,14 +161,20 @@ def _needs_snapshot(plan: CasePlan) -> bool:
 
 
 class CaseQueue:
-    """Hands out a task's test cases, lowest index first, and collects their outcomes. Thread-safe."""
+    """Hands out a task's test cases, lowest index first, and collects their outcomes. Thread-safe.
+
+    Confidential test cases are held back until all samples have finished.
+    """
 
     def __init__(self, run: Run, plan: CasePlan, merger: CaseMerger) -> None:
         self._run = run
         self._plan = plan
         self._merger = merger
         self._changed = threading.Condition()
-        self._pending = list(range(len(plan.spec.cases)))
+        indexes = range(len(plan.spec.cases))
+        first_held = len(indexes) if run.is_confidential else plan.first_confidential
+        self._held = indexes[first_held:]
+        self._pending = list(indexes[:first_held])
         """A heap."""
         self._loans = 0
         self.failure: Failure | None = None
@@ -156,6 +184,15 @@ class CaseQueue:
     def has_pending(self) -> bool:
         with self._changed:
             return bool(self._pending) and self._run.control.needs_case(self._pending[0])
+
+    @property
+    def has_held_cases(self) -> bool:
+        return bool(self._held) and self._run.control.needs_case(self._held[0])
+
+    def release_held_cases(self) -> None:
+        """Make the confidential test cases pending. Call it after ``take`` has returned None."""
+        with self._changed:
+            self._pending, self._held = list(self._held), range(0)
 
     def take(self) -> int | None:
         """Return a test case for the task's own slot, or None when all have finished.

@@ -154,6 +154,10 @@ class RunObserver:
     def cancel_cases_from(self, index: int) -> None:
         """Note that lent test cases from ``index`` on are no longer needed. Called from any thread."""
 
+    def wait_for_privacy(self) -> bool:
+        """Block until confidential test cases may start. Return False if the replica must be handed back."""
+        return True
+
 
 @dataclass(kw_only=True)
 class Run:
@@ -170,6 +174,8 @@ class Run:
     observer: RunObserver = field(default_factory=RunObserver)
     pack: PackReader | None = None
     """The task's test case pack, once it is open."""
+    is_confidential: bool = False
+    """True once its sandboxes, including those of checkers, see test cases that its user may not read."""
     started: bool = False
     """True once a program has been started."""
     cleanup_error: str | None = None

@@ -131,6 +131,9 @@ class Workspace:
         environment_mounts = (self._environment_mount,) if self._environment_mount else ()
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
+        pack = self._run.assignment.task.spec.case_pack
+        if user and pack and self._run.is_confidential:
+            user = f"{user} {pack.problem}"  # another problem may show more of its output
         with snapshot.open("rb", buffering=0) if snapshot else nullcontext() as file:
             self._sandbox = context.sandbox_provider.open(
                 self._slot,
@@ -140,6 +143,7 @@ class Workspace:
                 network=spec.network,
                 snapshot_fd=file.fileno() if file else None,
                 preload_module=self._preload_module,
+                confidential=self._run.is_confidential,
             )
         self._run.control.attach(self._sandbox)
 

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import NamedTuple
 
 from accord import logs
+from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
 from accord.core.model.errors import SandboxError
 from accord.core.model.result import ErrorClass, Failure
+from accord.executor.exposure_gate import ExposureGate, GatePass
 from accord.executor.job import Activity, Job
 from accord.executor.job_table import JobTable
 from accord.executor.run.cases import ChunkReport
-from accord.executor.run.context import CaseChunk
+from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
 from accord.executor.run.replica import RunOutcome
 from accord.executor.slots.dispatcher import Dispatcher
@@ -46,6 +49,7 @@ class SlotParts(NamedTuple):
     launcher: WorkerLauncher
     shared: SharedParts
     spool: Spool
+    gate: ExposureGate
     on_no_slots: Callable[[], None]
     """Called when the last slot goes out of service."""
 
@@ -59,6 +63,7 @@ class Slot:
         self._jobs = parts.jobs
         self._dispatcher = parts.dispatcher
         self._worker: WorkerHandle | None = None
+        self._gate_pass = GatePass()
 
     def run(self) -> None:
         """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
@@ -76,8 +81,14 @@ class Slot:
     def _run_job(self, activity: Activity) -> bool:
         """Run a job and record its outcome. Return whether the slot can be reused."""
         job, spool = activity.job, self._parts.spool
+        confidential = starts_confidential(job.required_assignment.task)
+        if not self._enter_gate(activity, confidential=confidential):
+            is_cancelled = activity.stop_reason is StopReason.CANCELLED
+            self._dispatcher.finish(activity, job.ended_unstarted(killed=is_cancelled))
+            return True
         done = self._run_work(activity)
         self._dispatcher.dismiss_helpers(job)
+        self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
             entry, is_spooled = spool_outcome(spool, RunOutcome(finished=job.failed_with(done)))
             reusable = True
@@ -93,6 +104,10 @@ class Slot:
             activity, entry.finished, entry if is_spooled else None, reusable=reusable
         )
         return reusable
+
+    def _enter_gate(self, activity: Activity, *, confidential: bool) -> bool:
+        exposure = exposure_of(activity.job.required_assignment.task, confidential=confidential)
+        return self._parts.gate.enter(self._gate_pass, exposure, activity.stop)
 
     def _help(self, helper: Activity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
@@ -128,7 +143,9 @@ class Slot:
             reason = error.message if isinstance(error, SandboxError) else error.strerror
             message = f"The executor could not start a slot worker: {reason}"
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
-        with closing(SharedCalls(self._parts.shared, worker.work, activity.stop)) as calls:
+        wait_for_privacy = partial(self._enter_gate, activity, confidential=True)
+        calls = SharedCalls(self._parts.shared, worker.work, activity.stop, wait_for_privacy)
+        with closing(calls):
             try:
                 return self._serve_worker(activity, worker, calls)
             except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever

@@ -93,6 +93,11 @@ class ProgressSender(RunObserver):
     def cancel_cases_from(self, index: int) -> None:
         self._link.send(CaseCutoff(index))
 
+    def wait_for_privacy(self) -> bool:
+        with self._changed:  # the hidden test cases are a new offer
+            self.lender, self._offer_due = None, math.inf
+        return self._link.wait_for_privacy()
+
     def _schedule(self, delay: float) -> float:
         """Return when a change that happens now is due, and make sure that the thread is awake by then."""
         due = self._clock.monotonic() + delay

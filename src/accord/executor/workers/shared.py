@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
@@ -38,7 +38,14 @@ class SharedParts(NamedTuple):
 class SharedCalls:
     """Serves the calls of one work. ``close`` releases all that it holds, even if its worker has died."""
 
-    def __init__(self, parts: SharedParts, connection: Connection, stop: threading.Event) -> None:
+    def __init__(
+        self,
+        parts: SharedParts,
+        connection: Connection,
+        stop: threading.Event,
+        wait_for_privacy: Callable[[], bool],
+    ) -> None:
+        self.wait_for_privacy = wait_for_privacy
         self._parts = parts
         self._connection = connection
         self._stop = stop
@@ -143,6 +150,9 @@ class ExecutorLink:
             yield fd
         finally:
             os.close(fd)
+
+    def wait_for_privacy(self) -> bool:
+        return bool(self._call("wait_for_privacy"))
 
     def touch(self, name: str) -> None:
         self._used_items[name] = None

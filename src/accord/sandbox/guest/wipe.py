@@ -20,7 +20,7 @@ _ENTRIES_PER_DEADLINE_CHECK = 128
 _ROOT_DIR_MODES = (0o755, 0o1777, 0o1777)
 """Of the work directory, /tmp and /dev/shm."""
 _PTY_MODES = {"/dev/pts": 0o755, "/dev/pts/ptmx": 0o666}
-"""Programs can change these modes, so a wipe restores them."""
+"""Programs can change their modes and times, so a wipe resets them."""
 _KERNEL_TABLE_PATHS = (
     *("/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"),
     *("/proc/self/net/dev", "/proc/self/net/unix"),
@@ -60,8 +60,11 @@ class Wiper:
                 raise WipeFailed("a message queue is left")
             for path, mode in _PTY_MODES.items():
                 # Without a user namespace they are root's, and neither we nor programs can change them.
-                if stat.S_IMODE(os.stat(path).st_mode) != mode:  # noqa: PTH116 - pathlib is slow to import
+                status = os.stat(path)  # noqa: PTH116 - pathlib is slow to import
+                if stat.S_IMODE(status.st_mode) != mode:
                     os.chmod(path, mode)  # noqa: PTH101 - pathlib is slow to import
+                if status.st_uid == os.getuid():
+                    os.utime(path)
         if self._read_tables() != self._clean_tables:
             raise WipeFailed("a System V object or a socket remains, or the network was used")
 

@@ -42,6 +42,7 @@ class SandboxLauncher(Protocol):
         *,
         network: bool = False,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> StartedSandbox:
         """Start a sandbox that runs as ``uid``, with ``disk`` bytes of space. Raises SandboxError with a
         remedy.

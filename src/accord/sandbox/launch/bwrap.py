@@ -214,10 +214,16 @@ class BwrapLauncher:
             self.interpreter, "accord.sandbox.guest.fork_server"
         )
         self._runtime_pycs = code_bundle.compile_pycs(self.interpreter, mounts.runtime_files())
-        seccomp_filter = seccomp.build_filter(
-            host_architecture(), allow_unmapped_memory=allow_unmapped_memory
-        )
-        self._filter_fd = code_bundle.create_memfd(seccomp_filter)
+        self._filter_fds = {
+            confidential: code_bundle.create_memfd(
+                seccomp.build_filter(
+                    host_architecture(),
+                    allow_unmapped_memory=allow_unmapped_memory,
+                    confidential=confidential,
+                )
+            )
+            for confidential in (False, True)
+        }
         self._library_fd = open_native_library()
         default_python = shutil.which("python3", path=mounts.FORK_SERVER_ENV["PATH"])
         is_default_python = default_python is not None and Path(default_python).samefile(
@@ -226,7 +232,7 @@ class BwrapLauncher:
         self.use_fork_server = (
             use_fork_server and is_default_python and self._library_fd is not None
         )
-        self._owned_fds = [self._bundle_fd, self._filter_fd]
+        self._owned_fds = [self._bundle_fd, *self._filter_fds.values()]
         if self._library_fd is not None:
             self._owned_fds.append(self._library_fd)
         self.features = mounts.BwrapFeatures()
@@ -239,6 +245,7 @@ class BwrapLauncher:
         *,
         network: bool = False,
         preload_module: str = "",
+        confidential: bool = False,
     ) -> StartedSandbox:
         host_socket, guest_socket = socket.socketpair()
         # The kernel then attaches the init's host pid and uid to its frames.
@@ -248,7 +255,7 @@ class BwrapLauncher:
         child_fds = [
             stderr_write,
             guest_socket.fileno(),
-            *map(code_bundle.reopen_readonly, (self._bundle_fd, self._filter_fd)),
+            *map(code_bundle.reopen_readonly, (self._bundle_fd, self._filter_fds[confidential])),
         ]
         fds_to_close = [stderr_write, *child_fds[2:]]
         library_arg = "-1"

@@ -119,6 +119,7 @@ class LandlockLauncher:
         *,
         network: bool = False,
         preload_module: str = "",  # noqa: ARG002 - no fork server here
+        confidential: bool = False,
     ) -> StartedSandbox:
         """Start a sandbox. The ``disk`` limit is monitored, not enforced by the kernel. Raises
         SandboxError.
@@ -142,6 +143,7 @@ class LandlockLauncher:
                         allow_unmapped_memory=allow_unmapped,
                         has_namespaces=False,
                         network=network,
+                        confidential=confidential,
                     ),
                     seccomp.build_notify_filter(arch, SUPERVISED_CALLS[platform.machine()]),
                 ]

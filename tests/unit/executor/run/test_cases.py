@@ -9,12 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from accord.config import Settings
+from accord.core.grading.case_pack import TestGroup as Group
+from accord.core.grading.case_pack import TestSet as CaseSet
+from accord.core.grading.case_pack import encode_pack, make_pack_ref
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.result import Failure, Result, Verdict, inline_content
 from accord.core.model.spec import Case, ExpectedLines, Source
+from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
 from accord.executor.run.case import module_to_preload
 from accord.executor.slots.dispatcher import NEXT_TASK_GRACE_SECONDS, Dispatcher
@@ -28,6 +33,7 @@ from tests.support.builders import make_spec, make_step, make_task, make_task_id
 from tests.support.clock import FakeIds
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.support.thread_workers import ThreadLauncher
+from tests.support.waiting import poll_until
 from tests.unit.executor.run.test_replica import Bench
 from tests.unit.executor.test_job_table import make_table
 
@@ -53,7 +59,10 @@ class Slots:
             environments=bench.tools.environments,
         )
         dispatcher = Dispatcher(self.jobs, bench.clock)
-        parts = SlotParts(self.jobs, dispatcher, self.launcher, shared, bench.spool, lambda: None)
+        self.gate = gate = ExposureGate(bench.clock)
+        parts = SlotParts(
+            self.jobs, dispatcher, self.launcher, shared, bench.spool, gate, lambda: None
+        )
         self.threads = [threading.Thread(target=Slot(n, parts).run) for n in range(SLOTS)]
 
     def assign(self, number: int, **spec: Any) -> None:
@@ -249,3 +258,41 @@ def test_numpy_is_preloaded_if_many_cases_import_it_unambiguously(
     )
     spec = make_spec(source=Source(files=files), cases=(Case(),) * cases)
     assert module_to_preload(spec, lambda _: [program.encode()]) == expected
+
+
+def submit_with_samples(slots: Slots, number: int, acts: Mapping[bytes, ScriptedProgram]) -> None:
+    """Submit to a problem whose first two test cases are samples."""
+    slots.provider.acts["cat"] = by_input(acts)
+    tests = CaseSet(
+        cases=tuple(Case(stdin=inline_content(name)) for name in acts),
+        groups=(Group(sample=True, number=2), Group(number=len(acts) - 2)),
+    )
+    pack = inline_content(b"".join(encode_pack(tests, lambda _: ())))
+    case_pack = replace(make_pack_ref(tests, pack, "sum"), samples=2)
+    slots.assign(number, execute=make_step(command=("cat",)), case_pack=case_pack)
+
+
+def test_hidden_cases_start_after_all_samples_and_then_use_the_free_slots(slots: Slots) -> None:
+    samples, hidden = threading.Event(), threading.Event()
+    acts = {b"%d" % n: ScriptedProgram(until=samples if n < 2 else hidden) for n in range(5)}
+    submit_with_samples(slots, 1, acts)
+    slots.running("cat", "cat")
+    assert len(slots.provider.sandboxes) == 2
+    samples.set()
+    slots.running("cat", "cat", "cat")
+    hidden.set()
+    assert len(result(slots.end()).cases) == 5
+    owners = [sandbox.user for sandbox in slots.provider.sandboxes]
+    assert not set(owners[:2]) & set(owners[2:])
+
+
+def test_submission_that_waits_too_long_for_a_visible_run_is_handed_back(slots: Slots) -> None:
+    slots.provider.acts["sleep"] = ScriptedProgram(until=threading.Event())
+    slots.assign(1, execute=make_step(command=("sleep",)))
+    slots.running("sleep")
+    submit_with_samples(slots, 2, {b"%d" % n: ScriptedProgram() for n in range(3)})
+    poll_until(lambda: slots.gate._waiting)
+    slots.bench.clock.advance(MAX_WAIT_SECONDS + 1)
+    finished = slots.end(2)
+    assert (finished.end, finished.killed, finished.started) == (None, False, False)
+    assert len(slots.provider.sandboxes) == 3

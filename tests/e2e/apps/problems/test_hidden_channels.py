@@ -1,0 +1,110 @@
+"""A student's programs try to pass a hidden test case to a run whose output the student sees."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import httpx
+import pytest
+
+from accord.client import Client
+from tests.support.command_line import accord
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+
+SECRET = "0123456789ab"
+BY_FUTEX = """
+import ctypes, mmap, os, sys, time
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+page = libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, os.open("/usr/bin/env", 0), 0)
+call = {"x86_64": 202, "aarch64": 98}[os.uname().machine]
+def futex(*arguments):
+    return libc.syscall(call, ctypes.c_void_p(page), *arguments)
+if input() == "listen":
+    woken = futex(0, ctypes.c_int.from_address(page).value, (ctypes.c_long * 2)(2, 0)) == 0
+    print("leaked" if woken else "nothing")
+else:
+    for _ in range(100):
+        futex(1, 1)
+        time.sleep(0.01)
+"""
+BY_LOCK = """
+import fcntl, os, struct, time
+fd, end = os.open("/usr/lib/os-release", os.O_RDONLY), time.time() + 2
+if input() != "listen":
+    fcntl.lockf(fd, fcntl.LOCK_SH, 1, 4242)
+    time.sleep(1)
+    raise SystemExit
+query = struct.pack("hhqqi", fcntl.F_WRLCK, 0, 4242, 1, 0)
+while (free := fcntl.fcntl(fd, fcntl.F_GETLK, query)[0] == fcntl.F_UNLCK) and time.time() < end:
+    time.sleep(0.01)
+print("nothing" if free else "leaked")
+"""
+BY_LEFTOVER = """
+import os
+if input() == "listen":
+    print("leaked" if os.stat("/dev/pts").st_mtime == 42 else "nothing")
+else:
+    os.utime("/dev/pts", (42, 42))
+"""
+
+
+@pytest.fixture(scope="module")
+def users(server: RunningServer) -> Iterator[dict[str, Client]]:
+    """Clients of two students. The server does not require tokens, but honors them."""
+    clients = {}
+    for name in ("sam", "bob"):
+        options = ("--user", name, "--role", "submitter", "--data", str(server.data))
+        token = accord(None, "token", "create", *options).stdout.decode().strip()
+        clients[name] = Client(server.url, token)
+    yield clients
+    for client in clients.values():
+        client.close()
+
+
+def put_problem(server: RunningServer, name: str, *, sample: bool, exam: bool = False) -> str:
+    samples = [{"sample": True, "cases": [{"stdin": "listen", "expected": "x"}]}] if sample else []
+    document = {
+        "audience": {"everyone": True},
+        "exam": exam,
+        "groups": [*samples, {"cases": [{"stdin": SECRET, "expected": "x"}]}],
+    }
+    httpx.put(f"{server.url}/api/v1/problems/{name}", json=document, timeout=60).raise_for_status()
+    return name
+
+
+def output_beside(listener: Client, sender: Client, problem: str, source: str) -> str:
+    """Submit ``source`` while it runs as an ordinary task, and return that task's output."""
+    task = listener.submit(language="python", source=source, stdin="listen")
+    poll_until(lambda: listener.get(task.id).status != "pending", 60)
+    submission = sender.submit_to(problem, language="python", source=source)
+    assert sender.wait(submission.id, timeout=90).verdict == "wrong_answer"
+    return str(listener.wait(task.id, timeout=90).stdout)
+
+
+def test_samples_finish_before_hidden_cases_start(server, users):
+    problem = put_problem(server, "by-sample", sample=True)
+    submission = users["sam"].submit_to(problem, language="python", source=BY_FUTEX)
+    assert users["sam"].wait(submission.id, timeout=90).stdout == "nothing\n"
+
+
+def test_hidden_cases_wait_for_the_visible_runs_of_their_user(server, users):
+    problem = put_problem(server, "by-task", sample=False)
+    assert output_beside(users["sam"], users["sam"], problem, BY_FUTEX) == "nothing\n"
+
+
+def test_exam_waits_for_the_visible_runs_of_other_students(server, users):
+    problem = put_problem(server, "by-friend", sample=False, exam=True)
+    assert output_beside(users["bob"], users["sam"], problem, BY_FUTEX) == "nothing\n"
+
+
+def test_locks_of_hidden_cases_are_invisible_to_other_users(server, users):
+    problem = put_problem(server, "by-lock", sample=False)
+    assert output_beside(users["bob"], users["sam"], problem, BY_LOCK) == "nothing\n"
+
+
+def test_sandbox_of_a_hidden_case_is_not_reused_for_visible_output(server, users):
+    sam, problem = users["sam"], put_problem(server, "by-leftover", sample=False)
+    sam.wait(sam.submit_to(problem, language="python", source=BY_LEFTOVER).id, timeout=90)
+    assert sam.run(language="python", source=BY_LEFTOVER, stdin="listen").stdout == "nothing\n"
