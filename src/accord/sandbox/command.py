@@ -115,6 +115,7 @@ class CommandRun:
         self._pidfd = -1
         self._started_at = 0.0
         self._next_sample_at = 0.0
+        self._sampled_cpu: float | None = None
         self._killed_at: float | None = None
         self._flush_deadline: float | None = None
         self._stopped = False
@@ -240,10 +241,14 @@ class CommandRun:
         )
         interval = _SAMPLE_INTERVALS_SECONDS[samples_slowly]
         self._next_sample_at = now + interval
+        if self._sampled_cpu is not None and self._meter.is_idle():  # only time has passed
+            self._enforce_wall_limit(self._sampled_cpu)
+            return
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
         sample = self._meter.sample(
             file_bytes if self._sandbox.disk_meter.in_memory else 0, shm_bytes
         )
+        self._sampled_cpu = sample.cpu
         if over_disk_limit:
             self._on_limit_exceeded("disk")
         elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:

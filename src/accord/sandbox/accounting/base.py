@@ -77,6 +77,9 @@ class WriteCounter:
 class Meter(Protocol):
     """Measures one command."""
 
+    def is_idle(self) -> bool:
+        """Return True if it is certain that no process has run since the last sample. Cheaper than one."""
+
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         """Return the current usage. ``file_bytes`` (tmpfs files) do not count as memory; ``shm_bytes`` do."""
 

@@ -257,13 +257,17 @@ class _CgroupAccount(abc.ABC):
         self._cpu_before = self._cpu_now
         return self
 
+    def is_idle(self) -> bool:
+        return self._read_total_cpu_seconds() == self._cpu_now
+
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
+        cpu = self._read_cpu_seconds()  # first, so that ``is_idle`` misses no later change
         memory = self._read_billable_memory(file_bytes)
         self._peak_memory = max(self._peak_memory, memory)
         processes = self._pids.read_int("pids.current")
         self._peak_processes = max(self._peak_processes, processes)
         return UsageSample(
-            cpu=self._read_cpu_seconds(),
+            cpu=cpu,
             memory=memory,
             processes=processes - _INIT_PROCESSES,
             out_of_memory=self._read_oom_kills() > self._oom_kills_before,

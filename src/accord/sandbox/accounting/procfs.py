@@ -74,6 +74,10 @@ class _ProcMeter:
         self._sampled_cpu = 0.0
         """Total CPU seconds observed by the samples."""
 
+    def is_idle(self) -> bool:
+        """Return False: only a sample can tell."""
+        return False
+
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         cpu = self._reaped_cpu() - self._reaped_cpu_before
         threads = 0
