@@ -82,6 +82,8 @@ class JobTable:
         """Set by ``close``."""
         self.push_at = math.inf
         """When (monotonic) the waiting pusher wakes without being notified."""
+        self.is_refill_requested = False
+        """True if the pollers were woken because the queue ran low, and no job has arrived since."""
         self.queue = RunQueue(machine)
         self.demand = Demand(self.queue, clock, self._is_paused)
         self.outgoing: dict[ReplicaKey, Job] = {}
@@ -145,6 +147,7 @@ class JobTable:
         else:
             job.since = self._clock.monotonic()
             self.queue.add(job)
+            self.is_refill_requested = False
             self.idle_slots.wake()
         return True
 

@@ -71,7 +71,8 @@ class Dispatcher:
         # The finished job may have freed capacity for several, or this slot was woken to help.
         if self._queue.can_start_next() or self._offers:
             self._jobs.idle_slots.wake()
-        if self._jobs.demand.is_queue_low():
+        if self._jobs.demand.is_queue_low() and not self._jobs.is_refill_requested:
+            self._jobs.is_refill_requested = True
             self._jobs.changed.notify_all()
         return activity
 

@@ -27,7 +27,16 @@ from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.handle import WorkerHandle
 from accord.executor.workers.launcher import WorkerLauncher
-from accord.executor.workers.messages import Borrow, CaseCutoff, GiveBack, Progress, Work, WorkDone
+from accord.executor.workers.messages import (
+    Borrow,
+    CaseCutoff,
+    GiveBack,
+    Progress,
+    Work,
+    WorkDone,
+    receive,
+    send,
+)
 from accord.executor.workers.progress import progress_delay
 from accord.executor.workers.shared import SharedCalls, SharedParts
 from accord.executor.workers.worker import spool_outcome
@@ -177,7 +186,7 @@ class Slot:
         with self._jobs.lock:
             activity.bind(worker)
         try:
-            while not isinstance(message := worker.work.recv(), WorkDone):
+            while not isinstance(message := receive(worker.work, WorkDone), WorkDone):
                 if isinstance(message, Progress):
                     directory = self._parts.spool.replica_directory(job.key)
                     self._dispatcher.record_progress(job, message, directory)
@@ -205,5 +214,5 @@ class Slot:
 
 def _start_work(worker: WorkerHandle, work: Work) -> WorkerHandle:
     worker.sequence += 1
-    worker.work.send(work._replace(sequence=worker.sequence))
+    send(worker.work, Work(worker.sequence, *work[1:]))
     return worker

@@ -10,6 +10,7 @@ and which the executor passes on without decoding if it can.
 
 from __future__ import annotations
 
+import pickle
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +19,21 @@ from accord.config import Settings
 from accord.core.model.replica import Phase
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.toolchains import Toolchains
+
+
+def send(connection: Connection, message: object) -> None:
+    """Send a message on a ``work`` connection. Raises OSError.
+
+    The two that every task needs are sent as plain tuples, because unpickling a class is slow.
+    """
+    is_plain = isinstance(message, Work | WorkDone)
+    connection.send_bytes(pickle.dumps(tuple(message) if is_plain else message))  # type: ignore[arg-type]  # both are tuples
+
+
+def receive(connection: Connection, plain_type: type[Work | WorkDone]) -> Any:
+    """Return the next message. A plain tuple is a ``plain_type``. Raises EOFError or OSError."""
+    message = connection.recv()
+    return plain_type(*message) if type(message) is tuple else message
 
 
 class Connections(NamedTuple):

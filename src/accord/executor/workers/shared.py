@@ -20,7 +20,7 @@ from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
 from accord.executor.cache.environments import EnvironmentSource
 from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
-from accord.executor.workers.messages import Call, Reply
+from accord.executor.workers.messages import Call, Reply, send
 from accord.ports.sandbox import Mount
 
 
@@ -126,7 +126,7 @@ class ExecutorLink:
 
     def send(self, message: object) -> None:
         with self._send_lock:
-            self._connection.send(message)
+            send(self._connection, message)
 
     def _call(self, method: str, *args: Any) -> Any:
         with self._call_lock:

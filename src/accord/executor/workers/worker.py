@@ -32,6 +32,7 @@ from accord.executor.workers.messages import (
     Work,
     WorkDone,
     WorkerSetup,
+    receive,
 )
 from accord.executor.workers.progress import ProgressSender
 from accord.executor.workers.shared import ExecutorLink
@@ -116,7 +117,7 @@ class Worker:
 
     def _run_works(self) -> None:
         while True:
-            self._link.send(self._run_work(self._connections.work.recv()))
+            self._link.send(self._run_work(receive(self._connections.work, Work)))
 
     def _run_work(self, work: Work) -> WorkDone:
         assignment = _decode_assignment(work.assignment)
