@@ -11,15 +11,17 @@ import argparse
 import json
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
 
 from accord.client import Client
 from accord.config import default_gateway_processes
+from accord.executor.workers.template import WORKER_NAME_PREFIX
 from benchmarks.echo import start_server
 from benchmarks.judging import PYTHON_SOURCE, make_cases
 
@@ -29,12 +31,12 @@ CLIENTS = 16
 LARGE_MACHINE_CORES = 64
 MANY_SLOTS = 128
 SLEEP_SECONDS = 0.2
-SLEEP_ROUNDS = 5
+SLEEP_ROUNDS = 4
 """Tasks per slot."""
 SLEEP_SOURCE = (
     f"#include <unistd.h>\nint main(void) {{ return usleep({SLEEP_SECONDS * 1e6:.0f}); }}\n"
 )
-IDLE_SECONDS = 20.0
+IDLE_SECONDS = 15.0
 SERVICES = ("executor", "judicator", "gateway")
 MIB = 1 << 20
 
@@ -58,6 +60,15 @@ class Server:
             "gateway": [gateway, *gateway.children(recursive=True)],
         }
         return {name: sum(map(cpu_seconds, family)) for name, family in processes.items()}
+
+    def cpu_seconds_by_role(self) -> Counter[str]:
+        """Return the CPU time of the services, the workers, and the living sandboxes with their programs."""
+        totals: Counter[str] = Counter(self.shared_cpu_seconds())
+        for process in self.process("executor").children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                role = "workers" if process.name().startswith(WORKER_NAME_PREFIX) else "sandboxes"
+                totals[role] += sum(process.cpu_times()[:4])  # type: ignore[assignment]  # Counter is typed for integers
+        return totals
 
     def all_processes(self) -> list[psutil.Process]:
         boot = self.process("executor").parent()
@@ -145,17 +156,22 @@ def measure_many_slots() -> None:
         client.put_problem("sleep", {"groups": [{"cases": [{"expected": ""}] * CASE_COUNT}]})
         program = {"language": "c", "source": SLEEP_SOURCE}
         for size in (MANY_SLOTS, count):  # the first batch starts the workers and sandboxes
-            start = time.perf_counter()
+            start, cpu_before = time.perf_counter(), server.cpu_seconds_by_role()
             batch = client.wait_batch(client.submit_all_to("sleep", [program] * size).id, 3600)
             elapsed = time.perf_counter() - start
             assert batch.counts["success"] == size, batch
         busy_seconds = count * CASE_COUNT * SLEEP_SECONDS
         print(f"  slot utilization: {100 * busy_seconds / (MANY_SLOTS * elapsed):.0f} %")
+        cpu_used = server.cpu_seconds_by_role() - cpu_before
+        case_ms = {role: 1000 * spent / count / CASE_COUNT for role, spent in cpu_used.items()}
+        cores = sum(case_ms.values()) / 1000 * MANY_SLOTS / SLEEP_SECONDS
+        print("  ms of CPU per test case:", ", ".join(f"{r} {ms:.2f}" for r, ms in case_ms.items()))
+        print(f"  full utilization would take {cores:.1f} cores of {psutil.cpu_count()}")
         print_idle_cost(server, "after the last task")
 
 
 def print_idle_cost(server: Server, moment: str) -> None:
-    time.sleep(3)  # until the last results are stored and cleaned up
+    time.sleep(12)  # until the last results are stored, and the spare sandboxes are destroyed
     processes = server.all_processes()
     before = sum(map(cpu_seconds, processes))
     time.sleep(IDLE_SECONDS)
