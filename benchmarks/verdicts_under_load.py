@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -122,6 +123,9 @@ def print_results(tasks: Sequence[Task]) -> int:
         )
         ranges = (f"{min(row, default=0):.3f} to {max(row, default=0):.3f} s" for row in times)
         print(kind, language, f"{correct} of {len(group)}", retried, *ranges, sep=" | ")
+    retries = Counter(replica.message for task in tasks for replica in task.replicas[:-1])
+    for message, count in retries.items():
+        print(f"{count} retried after: {message}")
     return wrong_count
 
 

@@ -92,6 +92,8 @@ def _run_worker(
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() == template_pid:  # it may have died before prctl took effect
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            # The scheduler may give a session the share of one process, and samples must be on time.
+            os.setsid()
             with suppress(OSError):  # the name is only a convenience
                 Path("/proc/self/comm").write_text(f"{WORKER_NAME_PREFIX}{slot}")
             provider.select_slot(slot)

@@ -30,6 +30,18 @@ _MISSING_PROGRAM_SECONDS = 1.0
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
 """A command is starved if it is charged less than this fraction of a whole window."""
+_BACKGROUND_THREADS = frozenset(
+    {
+        b"C1 CompilerThre",
+        b"C2 CompilerThre",
+        b"Sweeper thread",
+        b"VM Periodic Tas",
+        b"Monitor Deflati",
+    }
+)
+"""JVM threads that work while the main thread sleeps. On a busy machine their waits would hide that."""
+_FUTEX_CALLS = (b"202", b"98")
+"""On x86-64 and aarch64."""
 
 
 class _ThreadSample(NamedTuple):
@@ -39,6 +51,8 @@ class _ThreadSample(NamedTuple):
     ran: float
     waited: float
     """Seconds in the run queue. The kernel adds a wait only once it is over."""
+    name: bytes
+    is_ignored: bool = False
 
 
 class _Thread(msgspec.Struct):
@@ -47,6 +61,8 @@ class _Thread(msgspec.Struct):
     """The seconds of running and waiting that have been accounted for."""
     max_unreported_wait: float = 0.0
     """Positive if it was runnable at the last sample."""
+    stayed_runnable: bool = False
+    """True if it was runnable at the last two samples. It was then at most held up by a kernel lock."""
     was_alone: bool = False
     """True if no other thread was active in the last interval."""
 
@@ -56,7 +72,7 @@ class _Thread(msgspec.Struct):
         if not self.was_alone:  # the excess overlapped with other threads, so it was not deducted
             seconds = max(0.0, seconds)
         self.active += seconds
-        return seconds
+        return interval if self.stayed_runnable else seconds
 
 
 class WallMeter:
@@ -119,8 +135,9 @@ class WallMeter:
         init = _read_thread(self._init_pid, self._init_pid)
         if init is None or _read(f"/proc/{self._init_pid}/task/{self._init_pid}/children") is None:
             return self.elapsed  # this kernel cannot tell
-        processes = _read_tree(self._init_pid)
+        # Before reading: if this process is preempted, the samples must be newer than it, not older.
         now = _now()
+        processes = _read_tree(self._init_pid)
         leader = self._leader or next(iter(processes), 0)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # It has not started or has exited. In both cases the init knows when.
@@ -132,7 +149,7 @@ class WallMeter:
         elif not self._leader:
             self._leader, self._missing_since = leader, None
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
-            self._started_at = self._sampled_at = min(now, max(self._sampled_at, now - age))
+            self._started_at = self._sampled_at = min(now, max(self._sampled_at, _now() - age))
         samples = {tid: item for threads in processes.values() for tid, item in threads.items()}
         self._account(samples, cpu, now)
         self._check_progress(now)
@@ -149,6 +166,8 @@ class WallMeter:
         interval = ended_at - self._sampled_at
         leader = self._threads.pop(self._leader, None) or _Thread()
         leader.max_unreported_wait = 0.0
+        was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
+        leader.stayed_runnable &= interval < _MAX_INTERVAL_SECONDS
         activity = [leader.advance(leader_active, interval)] if leader_active else []
         activity += [interval for thread in self._threads.values() if thread.max_unreported_wait]
         if self._partner or self._blocked_by_host:
@@ -160,7 +179,6 @@ class WallMeter:
         charged = self._limit_deduction(ended_at)
         # Threads other than the main one may have waited unseen since the last sample.
         is_exact = was_sampled and self._is_single_threaded
-        was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
         self.is_undecidable = was_late and not is_exact and certain < self._limit <= charged
         return charged
 
@@ -176,10 +194,16 @@ class WallMeter:
             thread = self._threads[tid] = known or _Thread()
             if tid not in own:
                 partner_cpu += min(interval, sample.ran - thread.ran)
+            thread.stayed_runnable = bool(thread.max_unreported_wait) and sample.state == b"R"
             still_waiting = thread.max_unreported_wait if sample.ran == thread.ran else 0.0
             thread.max_unreported_wait = still_waiting + interval if sample.state == b"R" else 0.0
             thread.ran = sample.ran
             activity[tid] = thread.advance(sample.ran + sample.waited, interval)
+            if sample.state == b"D":  # it waits for a kernel lock or a disk, which others hold up
+                activity[tid] = interval
+            if sample.is_ignored:
+                activity[tid] = thread.max_unreported_wait = 0.0
+                thread.active = sample.ran + sample.waited
             if known is None:  # a partner's thread has a history
                 thread.active = max(thread.active, sample.ran + sample.waited)
         # A thread that was runnable and has exited took its last wait with it.
@@ -285,10 +309,11 @@ def _read_thread(pid: int, tid: int) -> _ThreadSample | None:
     schedstat = _read(f"/proc/{pid}/task/{tid}/schedstat")
     if not stat or not schedstat:
         return None
-    fields = stat.rpartition(b")")[2].split()
+    name, _, rest = stat.partition(b"(")[2].rpartition(b")")
+    fields = rest.split()
     ran, waited, _ = schedstat.split()
     return _ThreadSample(
-        fields[0], int(fields[19]) / _TICKS_PER_SECOND, int(ran) / 1e9, int(waited) / 1e9
+        fields[0], int(fields[19]) / _TICKS_PER_SECOND, int(ran) / 1e9, int(waited) / 1e9, name
     )
 
 
@@ -302,10 +327,32 @@ def _read_tree(init_pid: int) -> dict[int, dict[int, _ThreadSample]]:
         except OSError:  # it has exited
             continue
         threads = {tid: sample for tid in tids if (sample := _read_thread(pid, tid))}
+        for tid in tids:
+            children = _read_children(pid, tid)
+            pending += children
+            if children and tid in threads and threads[tid].state == b"D":  # vfork can last forever
+                threads[tid] = threads[tid]._replace(state=b"S")
         if pid in threads:
-            processes[pid] = threads
-        pending.extend(child for tid in tids for child in _read_children(pid, tid))
+            processes[pid] = _ignore_background_threads(pid, threads)
     return processes
+
+
+def _ignore_background_threads(
+    pid: int, threads: dict[int, _ThreadSample]
+) -> dict[int, _ThreadSample]:
+    """Mark a JVM's background threads as ignored if its main thread, which has the process's name, sleeps."""
+    background = {tid for tid, thread in threads.items() if thread.name in _BACKGROUND_THREADS}
+    main = (
+        tid for tid, thread in threads.items() if tid != pid and thread.name == threads[pid].name
+    )
+    if not background or not any(_waits_with_timeout(pid, tid) for tid in main):
+        return threads
+    return {tid: thread._replace(is_ignored=tid in background) for tid, thread in threads.items()}
+
+
+def _waits_with_timeout(pid: int, tid: int) -> bool:
+    call = (_read(f"/proc/{pid}/task/{tid}/syscall") or b"").split()
+    return len(call) > 4 and call[0] in _FUTEX_CALLS and call[4] != b"0x0"
 
 
 def _read_children(pid: int, tid: int) -> list[int]:
