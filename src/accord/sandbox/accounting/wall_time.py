@@ -95,6 +95,8 @@ class WallMeter:
         self._baseline: tuple[float, float, dict[int, float]] | None = None
         """The time, the command's CPU time and each CPU's idle time at the first sample."""
         self._window_start = (self._started_at, 0.0)
+        self._was_busy = False
+        """True if its threads were active for most of the last interval."""
         self._blocked_by_host = False
         self._partner: WallMeter | None = None
         self._partner_pipe = -1
@@ -169,7 +171,7 @@ class WallMeter:
         was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
         leader.stayed_runnable &= interval < _MAX_INTERVAL_SECONDS
         activity = [leader.advance(leader_active, interval)] if leader_active else []
-        activity += [interval for thread in self._threads.values() if thread.max_unreported_wait]
+        activity += [interval for thread in self._threads.values() if self._exited_busy(thread)]
         if self._partner or self._blocked_by_host:
             activity.append(interval)
         certain = self._charged + (cpu - self._cpu) / len(self._cpus)
@@ -206,8 +208,7 @@ class WallMeter:
                 thread.active = sample.ran + sample.waited
             if known is None:  # a partner's thread has a history
                 thread.active = max(thread.active, sample.ran + sample.waited)
-        # A thread that was runnable and has exited took its last wait with it.
-        activity |= {tid: interval for tid, gone in previous.items() if gone.max_unreported_wait}
+        activity |= {tid: interval for tid, gone in previous.items() if self._exited_busy(gone)}
         if self._blocked_by_host or self._awaits_end_of_input():
             activity[0], self._blocked_by_host = interval, False
         active_count = sum(seconds > 0 for seconds in activity.values())
@@ -221,6 +222,10 @@ class WallMeter:
             self._proven_wait = max(self._proven_wait, sample.waited - caused_by_itself)
         self._baseline = self._baseline or (now, cpu, _read_idle_seconds())
 
+    def _exited_busy(self, thread: _Thread) -> bool:
+        """Return whether a thread that has exited probably waited for a CPU. Its counters are gone."""
+        return self._was_busy or thread.max_unreported_wait > 0
+
     def _charge(self, interval: float, activity: Sequence[float], cpu: float) -> None:
         """Charge an interval in which threads were active for these times, and used ``cpu`` together."""
         refund = sum(seconds for seconds in activity if seconds < 0)
@@ -228,6 +233,7 @@ class WallMeter:
             sum(activity) - refund, cpu
         )  # the CPU time includes processes that no sample saw
         parallelism = min(len(self._cpus), max(1.0, total / interval)) if interval > 0 else 1
+        self._was_busy = total > interval / 2
         self._charged += max(0.0, interval - total) - refund + cpu / parallelism
 
     def _limit_deduction(self, now: float) -> float:
