@@ -93,6 +93,8 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     user_storage: int = 0
     """The storage quota per user for tasks, results and files, in bytes. 0: a quarter of the disk."""
+    max_users_per_teacher: int = 2000
+    """How many users the courses of one teacher may create in total. Each user has a storage quota."""
     disk_reserve: int = 0
     """Disk space reserved for results, logs and deletions, in bytes. New tasks are rejected if less is
     free. 0: 5% of the disk, at most 1 GiB.

@@ -138,3 +138,13 @@ def test_packages_target_the_executors_architecture(
 ) -> None:
     monkeypatch.setattr("accord.client.environments._LOCAL_MACHINE", "that of a laptop")
     assert detect_target(client).machine == os.uname().machine
+
+
+def test_environment_with_a_link_is_bad_input(client: Client, tmp_path: Path) -> None:
+    link = tarfile.TarInfo("link")
+    link.type, link.linkname = tarfile.SYMTYPE, "elsewhere"
+    with tarfile.open(tmp_path / "env.tar.gz", "w:gz") as archive:
+        archive.addfile(link)
+    client.put_environment("with-link", tmp_path / "env.tar.gz")
+    task = client.wait(client.submit("", language="python", environment="with-link").id)
+    assert (task.status, task.reason) == ("failed", "bad_input")

@@ -15,6 +15,7 @@ from accord.judicator.state.long_poll import PollRegistry, WatchRegistry
 from accord.judicator.state.recent_runs import RecentRunTracker
 from accord.judicator.state.reputation import ReputationTracker
 from accord.judicator.state.storage_quota import StorageQuota
+from accord.judicator.state.submissions import SubmissionGate
 from accord.judicator.state.task_updater import TaskUpdater
 from accord.metrics.counters import ReplicaMetrics
 from accord.ports.blobs import BlobStore
@@ -59,6 +60,7 @@ class JudicatorContext:
             store, self.executors, settings.lease, self.reputation.reset, self.arrival_loop.wake
         )
         self.storage = StorageQuota(store, blobs, clock, settings)
+        self.submissions = SubmissionGate()
         self.polls = PollRegistry(clock)
         self.watchers = WatchRegistry(clock)
 

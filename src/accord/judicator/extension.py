@@ -17,6 +17,7 @@ from accord.core.scheduling.matching import Forecast, RequirementClass
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import PeriodicJob
 from accord.judicator.handlers.batches import BatchHandler
+from accord.judicator.state.submissions import SubmissionRules
 from accord.ports.clock import IdGenerator
 
 
@@ -41,6 +42,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the bytes that the app stores for each user. They count towards the user's quota."""
     check_token: Callable[[Token], Token | None] | None = None
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
+    submission_rules: SubmissionRules | None = None
+    """Decides who may add or change submissions to problems. Only one app may have them."""
     forecast: Forecast | None = None
     """Reports the requirement classes for which the app will start an executor."""
     close: Callable[[], None] = lambda: None
@@ -61,6 +64,8 @@ class CompositeExtension:
         self.handlers = [
             handler for extension in self._extensions for handler in extension.handlers
         ]
+        rules = (extension.submission_rules for extension in self._extensions)
+        self.submission_rules = next(filter(None, rules), None)
         self.leader_jobs = [job for extension in self._extensions for job in extension.leader_jobs]
 
     def blob_roots(self) -> Iterator[Digest]:

@@ -176,6 +176,7 @@ class JudicatorService(JudicatorStub):
             policy,
             assimilators,
             context.storage.charge_tasks,
+            context.submissions,
             dependencies,
         )
         executor_admin = ExecutorAdminHandler(context)
@@ -184,6 +185,7 @@ class JudicatorService(JudicatorStub):
         self.extensions = extensions = CompositeExtension(
             create_extension(kernel) for create_extension in apps
         )
+        context.submissions.rules = extensions.submission_rules
         context.storage.get_other_usage = lambda: sum(
             (
                 assimilator.storage_usage()

@@ -160,18 +160,21 @@ class TaskCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
-    def cancel(self, task_id: TaskId) -> TaskView:
+    def cancel(self, task_id: TaskId, actor: str = "") -> TaskView:
         """Request cancellation. The returned task is cancelling, or cancelled if no sandbox runs it.
 
         Idempotent. Raises NotFound, or AlreadyDone if the task ended in another way.
+
+        ``actor``, here and in other calls, is the requesting user; by default the task's or batch's own.
+        Every call that adds or changes a submission raises Forbidden if its problem's rules forbid that.
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def retry_task(self, task_id: TaskId) -> Task:
+    def retry_task(self, task_id: TaskId, actor: str = "") -> Task:
         """Add and return a copy of a done task, with ``retry_of`` set. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def purge(self, task_id: TaskId) -> None:
+    def purge(self, task_id: TaskId, actor: str = "") -> None:
         """Permanently delete a done task. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
@@ -288,7 +291,7 @@ class BatchCalls(Protocol):
         """Return a page of batches, newest first. Raises Invalid for a bad cursor or limit (1 to 1000)."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def cancel_batch(self, batch_id: BatchId) -> BatchView:
+    def cancel_batch(self, batch_id: BatchId, actor: str = "") -> BatchView:
         """Request cancellation of a batch and all its tasks. No more tasks are generated or added.
 
         Idempotent. Raises NotFound, or AlreadyDone if the batch ended in another way.
@@ -310,7 +313,7 @@ class BatchCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
-    def purge_batch(self, batch_id: BatchId) -> None:
+    def purge_batch(self, batch_id: BatchId, actor: str = "") -> None:
         """Permanently delete a done batch and all its tasks. Raises NotFound or NotDone."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)

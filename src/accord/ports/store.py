@@ -106,7 +106,7 @@ class ProblemAttempt(NamedTuple):
     """The version of the problem that it is graded against."""
     status: str
     points: float | None
-    """None if there is no verdict."""
+    """None if there is no verdict; but 0 if it failed or was cancelled and yet uses an attempt."""
     retry_of: TaskId | None
 
 

@@ -58,14 +58,14 @@ class JudicatorStub(Judicator):
     def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
         return self._channel.call(TaskCalls.add, new_tasks)
 
-    def cancel(self, task_id: TaskId) -> TaskView:
-        return self._channel.call(TaskCalls.cancel, task_id)
+    def cancel(self, task_id: TaskId, actor: str = "") -> TaskView:
+        return self._channel.call(TaskCalls.cancel, task_id, actor)
 
-    def retry_task(self, task_id: TaskId) -> Task:
-        return self._channel.call(TaskCalls.retry_task, task_id)
+    def retry_task(self, task_id: TaskId, actor: str = "") -> Task:
+        return self._channel.call(TaskCalls.retry_task, task_id, actor)
 
-    def purge(self, task_id: TaskId) -> None:
-        self._channel.call(TaskCalls.purge, task_id)
+    def purge(self, task_id: TaskId, actor: str = "") -> None:
+        self._channel.call(TaskCalls.purge, task_id, actor)
 
     def explain(self, task_id: TaskId) -> str:
         return self._channel.call(TaskCalls.explain, task_id)
@@ -115,8 +115,8 @@ class JudicatorStub(Judicator):
     def batches(self, query: BatchQuery) -> BatchPage:
         return self._channel.call(BatchCalls.batches, query)
 
-    def cancel_batch(self, batch_id: BatchId) -> BatchView:
-        return self._channel.call(BatchCalls.cancel_batch, batch_id)
+    def cancel_batch(self, batch_id: BatchId, actor: str = "") -> BatchView:
+        return self._channel.call(BatchCalls.cancel_batch, batch_id, actor)
 
     def retry_batch(self, batch_id: BatchId) -> BatchView:
         return self._channel.call(BatchCalls.retry_batch, batch_id)
@@ -124,8 +124,8 @@ class JudicatorStub(Judicator):
     def replace_tasks(self, batch_id: BatchId, tasks: Sequence[NewTask]) -> BatchView:
         return self._channel.call(BatchCalls.replace_tasks, batch_id, tasks)
 
-    def purge_batch(self, batch_id: BatchId) -> None:
-        self._channel.call(BatchCalls.purge_batch, batch_id)
+    def purge_batch(self, batch_id: BatchId, actor: str = "") -> None:
+        self._channel.call(BatchCalls.purge_batch, batch_id, actor)
 
     def results(self, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
         return self._channel.call(BatchCalls.results, batch_id, cursor, limit)

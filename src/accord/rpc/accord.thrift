@@ -437,12 +437,12 @@ service Judicator {
   /** Atomically add up to 100 tasks, each a NewTask document of at most 1 MiB. */
   list<binary> add(1: list<binary> tasks) throws (1: Fault fault)
 
-  TaskView cancel(1: string task_id) throws (1: Fault fault)
+  TaskView cancel(1: string task_id, 2: string actor = "") throws (1: Fault fault)
 
   /** Resubmit a task as a new one. */
-  binary retry_task(1: string task_id) throws (1: Fault fault)
+  binary retry_task(1: string task_id, 2: string actor = "") throws (1: Fault fault)
 
-  void purge(1: string task_id) throws (1: Fault fault)
+  void purge(1: string task_id, 2: string actor = "") throws (1: Fault fault)
 
   /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
@@ -474,7 +474,7 @@ service Judicator {
   binary batches(1: binary query) throws (1: Fault fault)
 
   /** A BatchView document. */
-  binary cancel_batch(1: string batch_id) throws (1: Fault fault)
+  binary cancel_batch(1: string batch_id, 2: string actor = "") throws (1: Fault fault)
 
   /** A BatchView document. */
   binary retry_batch(1: string batch_id) throws (1: Fault fault)
@@ -482,7 +482,7 @@ service Judicator {
   /** Replace each task named in a NewTask document's `retry_of`. Returns a BatchView document. */
   binary replace_tasks(1: string batch_id, 2: list<binary> tasks) throws (1: Fault fault)
 
-  void purge_batch(1: string batch_id) throws (1: Fault fault)
+  void purge_batch(1: string batch_id, 2: string actor = "") throws (1: Fault fault)
 
   /** Up to `limit` lines (at most 100), starting at the cursor ("": the beginning). */
   ResultsPage results(1: string batch_id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)

@@ -322,7 +322,7 @@ def test_upload_chunks_go_to_one_judicator():
 
 def test_restarted_judicator_is_reached_by_the_next_call():
     """The client detects that the idle connection is closed before sending on it."""
-    restarted = ScriptedHandler(retry_task=lambda id_: make_task(retry_of=id_))
+    restarted = ScriptedHandler(retry_task=lambda id_, _actor: make_task(retry_of=id_))
     with serving() as first, remote_client(first.address) as client:
         assert client.ping() == PING_RESPONSE
         first.stop()

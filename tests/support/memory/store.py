@@ -277,12 +277,14 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
 
     def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
         with self._lock:
-            rows = [(task, index.summary) for task, index in self._tasks.by_id.values()]
+            rows = [
+                (task, index.summary, index.points) for task, index in self._tasks.by_id.values()
+            ]
         return [
             ProblemAttempt(
-                s.id, s.problem, s.user, s.problem_version or 0, s.status, s.score, t.retry_of
+                s.id, s.problem, s.user, s.problem_version or 0, s.status, points, t.retry_of
             )
-            for t, s in rows
+            for t, s, points in rows
             if s.problem in query.problems and query.user in (None, s.user)
         ]
 

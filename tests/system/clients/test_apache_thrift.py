@@ -218,17 +218,17 @@ class Examples:
         assert [task["name"] for task in response] == ["hello"] * 2
 
     def cancel(self) -> None:
-        assert self.client.cancel(self.make_task()).status == self.types.Status.CANCELLED
+        assert self.client.cancel(self.make_task(), "").status == self.types.Status.CANCELLED
 
     def retry_task(self) -> None:
         id_ = self.make_task()
-        self.client.cancel(id_)
-        assert msgpack.decode(self.client.retry_task(id_))["retry_of"] == id_
+        self.client.cancel(id_, "")
+        assert msgpack.decode(self.client.retry_task(id_, ""))["retry_of"] == id_
 
     def purge(self) -> None:
         id_ = self.make_task()
-        self.client.cancel(id_)
-        assert self.client.purge(id_) is None
+        self.client.cancel(id_, "")
+        assert self.client.purge(id_, "") is None
         assert self.fault(self.client.get, id_, 0.0).code == "not_found"
 
     def search(self) -> None:
@@ -273,7 +273,7 @@ class Examples:
         assert id_ in [item["batch"]["id"] for item in page["items"]]
 
     def cancel_batch(self) -> None:
-        view = msgpack.decode(self.client.cancel_batch(self.make_batch()))
+        view = msgpack.decode(self.client.cancel_batch(self.make_batch(), ""))
         assert view["status"] in ("cancelling", "cancelled")
 
     def retry_batch(self) -> None:
@@ -286,7 +286,7 @@ class Examples:
 
     def purge_batch(self) -> None:
         id_ = self.make_done_batch()
-        assert self.client.purge_batch(id_) is None
+        assert self.client.purge_batch(id_, "") is None
         assert self.fault(self.client.batch, id_, 0.0).code == "not_found"
 
     def results(self) -> None:

@@ -27,7 +27,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import own_executors
 from accord.gateway.api.responses import format_timestamp, plain_json_response
-from accord.gateway.api.tasks import get_task, get_task_for_update, purge_task
+from accord.gateway.api.tasks import get_task, get_task_for_update
 from accord.gateway.http.auth import current_caller, current_services
 from accord.ports.judicator import TaskView
 
@@ -231,9 +231,9 @@ def delete(token: str) -> Response:
     view = get_task_for_update(token)
     body = _render_submission(view)
     if view.status.done:
-        purge_task(view.task)
+        current_services().judicator.purge(view.task.id, current_caller().user)
     else:
-        current_services().judicator.cancel(view.task.id)
+        current_services().judicator.cancel(view.task.id, current_caller().user)
     return plain_json_response(body)
 
 

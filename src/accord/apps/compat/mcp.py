@@ -342,7 +342,7 @@ def _get_task(params: Mapping[str, Any]) -> dict[str, Any]:
 def _cancel_task(params: Mapping[str, Any]) -> dict[str, Any]:
     view = get_task_for_update(_require_string(params, "taskId"))
     if not view.status.done:
-        current_services().judicator.cancel(view.task.id)
+        current_services().judicator.cancel(view.task.id, current_caller().user)
     return {}
 
 

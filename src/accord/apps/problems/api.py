@@ -6,6 +6,7 @@ A submission is an ordinary task whose test cases come from the problem.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -182,7 +183,11 @@ class ProblemsQuery(QueryModel):
 class ReadQuery(QueryModel):
     """The query parameters for reading a problem."""
 
-    version: int = Field(default=0, ge=0, description="By default the active version.")
+    version: int = Field(
+        default=0,
+        ge=0,
+        description="By default the active version. Others are only for its teachers.",
+    )
 
 
 class SubmissionsQuery(QueryModel):
@@ -419,48 +424,14 @@ def add_submission(problem: str, document: object, key: str | None = None) -> Ta
 def submission_factory(problem: str) -> Callable[[TaskParser], Callable[[object], NewTask]]:
     """Return a factory that, given an intake, returns a converter from documents to submission tasks.
 
-    The converter enforces the deadline and the attempt limit. Raises NotFound or Forbidden.
+    Raises NotFound or Forbidden. The judicator enforces the deadline and the attempt limit.
     """
     who, version = current_caller(), get_visible_problem(problem)
     who.require_role(Role.SUBMITTER)
-    closes, attempts_left = (
-        (None, None)
-        if caller_teaches(version)
-        else (version.closes, _attempts_left(version, who.user))
-    )
-    _check_open(closes)
     if caller_teaches(version):  # so that it need not be kept apart from the caller's other runs
         case_pack = msgspec.structs.replace(version.case_pack, reader=who.user)
         version = msgspec.structs.replace(version, case_pack=case_pack)
-
-    def bind_intake(intake: TaskParser) -> Callable[[object], NewTask]:
-        def convert(document: object) -> NewTask:
-            nonlocal attempts_left
-            _check_open(closes)  # a stream may have begun long ago
-            if attempts_left is not None:
-                attempts_left -= 1
-                if attempts_left < 0:
-                    raise Forbidden(
-                        f"You can submit {version.max_attempts} programs to this problem."
-                    )
-            return _build_submission(intake, version, document)
-
-        return convert
-
-    return bind_intake
-
-
-def _check_open(closes: float | None) -> None:
-    if closes is not None and current_services().clock.now() >= closes:
-        raise Forbidden("This problem is closed: nothing more can be submitted to it.")
-
-
-def _attempts_left(version: ProblemVersion, user: UserName) -> int | None:
-    """Return how many submissions the user has left, or None if unlimited."""
-    if version.max_attempts is None:
-        return None
-    scores = problem_client().scores(ScoresQuery(problems=(version.name,), user=user)).items
-    return version.max_attempts - sum(score.attempts for score in scores)
+    return lambda intake: partial(_build_submission, intake, version)
 
 
 def _build_submission(intake: TaskParser, version: ProblemVersion, document: object) -> NewTask:

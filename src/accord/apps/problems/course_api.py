@@ -53,7 +53,9 @@ class CourseIn(BaseModel):
     title: str | None = Field(default=None, max_length=200)
     students: list[str] | None = Field(default=None, max_length=10_000, description="The students.")
     teachers: list[str] | None = Field(
-        default=None, max_length=1_000, description="Users who may change it, besides its owner."
+        default=None,
+        max_length=1_000,
+        description="Users who may change it, besides its owner. New ones are invited, and must accept.",
     )
     problems: list[str] | None = Field(
         default=None, max_length=1_000, description="In display order."
@@ -71,6 +73,7 @@ class CourseOut(ApiDocument):
     owner: str
     created: Time
     teachers: list[str]
+    invited: list[str] = Field(description="Users who have yet to accept teaching it.")
     students: list[str] | None = Field(description="Null if the caller is a student.")
     problems: list[str]
 
@@ -79,6 +82,9 @@ class CoursesOut(BaseModel):
     """The courses that the caller is in or teaches."""
 
     items: list[CourseOut]
+    invitations: dict[str, str] = Field(
+        description="The courses that you may join as a teacher, with their owners."
+    )
 
 
 class StudentsIn(BaseModel):
@@ -99,6 +105,10 @@ class PersonOut(BaseModel):
         description="A sign-in link that contains the token, valid until the token expires."
     )
     expires: OptionalTime = None
+    created_by: str | None = Field(
+        default=None,
+        description="The other teacher who created this user, and can sign in as them.",
+    )
 
 
 class StudentsOut(BaseModel):
@@ -157,7 +167,15 @@ def course_out(course: Course) -> CourseOut:
 @api.get("", responses={200: CoursesOut}, operation_id="list_courses")
 def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List the courses that you are in or teach."""
-    return json_response(CoursesOut(items=[course_out(course) for course in visible_courses()]))
+    items = [course_out(course) for course in visible_courses()]
+    return json_response(CoursesOut(items=items, invitations=list_invitations()))
+
+
+def list_invitations() -> dict[str, str]:
+    """Return the owner of each course that the caller is invited to teach."""
+    who = current_caller()
+    courses = problem_client().list_courses("").items if who.role.includes(Role.TEACHER) else ()
+    return {course.name: course.owner for course in courses if who.user in course.invited}
 
 
 @api.get("/<course>", responses={200: CourseOut}, operation_id="get_course")
@@ -185,9 +203,9 @@ def _change_fields(body: CourseIn) -> dict[str, Any]:
 def save_course(name: str, change: CourseChange) -> Course:
     """Create or update a course as the caller. Raises Forbidden or Invalid."""
     existing, who = _find_editable_course(name), current_caller()
-    teachers = (
-        change.teachers if change.teachers is not None else existing.teachers if existing else ()
-    )
+    teachers = {*existing.teachers} if existing else set()
+    if change.teachers is not None:
+        teachers &= {*change.teachers}
     current_problems = existing.problems if existing else ()
     _check_problems(
         change.problems or (),
@@ -224,7 +242,7 @@ def _check_problems(
         if owners[name] not in teachers or not may_add:
             raise Invalid(
                 f"The problem {name} belongs to another user. Name its owner among the teachers of "
-                "the course, who can then add it, or push your own copy under another name.",
+                "the course, who can then accept and add it, or push your own copy under another name.",
                 field="problems",
             )
 
@@ -238,6 +256,19 @@ def _find_editable_course(name: str) -> Course | None:
     if existing and not caller_teaches(existing):
         raise Forbidden(f"The course {name} belongs to another user. Choose another name.")
     return existing
+
+
+@api.post("/<course>/accept", responses={200: CourseOut}, operation_id="accept_course_invitation")
+def accept(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Accept an invitation to teach a course. Its teachers will see all of the problems that you add."""
+    return json_response(course_out(accept_invitation(path.course)))
+
+
+def accept_invitation(name: str) -> Course:
+    """Make the caller a teacher of a course that invited them. Raises Forbidden or NotFound."""
+    who = current_caller()
+    who.require_role(Role.TEACHER)
+    return problem_client().change_course(name, who.user, CourseChange(accepts_invitation=True))
 
 
 @api.delete("/<course>", responses={204: None}, operation_id="delete_course")
@@ -265,6 +296,7 @@ def enroll_users(name: str, students: list[str], *, reissue: bool) -> StudentsOu
             "user": user,
             "token": secret,
             "link": secret and sign_in_url + secret,
+            "created_by": enrollment.creators.get(user),
             "expires": enrollment.expires if secret else None,
         }
         for user, secret in tokens

@@ -37,7 +37,9 @@ def add(
         list[str] | None,
         Option(help="A problem of the course. Repeat it for several, in their order."),
     ] = None,
-    teacher: Annotated[list[str] | None, Option(help="Another teacher. Can be repeated.")] = None,
+    teacher: Annotated[
+        list[str] | None, Option(help="Another teacher to invite. Can be repeated.")
+    ] = None,
     reissue: Annotated[
         bool, Option("--reissue", help="Issue new tokens and revoke the old ones.")
     ] = False,
@@ -69,9 +71,18 @@ def add(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
         added = client.add_students(name, students, reissue_tokens=reissue) if students else ()
+    for person in added:
+        if creator := person["created_by"]:
+            print_progress(
+                f"{person['user']} was created by {creator}, who can sign in as this student"
+            )
+    if teacher:
+        print_progress(f"New teachers must accept: accord course accept {name}")
     issued = {person["user"]: person for person in added if person["token"]}
     token_rows = [
-        {**row, **issued[user]} for row, user in zip(rows, students, strict=True) if user in issued
+        {**row, **{k: v for k, v in issued[user].items() if k != "created_by"}}
+        for row, user in zip(rows, students, strict=True)
+        if user in issued
     ]
     if token_rows:
         _write_tokens(token_rows, output)
@@ -89,6 +100,14 @@ def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None)
         return
     with os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
         file.write(text.getvalue())
+
+
+@app.command()
+def accept(name: CourseName, url: Url = None, token: Token = None) -> None:
+    """Accept an invitation to teach a course. Its teachers will see all of the problems that you add."""
+    with connect(url, token) as client:
+        client.accept_course(name)
+    print(f"You teach {name}")
 
 
 @app.command(name="list")
@@ -139,7 +158,7 @@ def scores(
 def delete(name: CourseName, url: Url = None, token: Token = None) -> None:
     """Delete a course. Its members' submissions are kept.
 
-    Their tokens keep working only if they belong to another course.
+    The tokens that it issued are revoked.
     """
     with connect(url, token) as client:
         client.delete_course(name)

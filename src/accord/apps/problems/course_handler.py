@@ -1,7 +1,8 @@
 """The judicator's RPC handler for courses and their members' tokens.
 
 Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long as
-its user belongs to any course.
+its user belongs to that course. A user's *creator* is the owner of the course that issued their first token;
+no other teacher's course ever issues one for them.
 """
 
 from __future__ import annotations
@@ -16,11 +17,12 @@ from accord.apps.problems.course_model import (
     CourseChange,
     Courses,
     Enrollment,
+    accept_invitation,
     apply_course_change,
 )
 from accord.apps.problems.interface import CourseCalls
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NotFound
+from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
@@ -38,6 +40,8 @@ from accord.ports.clock import IdGenerator
 from accord.ports.store import Store
 
 COURSE_PREFIX = "course/"
+CREATOR_PREFIX, USER_COUNT_PREFIX = "course-user/", "course-user-count/"
+"""By user: their creator. By teacher: the number of users that they created."""
 MAX_COURSES = 1000
 MAX_TOTAL_BYTES = 6 << 20
 """All courses together must fit in one RPC response."""
@@ -51,7 +55,8 @@ _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
 class CourseHandler(CourseCalls):
     """Implements ``CourseCalls`` on the key-value store."""
 
-    def __init__(self, store: Store, ids: IdGenerator) -> None:
+    def __init__(self, store: Store, ids: IdGenerator, max_users_per_teacher: int) -> None:
+        self._max_users_per_teacher = max_users_per_teacher
         self._store = store
         self._ids = ids
 
@@ -69,20 +74,20 @@ class CourseHandler(CourseCalls):
         )
 
     def check_token(self, token: Token) -> Token | None:
-        """Return None for a course token whose user is in no course. Tag a student's token with their
-        course.
-        """
-        courses = self.list_courses(token.user).items
-        if token.course and not courses:
-            return None
-        attended = next((course.name for course in courses if token.user in course.students), "")
-        is_student = attended and not token.role.includes(Role.ADMIN)
-        return msgspec.structs.replace(token, course=attended) if is_student else token
+        """Return None for a course's token whose user is not in that course. Other tokens are unchanged."""
+        if not token.course:
+            return token
+        stored = self._store.get_value(COURSE_PREFIX + token.course)
+        return token if stored and token.user in _read_course(stored).students else None
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
-        return self._update(
-            name, UserName(user), lambda course: apply_course_change(course, change)
-        )
+
+        def apply(course: Course) -> Course:
+            if change.accepts_invitation:
+                course = accept_invitation(course, UserName(user))
+            return apply_course_change(course, change)
+
+        return self._update(name, UserName(user), apply)
 
     def _update(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
         key = COURSE_PREFIX + ids.validate_name(name)
@@ -97,6 +102,8 @@ class CourseHandler(CourseCalls):
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))
+            # Also for those who join, so that no token of an earlier membership comes back to life.
+            self._revoke_tokens(name, {*current.students} ^ {*course.students})
             return document, course
 
         return update_value(self._store, key, apply, subject="course")
@@ -134,20 +141,21 @@ class CourseHandler(CourseCalls):
 
     def add_problem(self, problem: ProblemName, owner: UserName, names: Collection[str]) -> None:
         """Append a problem to each named course that lacks it, creating courses as needed."""
+
+        def append(course: Course) -> Course:
+            if not course.is_taught_by(owner):  # another teacher has just created it
+                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
+            return apply_course_change(course, CourseChange(problems=(*course.problems, problem)))
+
         for name in names:
-            self._update(
-                name,
-                owner,
-                lambda course: apply_course_change(
-                    course, CourseChange(problems=(*course.problems, problem))
-                ),
-            )
+            self._update(name, owner, append)
 
     def delete_course(self, name: str) -> None:
 
         def delete(stored: bytes | None) -> tuple[None, None]:
             if stored is None:
                 raise NotFound(f"There is no course {name}.", name=name)
+            self._revoke_tokens(name, {*_read_course(stored).students})
             return None, None
 
         update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
@@ -161,48 +169,86 @@ class CourseHandler(CourseCalls):
         students: Sequence[UserName],
         reissue: bool,  # noqa: FBT001  # Thrift is positional
     ) -> Enrollment:
-        members = tuple(UserName(ids.validate_name(member, "students")) for member in students)
-        replaced_tokens = self._tokens_to_replace(name, set(members)) if reissue else []
+        members = tuple(dict.fromkeys(UserName(ids.validate_name(s, "students")) for s in students))
+        stored = self._store.get_value(COURSE_PREFIX + ids.validate_name(name))
+        owner = _read_course(stored).owner if stored else UserName(user)
+        existing = {LOCAL_USER, AUDIT_USER, *(known.name for known in self._store.users())}
+        creators = {member: self._creator_of(member) for member in members}
+        new_users = [m for m in members if m not in existing and creators[m] is None]
+        managed = {member for member in members if creators[member] == owner} - {
+            token.user for token in self._store.tokens() if not token.course
+        }
+        if reissue and (foreign := {*members} - managed - {*new_users}):
+            raise Invalid(
+                f"The courses of {owner} do not give tokens to {min(foreign)}. Ask an administrator for a "
+                "new one.",
+                field="students",
+            )
 
         def add_members(course: Course) -> Course:
+            if course.owner != owner:
+                raise NameTaken(f"The course {name} belongs to another user. Choose another name.")
             return apply_course_change(course, CourseChange(students=(*course.students, *members)))
 
-        course = self._update(name, UserName(user), add_members)
-        existing_users = {LOCAL_USER, AUDIT_USER, *(member.name for member in self._store.users())}
-        now = self._store.now()
-        for token in replaced_tokens:
-            self._store.put_token(
-                msgspec.structs.replace(token, revoked=now), User(name=token.user)
-            )
-        needs_token = {
-            *(token.user for token in replaced_tokens),
-            *(member for member in members if member not in existing_users),
-        }
-        tokens = {
-            member: self._issue_token(member, name)
-            for member in dict.fromkeys(members)
-            if member in needs_token
-        }
-        return Enrollment(course=course, tokens=tokens, expires=now + TOKEN_TTL_SECONDS)
+        self._count_users(owner, len(new_users))
+        try:
+            course = self._update(name, UserName(user), add_members)
+        except AccordError:
+            self._count_users(owner, -len(new_users))
+            raise
+        for member in new_users:  # of two teachers who create a user at once, only one gets a token
+            creator = self._store.put_if_absent(CREATOR_PREFIX + member, owner.encode()).decode()
+            creators[member] = UserName(creator)
+            if creator == owner:
+                managed.add(member)
+        return Enrollment(
+            course=course,
+            tokens=self._issue_tokens(name, [m for m in members if m in managed], reissue=reissue),
+            expires=self._store.now() + TOKEN_TTL_SECONDS,
+            creators={m: c for m, c in creators.items() if c and not course.is_taught_by(c)},
+        )
 
-    def _tokens_to_replace(self, name: str, students: Collection[UserName]) -> list[Token]:
-        """Return these users' unrevoked tokens, including expired ones.
+    def _creator_of(self, user: UserName) -> UserName | None:
+        stored = self._store.get_value(CREATOR_PREFIX + user)
+        return UserName(stored.decode()) if stored else None
 
-        Raises Invalid if this course did not issue one of them, because issuing a token allows
-        impersonating its user.
-        """
-        tokens = [
-            token for token in self._store.tokens() if token.user in students and not token.revoked
-        ]
-        stored = self._store.get_value(COURSE_PREFIX + name)
-        for token in tokens:  # an older token came from a deleted course with the same name
-            if token.course != name or not stored or token.created < _read_course(stored).created:
+    def _count_users(self, owner: UserName, count: int) -> None:
+        """Add to the number of users that a teacher has created. Raises Invalid above the quota."""
+
+        def add(stored: bytes | None) -> tuple[bytes, None]:
+            total = int(stored or 0) + count
+            if count > 0 and total > self._max_users_per_teacher:
                 raise Invalid(
-                    f"{token.user} has a token that this course did not give. Ask an administrator for a new "
-                    "one.",
+                    f"The courses of {owner} can create {self._max_users_per_teacher:,} users, and this "
+                    f"would make {total:,}. Ask an administrator to raise judicator.max_users_per_teacher.",
                     field="students",
                 )
-        return tokens
+            return str(total).encode(), None
+
+        if count:
+            update_value(self._store, USER_COUNT_PREFIX + owner, add, subject="course")
+
+    def _issue_tokens(
+        self, course: str, users: Sequence[UserName], *, reissue: bool
+    ) -> dict[UserName, str]:
+        """Issue a token to each user who has none that works, or with ``reissue`` replace everyone's."""
+        if reissue:
+            self._revoke_tokens(None, {*users})
+        now, wanted = self._store.now(), {*users}
+        equipped = {
+            token.user
+            for token in self._store.tokens()
+            if token.user in wanted and token.is_valid(now) and self.check_token(token)
+        }
+        return {user: self._issue_token(user, course) for user in users if user not in equipped}
+
+    def _revoke_tokens(self, course: str | None, users: Collection[UserName]) -> None:
+        """Revoke the tokens that a course (None: any course) issued to these users."""
+        for token in self._store.tokens() if users else ():
+            is_match = token.user in users and token.course and course in (None, token.course)
+            if is_match and token.revoked is None:
+                revoked = msgspec.structs.replace(token, revoked=self._store.now())
+                self._store.put_token(revoked, User(name=token.user))
 
     def _issue_token(self, user: UserName, course: str) -> str:
         token_id, secret = self._ids.new_token()

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
 
@@ -29,7 +29,9 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
     students: UserNames | None = None
     """The students."""
     teachers: UserNames | None = None
-    """The users, besides the owner, who may change the course and see all scores."""
+    """The other users who may change the course and see all scores. New ones are only invited."""
+    accepts_invitation: bool = False
+    """The user who makes the change accepts their invitation to teach."""
     problems: Annotated[tuple[ProblemName, ...] | None, constraint(maxItems=1_000)] = None
     """The problems, in display order. Students see only those owned by a teacher of the course."""
 
@@ -45,6 +47,8 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     title: str = ""
     students: tuple[UserName, ...] = ()
     teachers: tuple[UserName, ...] = ()
+    invited: tuple[UserName, ...] = ()
+    """Users who were named as teachers. They have no part in the course until they accept."""
     problems: tuple[ProblemName, ...] = ()
 
     def is_taught_by(self, user: UserName) -> bool:
@@ -79,6 +83,8 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     """The secrets of new tokens. They cannot be read again."""
     expires: float | None = None
     """When the new tokens expire, in seconds since the epoch."""
+    creators: Mapping[UserName, UserName] = {}
+    """For each user that another teacher created, that teacher, who knows the user's token."""
 
 
 def apply_course_change(course: Course, change: CourseChange) -> Course:
@@ -92,9 +98,23 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
                 dict.fromkeys(validate_name(entry, field) for entry in updates[field])
             )
     check_constraints(CourseChange(**updates))
+    del updates["accepts_invitation"]
+    if (named := updates.get("teachers")) is not None:
+        updates["teachers"] = tuple(user for user in named if user in course.teachers)
+        updates["invited"] = tuple(user for user in named if not course.is_taught_by(user))
     updated = msgspec.structs.replace(course, **updates)
     _check_table_size(len(updated.students), len(updated.problems))
     return updated
+
+
+def accept_invitation(course: Course, user: UserName) -> Course:
+    """Return the course with an invited user as a teacher. Raises NotFound if the user is not invited."""
+    if user in course.teachers:
+        return course
+    if user not in course.invited:
+        raise NotFound(f"You have no invitation to teach the course {course.name}.")
+    invited = tuple(other for other in course.invited if other != user)
+    return msgspec.structs.replace(course, teachers=(*course.teachers, user), invited=invited)
 
 
 def _check_table_size(rows: int, columns: int) -> None:

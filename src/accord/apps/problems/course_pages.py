@@ -27,7 +27,12 @@ def index() -> str:
     """Show the caller's courses, with a form to create one."""
     current_caller().require_role(Role.TEACHER)
     return render_template(
-        "courses.html", courses=course_api.visible_courses(), error=None, name="", scores=False
+        "courses.html",
+        courses=course_api.visible_courses(),
+        error=None,
+        name="",
+        scores=False,
+        invitations=course_api.list_invitations(),
     )
 
 
@@ -74,6 +79,12 @@ def change(name: str) -> Response | tuple[str, int]:
     except AccordError as error:
         return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=name), 303)
+
+
+@blueprint.post("/<name>/accept")
+def accept(name: str) -> Response:
+    """Accept an invitation to teach a course."""
+    return redirect(url_for(".show", name=course_api.accept_invitation(name).name), 303)
 
 
 @blueprint.post("/<name>/students")

@@ -31,6 +31,7 @@ from accord.apps.problems.model import (
     compute_scores,
     is_visible,
     select_for_rejudge,
+    teaches,
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.core.lifecycle.batch import BatchSource, NewBatch
@@ -48,6 +49,7 @@ from accord.ports.store import KeyValue, KeyValueStore, ScoresQuery
 
 ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
 """Where the store keeps them."""
+RESERVATION_PREFIX = "problem-reservation/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
 
@@ -128,8 +130,11 @@ class ProblemHandler(ProblemCalls):
 
     def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
         entry = self._get_entry(name)
-        if not is_visible(entry, *self._viewer(user), self._store.now()):
-            raise _problem_not_found(name)
+        viewer, courses = self._viewer(user)
+        if not is_visible(entry, viewer, courses, self._store.now()):
+            raise problem_not_found(name)
+        if viewer and version not in (0, entry.version) and not teaches(entry, viewer, courses):
+            raise NotFound(f"Only its teachers can see other versions of {name}.", name=name)
         return self._get_version(name, version or entry.version)
 
     def _viewer(self, user: str) -> tuple[UserName | None, tuple[Course, ...]]:
@@ -137,10 +142,10 @@ class ProblemHandler(ProblemCalls):
         return (UserName(user), self._courses.list_courses(user).items) if user else (None, ())
 
     def _get_entry(self, name: str) -> ProblemEntry:
-        stored = self._store.get_value(ENTRY_PREFIX + name)
-        if stored is None:
-            raise _problem_not_found(name)
-        return _read_entry(stored)
+        entry = find_entry(self._store, name)
+        if entry is None:
+            raise problem_not_found(name)
+        return entry
 
     def _get_version(self, name: str, number: int) -> ProblemVersion:
         stored = self._store.get_value(version_key(name, number))
@@ -191,8 +196,9 @@ class ProblemHandler(ProblemCalls):
             return encode(tombstone), None
 
         update_value(self._store, ENTRY_PREFIX + name, clear, subject="problem")
-        for record in _scan(self._store, f"{VERSION_PREFIX}{name}/"):
-            self._store.compare_and_swap(record.name, None, record.value)
+        for prefix in (VERSION_PREFIX, RESERVATION_PREFIX):
+            for record in _scan(self._store, f"{prefix}{name}/"):
+                self._store.compare_and_swap(record.name, None, record.value)
 
     # -- scores --------------------------------------------------------------------------
 
@@ -272,6 +278,12 @@ class ProblemHandler(ProblemCalls):
 _by_user = attrgetter("user")
 
 
+def find_entry(store: KeyValueStore, name: str) -> ProblemEntry | None:
+    """Return a problem's entry, which remains after deletion, or None if there never was one."""
+    stored = store.get_value(ENTRY_PREFIX + name)
+    return None if stored is None else _read_entry(stored)
+
+
 def version_key(name: str, number: int) -> str:
     """Return the store key of a problem version."""
     return f"{VERSION_PREFIX}{name}/{number}"
@@ -280,11 +292,11 @@ def version_key(name: str, number: int) -> str:
 def _require_entry(name: str, stored: bytes | None) -> ProblemEntry:
     """Decode an entry. Raises NotFound if there is none, or if its problem was deleted."""
     if stored is None or not (entry := _read_entry(stored)).version:
-        raise _problem_not_found(name)
+        raise problem_not_found(name)
     return entry
 
 
-def _problem_not_found(name: str) -> NotFound:
+def problem_not_found(name: str) -> NotFound:
     return NotFound(f"There is no problem {name}, or you may not see it.", name=name)
 
 

@@ -123,7 +123,7 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_course(self, name: str) -> None:
-        """Delete a course. Its tokens keep working only for members of another course. Raises NotFound."""
+        """Delete a course. Its tokens are revoked. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would lose the tokens
     def enroll(
@@ -135,6 +135,6 @@ class CourseCalls(Protocol):
     ) -> Enrollment:
         """Add members to a course, creating it if needed, and issue tokens to new users.
 
-        With ``reissue``, also replace the tokens of existing users. Raises Invalid if one of those tokens
-        was not issued by this course.
+        With ``reissue``, also replace the tokens of existing users. Raises Invalid if the course's owner did
+        not create one of those, or would exceed the quota of users.
         """

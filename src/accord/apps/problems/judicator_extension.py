@@ -6,18 +6,20 @@ from functools import partial
 
 from accord.apps.problems.course_handler import CourseHandler
 from accord.apps.problems.handler import ProblemHandler, problem_blobs, problem_bytes
+from accord.apps.problems.rules import ProblemRules
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 
 
-def extend(_settings: Settings, kernel: Kernel) -> JudicatorExtension:
-    """Build the extension. The app has no settings."""
+def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
+    """Build the extension."""
     store = kernel.context.store
-    courses = CourseHandler(store, kernel.ids)
+    courses = CourseHandler(store, kernel.ids, settings.judicator.max_users_per_teacher)
     problems = ProblemHandler(kernel.context, kernel.batches, courses)
     return JudicatorExtension(
         handlers=[problems, courses],
         blob_roots=partial(problem_blobs, store),
         storage_usage=partial(problem_bytes, store),
+        submission_rules=ProblemRules(store, courses),
         check_token=courses.check_token,
     )

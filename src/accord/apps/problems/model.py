@@ -246,6 +246,11 @@ def build_entry(
     )
 
 
+def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) -> bool:
+    """Return whether a user who belongs to ``courses`` is the problem's owner or co-teacher."""
+    return user == entry.owner or co_teaches_problem(courses, user, entry.name, entry.owner)
+
+
 def is_visible(
     entry: ProblemEntry, user: UserName | None, courses: Collection[Course], now: float
 ) -> bool:
@@ -256,11 +261,7 @@ def is_visible(
     """
     if not entry.version:
         return False
-    if (
-        user is None
-        or user == entry.owner
-        or co_teaches_problem(courses, user, entry.name, entry.owner)
-    ):
+    if user is None or teaches(entry, user, courses):
         return True
     audience = entry.audience
     in_audience = (
@@ -321,7 +322,25 @@ class ScoreList(msgspec.Struct, frozen=True, kw_only=True):
 
 
 UNCOUNTED_STATUSES = frozenset({"failed", "cancelled"})
-"""Submissions with these statuses were not judged, so they do not use up an attempt."""
+"""Submissions with these statuses were not judged, so they use an attempt only if they have points."""
+_ABANDONED = "abandoned"
+"""Replaces the status of a submission that uses an attempt without having a verdict."""
+
+
+def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt]:
+    return sorted(
+        attempt._replace(status=_ABANDONED, points=None)
+        if attempt.status in UNCOUNTED_STATUSES and attempt.points is not None
+        else attempt
+        for attempt in attempts
+    )
+
+
+def used_attempts(attempts: Iterable[ProblemAttempt]) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
+    """Return the submissions that use an attempt, by their first task, and the first task of each retry."""
+    roots: dict[TaskId, TaskId] = {}
+    statuses = [(_original_task(a, roots), a.status) for a in _ordered_attempts(attempts)]
+    return {root for root, status in statuses if status not in UNCOUNTED_STATUSES}, roots
 
 
 def compute_scores(
@@ -332,7 +351,7 @@ def compute_scores(
     If the active version has not judged a submission, the nearest earlier version counts, or failing that
     the nearest later one.
     """
-    ordered = sorted(attempts)
+    ordered = _ordered_attempts(attempts)
     by_version = _scores_by_version(ordered, entry) if versions else {}
     scores = []
     for user, submissions in _submissions_by_user(ordered, entry.version).items():
@@ -419,17 +438,19 @@ def _scores_by_version(
 
 def select_for_rejudge(attempts: Iterable[ProblemAttempt], version: int) -> list[TaskId]:
     """Return the oldest surviving task of each submission that ``version`` has not judged or queued, in
-    order.
+    order. Cancelled submissions are left out.
     """
     roots: dict[TaskId, TaskId] = {}
     first_tasks: dict[TaskId, TaskId] = {}
-    covered = set()
+    covered, wanted = set(), set()
     for attempt in sorted(attempts):
         root = _original_task(attempt, roots)
         first_tasks.setdefault(root, attempt.task)
+        if attempt.status != "cancelled":
+            wanted.add(root)
         if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
             covered.add(root)
-    return [task for root, task in first_tasks.items() if root not in covered]
+    return [task for root, task in first_tasks.items() if root in wanted and root not in covered]
 
 
 class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Annotated
 
 from typer import Argument, Option
 
 from accord.cli.connection import connect, find_task_or_batch
-from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url, parse_duration
 from accord.cli.output import escape_unprintable, print_json, print_table
-from accord.client import Batch, Client
+from accord.client import Batch, Client, Forbidden
 from accord.clock import SystemClock
 from accord.core.lifecycle.status import Status
 from accord.core.model.units import format_size
@@ -82,11 +83,19 @@ def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
     until = datetime.fromtimestamp(SystemClock().now() - min_age_seconds, UTC).isoformat()
     user = client.storage()["user"]
     batch_ids = [batch.id for batch in client.batches(user=user, live="false", until=until)]
-    for batch_id in batch_ids:
-        client.purge_batch(batch_id)
+    batch_count = sum(_try_purge(client.purge_batch, batch_id) for batch_id in batch_ids)
     task_count = 0
     for task in client.list(user=user, status=DONE_STATUSES, until=until):
         if not task.batch:  # tasks of a batch are deleted with the batch
-            client.purge(task.id)
-            task_count += 1
-    return task_count, len(batch_ids)
+            task_count += _try_purge(client.purge, task.id)
+    return task_count, batch_count
+
+
+def _try_purge(purge: Callable[[str], object], reference: str) -> bool:
+    """Return whether it was deleted. A submission that counts toward a score is kept."""
+    try:
+        purge(reference)
+    except Forbidden as error:
+        print_error(f"{reference} is kept. {error}")
+        return False
+    return True

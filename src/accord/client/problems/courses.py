@@ -32,6 +32,10 @@ class CourseMethods(ProblemMethods):
         )
         return course
 
+    def accept_course(self, name: str) -> None:
+        """Accept an invitation to teach a course. Raises NotFound if you have none."""
+        self._http.request("POST", f"{_course_path(name)}/accept", idempotent=True)
+
     def delete_course(self, name: str) -> None:
         """Delete a course. Its members' submissions are kept."""
         self._http.request("DELETE", _course_path(name), idempotent=False)

@@ -124,6 +124,8 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     """True if dependent tasks have yet to be notified of the batch's end."""
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
+    problems: tuple[str, ...] = ()
+    """The problems that its tasks are submissions to."""
 
 
 class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):

@@ -474,6 +474,20 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     batch: BatchId | None
     """The batch that the task counts toward. None once a retry has replaced it."""
     summary: TaskSummary
+    points: float | None
+    """The score, or 0 for a submission that has no verdict but uses an attempt."""
+
+
+def _uses_attempt_without_verdict(task: Task) -> bool:
+    """Return whether a submission was cancelled after its program started, or its results disagree.
+
+    Either way, the program may have seen hidden test cases.
+    """
+    if not task.error_mask or task.done_time is None:
+        return False
+    if task.error_mask & _CANCELLED:
+        return any(r.started for r in task.replicas)
+    return sum(r.result is not None for r in task.replicas) > 1
 
 
 def index_of(task: Task) -> TaskIndex:
@@ -498,4 +512,5 @@ def index_of(task: Task) -> TaskIndex:
         status=summary.status,
         batch=None if task.retried_by else task.batch,
         summary=summary,
+        points=0.0 if summary.problem and _uses_attempt_without_verdict(task) else summary.score,
     )

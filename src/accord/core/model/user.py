@@ -65,7 +65,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     revoked: float | None = None
     note: str = ""
     course: str = ""
-    """The course that issued it or that its user is in. Such a token cannot see the machines."""
+    """The course that issued it. Such a token cannot see the machines."""
 
     @property
     def can_see_machines(self) -> bool:

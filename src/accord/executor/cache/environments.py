@@ -5,6 +5,7 @@ The archive is untrusted, so it is unpacked in a sandbox and then copied to the 
 
 from __future__ import annotations
 
+import errno
 import itertools
 import shutil
 import tempfile
@@ -28,6 +29,8 @@ from accord.ports.sandbox import Command, Mount, SandboxProvider
 
 _MOUNT_POINT = "/env"
 _MAX_ENVIRONMENT_FILES = 200_000
+_ARCHIVE_ERRNOS = (errno.EINVAL, errno.ENAMETOOLONG, errno.EILSEQ)
+"""Errors that the contents of an archive cause on any machine."""
 _COMPILE_BYTECODE_SCRIPT = (
     "find . -name '*.pyc' | grep -q . || PATH=$PWD/.python/bin:$PATH "
     "python3 -IB -m compileall -qq -j 2 --invalidation-mode unchecked-hash ."
@@ -164,6 +167,15 @@ class EnvironmentCache:
                     stop,
                 )
                 return export_files(sandbox, directory, _MAX_ENVIRONMENT_FILES, self._max_bytes)
+            except OSError as error:
+                if error.errno not in _ARCHIVE_ERRNOS:
+                    raise
+                name = str(error.filename).removeprefix(f"{directory}/")[:200]
+                raise Invalid(
+                    f"The environment {requested.name} cannot contain {name!r}: {error.strerror}. Use only "
+                    f"regular files and directories, at most {_MAX_ENVIRONMENT_FILES:,} of them.",
+                    field="environment",
+                ) from error
             finally:
                 sandbox.close()
 

@@ -6,6 +6,7 @@ slower.
 
 from __future__ import annotations
 
+import errno
 import functools
 import hashlib
 import importlib.resources
@@ -284,13 +285,13 @@ def _file_fingerprint(path: str) -> str:
 def export_files(sandbox: Sandbox, directory: Path, max_files: int, max_bytes: int) -> int:
     """Copy all files of a sandbox to a world-readable directory, regardless of the umask.
 
-    Return their size in bytes. Raises OSError if a file cannot be collected or written.
+    Return their size in bytes. Raises OSError if a file cannot be collected (EINVAL) or written.
     """
     directory.mkdir(parents=True)
     total = 0
     for item in sandbox.collect(("**",), max_files, max_bytes):
         if not isinstance(item, OutputFile):
-            raise OSError(f"{item} cannot be kept")
+            raise OSError(errno.EINVAL, "Not a regular file, or over the limits", item)
         target = directory / item.path
         target.parent.mkdir(parents=True, exist_ok=True)
         with target.open("wb") as file:

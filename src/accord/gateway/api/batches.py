@@ -23,6 +23,7 @@ from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import (
     AccordError,
     AlreadyDone,
+    Forbidden,
     Invalid,
     NotFound,
     NotSupported,
@@ -275,7 +276,7 @@ def _create_from_list(
     writer = BatchWriter(judicator, parser.blobs, batch.total, lambda: batch, owns_batch=True)
     try:
         return add_list(writer, tasks, batch.total, close=not batch_in.open)
-    except (Invalid, NotSupported, StorageFull, TooLarge, NotFound):
+    except (Invalid, NotSupported, StorageFull, TooLarge, NotFound, Forbidden):
         if writer.batch is not None:
             judicator.cancel_batch(batch.id)  # a rejected list must not run in part
         raise
@@ -460,7 +461,9 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
     """Cancel a batch and all of its tasks. Returns 202 while that is in progress, 200 once it is
     confirmed.
     """
-    view = current_services().judicator.cancel_batch(get_batch_for_update(path.batch_id).batch.id)
+    view = current_services().judicator.cancel_batch(
+        get_batch_for_update(path.batch_id).batch.id, current_caller().user
+    )
     return _batch_response(view, 200 if view.status.done else 202)
 
 
@@ -468,7 +471,7 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
 def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Resubmit the tasks that did not succeed. A cancelled batch resumes."""
     return _batch_response(
-        current_services().judicator.retry_batch(authorize_change(path.batch_id, "retry"))
+        current_services().judicator.retry_batch(get_batch_for_update(path.batch_id).batch.id)
     )
 
 
@@ -513,15 +516,9 @@ def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 
 def purge_batch(reference: str) -> None:
     """Permanently delete a batch. Raises NotFound or Forbidden."""
-    current_services().judicator.purge_batch(authorize_change(reference, "purge"))
-
-
-def authorize_change(reference: str, verb: str) -> BatchId:
-    """Return the id of a batch that the caller may retry or purge. Raises NotFound, Forbidden."""
-    batch = get_batch_for_update(reference).batch
-    for policy in current_services().task_policies:
-        policy.check_batch_change(current_caller(), batch, verb)
-    return batch.id
+    current_services().judicator.purge_batch(
+        get_batch_for_update(reference).batch.id, current_caller().user
+    )
 
 
 # -- streams ---------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from flask import Request, Response, g, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
-from accord.core.grading.redaction import has_hidden_cases, is_problem_author
+from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import Status, TaskQuery, status_of
@@ -387,7 +387,9 @@ def get(path: TaskPath, query: ReadQuery) -> Response:
 @api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut}, operation_id="cancel_task")
 def cancel(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Cancel a task. Returns 202 while its replicas are being killed, 200 once that is confirmed."""
-    view = current_services().judicator.cancel(get_task_for_update(path.task_id).task.id)
+    view = current_services().judicator.cancel(
+        get_task_for_update(path.task_id).task.id, current_caller().user
+    )
     return task_response(view, 200 if view.status.done else 202)
 
 
@@ -454,7 +456,7 @@ def retry_task(view: TaskView, changes: object) -> Task:
         changes is None and (current_caller().admin or view.task.priority <= 0)
     )
     if is_unchanged or not view.status.done:  # the judicator raises NotDone
-        return current_services().judicator.retry_task(view.task.id)
+        return current_services().judicator.retry_task(view.task.id, current_caller().user)
     return current_services().judicator.add(apply_edits([view.task], changes or {}))[0]
 
 
@@ -467,23 +469,22 @@ def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
         _check_problem_retry(task, changes)
         _check_secrets(task, changes)
     parser = _task_parser(tasks[0].user)
-    new_tasks = [parser.parse_retry(task, changes) for task in tasks]
+    new_tasks = [
+        NewTask(
+            user=task.user, spec=task.spec, name=task.name, labels=task.labels, retry_of=task.id
+        )
+        if has_hidden_cases(task)
+        else parser.parse_retry(task, changes)
+        for task in tasks
+    ]
     parser.blobs.send(new_tasks)
     return new_tasks
 
 
 def _check_problem_retry(task: Task, changes: object) -> None:
-    """Raise Forbidden if a retry would be an extra attempt at a problem.
-
-    A submission can only be retried unchanged, and by its submitter only if its status is ``failed``.
-    """
-    pack_ref, caller = task.spec.case_pack, current_caller()
-    is_teacher = caller.admin or is_problem_author(caller.user, task)
-    if (
-        pack_ref
-        and has_hidden_cases(task)
-        and (changes or not (is_teacher or status_of(task) is Status.FAILED))
-    ):
+    """Raise Forbidden for changes to a submission, because its problem decides everything but the program."""
+    pack_ref = task.spec.case_pack
+    if pack_ref and pack_ref.problem and changes:
         raise Forbidden(
             f"This task was submitted to the problem {pack_ref.problem}. Submit your program there again: "
             f"POST {API_PREFIX}/problems/{pack_ref.problem}/submissions"
@@ -510,15 +511,10 @@ def read_changes(request: Request) -> object:
 @api.post("/<task_id>/purge", responses={204: None}, operation_id="purge_task")
 def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Permanently delete a done task and its files."""
-    purge_task(get_task_for_update(path.task_id).task)
+    current_services().judicator.purge(
+        get_task_for_update(path.task_id).task.id, current_caller().user
+    )
     return Response(status=204)
-
-
-def purge_task(task: Task) -> None:
-    """Permanently delete a done task and its files. Raises Forbidden if an app's policy objects."""
-    for policy in current_services().task_policies:
-        policy.check_purge(current_caller(), task)
-    current_services().judicator.purge(task.id)
 
 
 @api.get("/<task_id>/explain", responses={200: ExplanationOut}, operation_id="explain_task")

@@ -176,12 +176,6 @@ class TaskPolicy(Protocol):
     def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
         """Return whether someone who does not own the test cases may see the task unredacted."""
 
-    def check_purge(self, caller: Caller, task: Task) -> None:
-        """Raise Forbidden if the task must not be purged, even by its owner."""
-
-    def check_batch_change(self, caller: Caller, batch: Batch, verb: str) -> None:
-        """Raise Forbidden if ``verb`` ("retry" or "purge") is not allowed, even to the batch's owner."""
-
 
 def current_caller() -> Caller:
     """Return the caller of the current request. Raises Unauthenticated without a valid token."""

@@ -51,8 +51,8 @@ def _get(judicator: Judicator, task_id: TaskId, wait: float) -> TaskView:
     return _redact_view(judicator.get(task_id, wait))
 
 
-def _cancel(judicator: Judicator, task_id: TaskId) -> TaskView:
-    return _redact_view(judicator.cancel(task_id))
+def _cancel(judicator: Judicator, task_id: TaskId, actor: str) -> TaskView:
+    return _redact_view(judicator.cancel(task_id, actor))
 
 
 def _follow(judicator: Judicator, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:

@@ -302,7 +302,7 @@ def cancel(task_id: str) -> PageResponse:
     """Cancel a task and redirect to it."""
     authorized_id = get_task_for_update(task_id).task.id
     with suppress(AlreadyDone):  # it finished after the page was rendered
-        current_services().judicator.cancel(authorized_id)
+        current_services().judicator.cancel(authorized_id, current_caller().user)
     return redirect(url_for("web.task", task_id=authorized_id), 303)
 
 

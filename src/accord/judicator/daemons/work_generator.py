@@ -25,7 +25,7 @@ from accord.core.lifecycle.batch import (
 from accord.core.lifecycle.events import CancelRequested, Replaced
 from accord.core.lifecycle.state_machine import TaskOrigin
 from accord.core.lifecycle.status import OPEN_STATUSES, Status, TaskQuery, is_done
-from accord.core.model.errors import Corrupt
+from accord.core.model.errors import Corrupt, Forbidden, NotFound
 from accord.core.model.ids import (
     BatchId,
     TaskId,
@@ -85,6 +85,7 @@ class AdvanceBatches:
         self._task_factory = task_factory
         self._executors = context.executors
         self._storage = context.storage
+        self._submissions = context.submissions
         self._blobs = context.blobs
         self._sweep_reader = SweepReader(context.blobs)
         self._backoff: FailureBackoff[BatchId] = FailureBackoff()
@@ -178,21 +179,32 @@ class AdvanceBatches:
         cursor = last_id if cursor_requested_at == requested_at else None
         tasks = self._store.batch_tasks(batch.id, _RETRYABLE_STATUSES, cursor, MAX_TASKS_PER_STEP)
         if not tasks:
-            self._retry_cursors.pop(batch.id, None)
-            return self._store.apply_batches([_replace(batch, retry_before=None)]).count(True)
+            return self._end_retry(batch)
         to_retry = [
             t for t in tasks if (t.done_time or 0.0) <= requested_at and has_next_attempt_id(t.id)
         ]
-        if to_retry and not self._store.add_to_batch(
-            _replace(batch, last_added_at=now),
-            [self._make_retry(batch, task, now) for task in to_retry],
-        ):
-            return 0
+        retries = [self._make_retry(batch, task, now) for task in to_retry]
+        try:
+            with self._submissions.admit(retries, batch.user):
+                updated = _replace(batch, last_added_at=now)
+                if retries and not self._store.add_to_batch(updated, retries):
+                    return 0
+        except (
+            Forbidden,
+            NotFound,
+        ) as error:  # the problem has closed or changed since the request
+            extra = {"action": "retry_refused", "batch": batch.id, "reason": error.message}
+            _log.info("The retry of a batch was refused", extra=extra)
+            return self._end_retry(batch)
         events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
         # Otherwise the next pass repeats this page.
         if len(self._task_updater.apply_events_to(to_retry, events)) == len(to_retry):
             self._retry_cursors[batch.id] = (requested_at, tasks[-1].id)
         return len(tasks)
+
+    def _end_retry(self, batch: Batch) -> int:
+        self._retry_cursors.pop(batch.id, None)
+        return self._store.apply_batches([_replace(batch, retry_before=None)]).count(True)
 
     def _cancel_previous_reduce_task(self, batch: Batch) -> None:
         """Cancel a reduce task that is still running on the results that the retry replaces."""

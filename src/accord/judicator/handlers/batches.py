@@ -45,6 +45,7 @@ from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.result_export import encode_record, result_record
 from accord.judicator.handlers.task_reader import MAX_WAIT_SECONDS
 from accord.judicator.handlers.tasks import TaskFactory, is_same_submission
+from accord.judicator.state.submissions import Change, problems_of
 from accord.judicator.state.versioned import cas_attempts
 from accord.ports.clock import IdGenerator
 from accord.ports.judicator import BatchCalls, ResultsPage
@@ -68,6 +69,7 @@ class BatchHandler(BatchCalls):
         self._task_updater = context.task_updater
         self._blobs = context.blobs
         self._storage = context.storage
+        self._submissions = context.submissions
         self._ids = ids
         self._task_factory = task_factory
         self._watchers = context.watchers
@@ -201,8 +203,14 @@ class BatchHandler(BatchCalls):
             for offset, new_task in enumerate(new_tasks)
         ]
         closed_at = now if closing else batch.closed
+        problems = tuple(sorted({*batch.problems, *problems_of(tasks)}))
         return _replace(
-            batch, total=total, generated=total, last_added_at=now, closed=closed_at
+            batch,
+            total=total,
+            generated=total,
+            last_added_at=now,
+            closed=closed_at,
+            problems=problems,
         ), tasks
 
     def _check_repeated_tasks(
@@ -302,7 +310,7 @@ class BatchHandler(BatchCalls):
 
     # -- updating ------------------------------------------------------------------------
 
-    def cancel_batch(self, batch_id: BatchId) -> BatchView:
+    def cancel_batch(self, batch_id: BatchId, actor: str = "") -> BatchView:
 
         def request_cancel(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             if batch.cancel_requested_at is not None:
@@ -311,6 +319,7 @@ class BatchHandler(BatchCalls):
                 raise AlreadyDone(
                     "The batch is already done, so it cannot be cancelled.", id=batch_id
                 )
+            self._submissions.check_batch(Change.CANCEL, batch, actor)
             now = self._store.now()
             closed_at = batch.closed or now
             return _replace(batch, cancel_requested_at=now, closed=closed_at, retry_before=None), ()
@@ -322,6 +331,7 @@ class BatchHandler(BatchCalls):
         counters = self._get_batch(batch_id)[1]
 
         def request_retry(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+            self._submissions.check_batch(Change.RETRY, batch, batch.user)
             status = status_of_batch(batch, counters)
             if status is BatchStatus.CANCELLING:
                 raise NotDone(
@@ -360,6 +370,7 @@ class BatchHandler(BatchCalls):
         ]
 
         def add_replacements(batch: Batch) -> tuple[Batch, Sequence[Task]]:
+            self._submissions.check_batch(Change.RETRY, batch, batch.user)
             if batch.generated < batch.total:
                 raise NotDone(
                     "Not all tasks of the template are created yet, and those would not be changed. Submit "
@@ -391,13 +402,14 @@ class BatchHandler(BatchCalls):
             reduce_status is not None and reduce_status.done and reduce_status is not Status.SUCCESS
         )
 
-    def purge_batch(self, batch_id: BatchId) -> None:
+    def purge_batch(self, batch_id: BatchId, actor: str = "") -> None:
 
         def request_purge(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             if batch.done is None:
                 raise NotDone(
                     "The batch is not done. Wait for it, or cancel it first.", id=batch_id
                 )
+            self._submissions.check_batch(Change.PURGE, batch, actor)
             return _replace(batch, purging=True), ()
 
         self._update_batch(batch_id, request_purge)
@@ -413,8 +425,9 @@ class BatchHandler(BatchCalls):
             updated, tasks = change(batch)
             if updated is batch:
                 return batch
-            if self._store.add_to_batch(updated, tasks):
-                break
+            with self._submissions.admit(tasks, batch.user):
+                if self._store.add_to_batch(updated, tasks):
+                    break
         return _replace(updated, version=updated.version + 1)
 
 

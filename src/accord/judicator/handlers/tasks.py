@@ -35,6 +35,7 @@ from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.state.dependencies import DependencyTracker
+from accord.judicator.state.submissions import Change, SubmissionGate
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import IdGenerator
@@ -58,10 +59,12 @@ class TaskFactory:
         policy: Policy,
         assimilators: Mapping[str, Assimilator],
         charge_storage: Callable[[Sequence[NewTask]], None],
+        submissions: SubmissionGate,
         dependencies: DependencyTracker,
     ) -> None:
         self._dependencies = dependencies
         self._charge_storage = charge_storage
+        self._submissions = submissions
         self._store = store
         self._blobs = blobs
         self._ids = ids
@@ -69,12 +72,13 @@ class TaskFactory:
         self._policy = policy
         self._assimilators = assimilators
 
-    def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
+    def add(self, new_tasks: Sequence[NewTask], actor: str = "") -> list[Task]:
         self.admit_all(new_tasks)
         _check_duplicate_keys(new_tasks)
         now = self._store.now()
         tasks = [self.create(new_task, self._ids.new_task_id(now), now) for new_task in new_tasks]
-        stored = self._store.add(tasks) if tasks else []
+        with self._submissions.admit(tasks, actor):
+            stored = self._store.add(tasks) if tasks else []
         self._roll_back_if_key_reused(new_tasks, tasks, stored)
         return stored
 
@@ -242,6 +246,7 @@ class TaskHandler(TaskCalls):
         self._executors = context.executors
         self._policy = context.policy
         self._storage = context.storage
+        self._submissions = context.submissions
         self._min_isolation = context.settings.min_isolation
         self._task_factory = task_factory
         self._task_reader = task_reader
@@ -250,7 +255,10 @@ class TaskHandler(TaskCalls):
         self._evaluator = evaluator
 
     def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
-        added = self._task_factory.add(new_tasks)
+        return self._add(new_tasks, "")
+
+    def _add(self, new_tasks: Sequence[NewTask], actor: str) -> list[Task]:
+        added = self._task_factory.add(new_tasks, actor)
         retry_ids = {task.retry_of: task.id for task in added if task.retry_of}
         originals = self._store.get(list(retry_ids)) if retry_ids else {}
         failed_ids = [id_ for id_, task in originals.items() if dependency_outcome_of(task).failed]
@@ -259,7 +267,10 @@ class TaskHandler(TaskCalls):
             self._task_updater.apply_events(events)
         return added
 
-    def cancel(self, task_id: TaskId) -> TaskView:
+    def cancel(self, task_id: TaskId, actor: str = "") -> TaskView:
+        current = self._task_reader.load_task(task_id)
+        if not current.error_mask and current.canonical is None:
+            self._submissions.check_task(Change.CANCEL, current, actor)
         task = self._task_updater.apply_event(
             task_id, CancelRequested(alive=self._executors.live_registrations())
         ).task
@@ -274,11 +285,14 @@ class TaskHandler(TaskCalls):
             )
         return view
 
-    def retry_task(self, task_id: TaskId) -> Task:
-        return self.add([copy_for_retry(self._load_done_task(task_id), task_id)])[0]
-
-    def purge(self, task_id: TaskId) -> None:
+    def retry_task(self, task_id: TaskId, actor: str = "") -> Task:
         task = self._load_done_task(task_id)
+        self._submissions.check_task(Change.RETRY, task, actor)
+        return self._add([copy_for_retry(task, task_id)], actor)[0]
+
+    def purge(self, task_id: TaskId, actor: str = "") -> None:
+        task = self._load_done_task(task_id)
+        self._submissions.check_task(Change.PURGE, task, actor)
         self._dependencies.notify_all_dependents(task)
         self._storage.release_blobs([task])
         self._store.purge([task_id])

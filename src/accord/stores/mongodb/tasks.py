@@ -105,7 +105,7 @@ def prepare_task(task: Task, max_bytes: int = MAX_TASK_BYTES) -> PreparedTask:
             "problem": index.summary.problem,
             "is_submission": index.summary.problem is not None or None,
             "problem_version": index.summary.problem_version,
-            "points": index.summary.score,
+            "points": index.points,
             "retry_of": task.retry_of if index.summary.problem else None,
             "summary": encode(index.summary),
             "size": len(document),

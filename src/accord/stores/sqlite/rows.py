@@ -72,7 +72,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         json_or_null(index.held_by),
         json_or_null(sorted(referenced_blobs(task))),
         index.summary.dead_letter_group,
-        index.summary.score,
+        index.points,
         encode(index.summary),
         encode(task),
         task.user,

@@ -28,7 +28,6 @@ from accord.judicator.daemons.file_deleter import SweepBlobs
 from accord.stores import backup
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.site import Site
-from tests.support.tls_credentials import OffsetClock
 
 PROBLEMS = "/api/v1/problems"
 SUM = {
@@ -303,13 +302,11 @@ def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
 def test_a_stream_that_began_in_time_takes_no_late_programs(
     auth_site: Site, people: dict[str, str]
 ) -> None:
-    clock, extensions = OffsetClock(), auth_site.app.extensions
-    extensions["accord"] = msgspec.structs.replace(extensions["accord"], clock=clock)
-    put_problem(auth_site, people["tina"], closes=clock.now() + 3600)
+    put_problem(auth_site, people["tina"], closes=auth_site.store.now() + 3600)
 
     class Late(io.BytesIO):
         def readinto(self, buffer: Any) -> int:
-            clock.ahead = 7200
+            auth_site.pass_time(7200)
             return super().readinto(buffer)
 
     for kind, status in ((io.BytesIO, 201), (Late, 403)):

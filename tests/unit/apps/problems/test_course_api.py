@@ -9,8 +9,11 @@ import pytest
 from accord.apps.problems import course_handler
 from accord.apps.problems.course_model import parse_roster
 from accord.core.model.errors import Invalid
+from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
-from accord.core.model.user import Role
+from accord.core.model.user import Role, hash_token
+from tests.support.clock import FakeClock, FakeIds
+from tests.support.memory import MemoryStore
 from tests.support.site import Site
 from tests.unit.apps.problems.test_api import SUM, finish_with_points, put_problem, submit
 
@@ -74,6 +77,7 @@ def test_only_its_teachers_change_a_course(auth_site: Site, teachers: dict[str, 
         assert auth_site.call("DELETE", f"{COURSES}/algo", token=token).status_code in {403, 404}
     assert auth_site.get(f"{COURSES}/algo", token=teachers["tom"]).status_code == 404
     update_course(auth_site, teachers["tina"], teachers=["tom"])
+    assert auth_site.post(f"{COURSES}/algo/accept", token=teachers["tom"]).status_code == 200
     assert update_course(auth_site, teachers["tom"])["students"] == ["sam"]
     update_course(auth_site, teachers["root"], title="Of an administrator")
     assert auth_site.call("DELETE", f"{COURSES}/algo", token=teachers["tina"]).status_code == 204
@@ -87,6 +91,7 @@ def test_course_has_only_problems_of_its_teachers(
         options = {"json": {"problems": [name]}, "token": teachers["tina"]}
         assert auth_site.call("PUT", f"{COURSES}/algo", **options).status_code == 422
     update_course(auth_site, teachers["tina"], teachers=["tom"])
+    assert auth_site.post(f"{COURSES}/algo/accept", token=teachers["tom"]).status_code == 200
     options = {"json": {"problems": ["sum"]}, "token": teachers["tina"]}
     assert auth_site.call("PUT", f"{COURSES}/algo", **options).status_code == 422, "only Tom may"
     update_course(auth_site, teachers["tom"], problems=["sum"])
@@ -105,6 +110,7 @@ def test_all_teachers_of_a_course_see_what_is_submitted_to_its_problems(
     paths = ("/api/v1/problems/sum/submissions", task["links"]["self"], source)
     assert [auth_site.get(path, token=tom).status_code for path in paths] == [404] * 3
     update_course(auth_site, tina, teachers=["tom"])
+    assert auth_site.post(f"{COURSES}/algo/accept", token=teachers["tom"]).status_code == 200
     programs = set()
     for token in (sam, tina, tom):
         with auth_site.get(source, token=token) as response:
@@ -187,3 +193,52 @@ def test_one_teacher_cannot_use_up_the_course_capacity(
 def test_wide_header_with_short_rows_is_rejected() -> None:
     with pytest.raises(Invalid, match="cells"):
         parse_roster("," * 2000 + "\na" * 2000)
+
+
+def test_naming_a_teacher_gives_nothing_until_they_accept(
+    auth_site: Site, teachers: dict[str, str]
+) -> None:
+    tina, tom = teachers["tina"], teachers["tom"]
+    assert update_course(auth_site, tom, teachers=["tina"])["teachers"] == []
+    exam = {"json": SUM | {"audience": {"courses": ["algo"]}}, "token": tina}
+    assert auth_site.call("PUT", "/api/v1/problems/exam", **exam).status_code == 422
+    assert auth_site.post(f"{COURSES}/algo/accept", token=teachers["root"]).status_code == 404
+    assert auth_site.get(COURSES, token=tina).json == {"items": [], "invitations": {"algo": "tom"}}
+    assert "tom invites you" in auth_site.get("/courses", token=tina).text
+    assert auth_site.post("/courses/algo/accept", token=tina).status_code == 303
+    assert auth_site.call("PUT", "/api/v1/problems/exam", **exam).status_code == 201
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_token_lives_and_dies_with_the_course_that_issued_it(
+    auth_site: Site, teachers: dict[str, str], method: str
+) -> None:
+    tina, tom = teachers["tina"], teachers["tom"]
+    old = hash_token(enroll(auth_site, tina, "eve")["eve"] or "")
+    auth_site.call(method, f"{COURSES}/algo", json={"students": []}, token=tina)
+    other = {"json": {"students": ["eve"]}, "token": tom}
+    (person,) = (auth_site.post(f"{COURSES}/other/students", **other).json or {})["items"]
+    assert (person["token"], person["created_by"]) == (None, "tina")
+    assert auth_site.judicator.authenticate(old) is None
+    new = hash_token(enroll(auth_site, tina, "eve")["eve"] or "")
+    assert auth_site.judicator.authenticate(old) is None
+    assert auth_site.judicator.authenticate(new)
+
+
+def test_listing_a_user_in_a_course_does_not_restrict_them(
+    auth_site: Site, teachers: dict[str, str]
+) -> None:
+    bob = auth_site.token("bob", Role.SUBMITTER)
+    assert enroll(auth_site, teachers["tom"], "bob") == {"bob": None}
+    assert auth_site.get("/api/v1/executors", token=bob).status_code == 200
+
+
+def test_teacher_has_a_quota_of_users() -> None:
+    courses = course_handler.CourseHandler(MemoryStore(FakeClock()), FakeIds(), 2)
+    ann, bob, eve = map(UserName, ("ann", "bob", "eve"))
+    courses.enroll("algo", "tom", [ann, bob], False)
+    courses.delete_course("algo")
+    with pytest.raises(Invalid, match="max_users_per_teacher"):
+        courses.enroll("next", "tom", [eve], False)
+    assert len(courses.enroll("next", "tom", [ann, bob], False).tokens) == 2
+    assert courses.enroll("other", "tina", [eve], False).tokens

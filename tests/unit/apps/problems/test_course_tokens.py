@@ -12,7 +12,7 @@ from tests.support.memory import MemoryStore
 
 def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
     store, dean = MemoryStore(FakeClock()), UserName("dean")
-    CourseHandler(store, FakeIds()).enroll("algo", "tom", [dean, UserName("sam")], False)
+    CourseHandler(store, FakeIds(), 10).enroll("algo", "tom", [dean, UserName("sam")], False)
     create_token(store, dean, Role.TEACHER)
     alive = {(token.user, token.course) for token in store.tokens() if token.is_valid(store.now())}
     assert alive == {("dean", ""), ("sam", "algo")}

@@ -16,7 +16,6 @@ from accord.core.model.ids import TaskId
 from accord.core.model.parameters import Axis, ListAxis, RangeAxis, TableAxis, format_value
 from accord.gateway.api.batches import (
     BatchListQuery,
-    authorize_change,
     get_batch,
     get_batch_for_update,
     purge_batch,
@@ -192,14 +191,14 @@ def cancel(batch_id: str) -> BaseResponse:
     """Cancel a batch and all its tasks, and redirect to it."""
     authorized_id = get_batch_for_update(batch_id).batch.id
     with suppress(AlreadyDone):  # it finished after the page was rendered
-        current_services().judicator.cancel_batch(authorized_id)
+        current_services().judicator.cancel_batch(authorized_id, current_caller().user)
     return redirect(url_for(".show", batch_id=authorized_id), 303)
 
 
 @blueprint.post("/<batch_id>/retry")
 def retry(batch_id: str) -> BaseResponse:
     """Retry a batch's unsuccessful tasks, and redirect to it."""
-    authorized_id = authorize_change(batch_id, "retry")
+    authorized_id = get_batch_for_update(batch_id).batch.id
     current_services().judicator.retry_batch(authorized_id)
     return redirect(url_for(".show", batch_id=authorized_id), 303)
 

@@ -136,7 +136,7 @@ def _cancel_or_retry(task: TaskSummary) -> bool:
         if task.status.done:
             retry_task(get_task_for_update(task.id), None)
         else:
-            current_services().judicator.cancel(task.id)
+            current_services().judicator.cancel(task.id, current_caller().user)
         return True
     return False
 

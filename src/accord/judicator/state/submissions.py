@@ -1,0 +1,68 @@
+"""The one gate through which submissions to problems are added, cancelled, retried and purged.
+
+The kernel knows which tasks are submissions. An app supplies the rules: deadlines, attempts and visibility.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Protocol
+
+from accord.core.grading.redaction import has_hidden_cases
+from accord.core.lifecycle.batch import Batch
+from accord.core.model.ids import UserName
+from accord.core.model.task import Task
+
+
+class Change(enum.StrEnum):
+    """What a user can do to existing submissions."""
+
+    CANCEL = "cancel"
+    RETRY = "retry"
+    PURGE = "purge"
+
+
+class SubmissionRules(Protocol):
+    """An app's rules for submissions. ``actor`` is the user who makes the request."""
+
+    def admit(self, tasks: Sequence[Task], actor: str) -> AbstractContextManager[None]:
+        """Return the context in which to store new submissions. An empty ``actor`` is each task's user.
+
+        Entering it raises Forbidden or NotFound if one of them is not allowed.
+        """
+
+    def check_change(
+        self, change: Change, problem: str, actor: UserName, task: Task | None
+    ) -> None:
+        """Raise Forbidden unless the change is allowed. ``task`` is None for a whole batch."""
+
+
+def problems_of(tasks: Iterable[Task]) -> set[str]:
+    """Return the names of the problems that these tasks are submissions to."""
+    return {pack.problem for task in tasks if (pack := task.spec.case_pack) and pack.problem}
+
+
+class SubmissionGate:
+    """Applies ``rules`` to submissions. Other tasks pass. An empty ``actor`` is the owning user."""
+
+    def __init__(self) -> None:
+        self.rules: SubmissionRules | None = None
+
+    def admit(self, tasks: Sequence[Task], actor: str = "") -> AbstractContextManager[None]:
+        """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound."""
+        submissions = [*filter(has_hidden_cases, tasks)]
+        return self.rules.admit(submissions, actor) if submissions and self.rules else nullcontext()
+
+    def check_task(self, change: Change, task: Task, actor: str) -> None:
+        """Raise Forbidden unless the change is allowed."""
+        if self.rules:
+            for problem in problems_of([task]):
+                self.rules.check_change(change, problem, UserName(actor or task.user), task)
+
+    def check_batch(self, change: Change, batch: Batch, actor: str) -> None:
+        """Raise Forbidden unless the change is allowed for all submissions in the batch."""
+        if self.rules:
+            for problem in batch.problems:
+                self.rules.check_change(change, problem, UserName(actor or batch.user), None)
