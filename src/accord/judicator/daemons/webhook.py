@@ -13,7 +13,6 @@ from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import msgspec
-import requests
 
 from accord import __version__, logs
 from accord.clock import format_timestamp
@@ -100,6 +99,8 @@ class WebhookAssimilator:
         }
 
     def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
+        import requests  # a tenth of a judicator's start, and most never call a webhook
+
         with requests.Session() as session:
             session.trust_env = False  # ignore this host's proxy settings and .netrc
             response = session.post(
