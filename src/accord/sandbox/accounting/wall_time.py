@@ -57,6 +57,8 @@ class _ThreadSample(NamedTuple):
 
 class _Thread(msgspec.Struct):
     ran: float = 0.0
+    reported: float = 0.0
+    """The seconds of running and waiting that the kernel reported at the last sample."""
     active: float = 0.0
     """The seconds of running and waiting that have been accounted for."""
     max_unreported_wait: float = 0.0
@@ -68,10 +70,11 @@ class _Thread(msgspec.Struct):
 
     def advance(self, reported: float, interval: float) -> float:
         """Return its active seconds in this interval; negative if the last estimate was too high."""
+        if not self.was_alone:  # others were active anyway, so an excess must not be taken back
+            self.active = min(self.active, self.reported)
         seconds = min(interval, reported + self.max_unreported_wait - self.active)
-        if not self.was_alone:  # the excess overlapped with other threads, so it was not deducted
-            seconds = max(0.0, seconds)
-        self.active += seconds
+        self.active = self.active + seconds if self.max_unreported_wait else reported
+        self.reported = reported
         return interval if self.stayed_runnable else seconds
 
 

@@ -245,4 +245,4 @@ def test_a_case_passes_just_under_its_limit_and_runs_again_just_over_it(client):
     )
     task = client.wait(client.submit_to("near-limit", SPINS_FOR_ITS_INPUT, language="c").id, 120)
     assert [(case.verdict, case.runs) for case in task.cases] == [("ok", 1), ("time_limit", 3)]
-    assert "the fastest run counts" in task.explanation
+    assert "the fastest run counts" in client.explain(task.id)
