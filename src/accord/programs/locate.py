@@ -137,7 +137,7 @@ def ensure_program(program: SystemProgram, configured: str, notify: Callable[[st
     if not configured and all(describe_defect(program, read_version(p)) for p in _search(program)):
         prefix = install_directory() / _prefix_name(program)
         package = f"{program.conda_package} {program.conda_series}"
-        notify(f"Installing {package} from {CHANNEL} into {prefix} ...")
+        notify(f"Installing {package} from {CHANNEL} into {prefix}")
         try:
             install_packages([f"{package}.*"], prefix)
         except Unavailable as error:
