@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t accord .
 #   docker run accord node judicator --help
 #
-# Judicators and gateways run no programs, so they can use an image of half the size: --target servers
+# Judicators and gateways run no programs, so they can use an image without compilers: --target servers
 #
 # The image contains mongod, which has its own license, the Server Side Public License.
 

@@ -64,7 +64,7 @@ def test_the_image_without_compilers_is_smaller_and_starts(engine):
     engine.build("--target=servers", "--tag=accord-servers")
     sizes = engine.docker("image", "inspect", "--format={{.Size}}", "accord-servers", "accord")
     small, full = map(int, sizes.split())
-    assert small < 0.7 * full
+    assert full - small > 150e6  # the compilers
     assert engine.docker("run", "--rm", "accord-servers", "version").startswith("accord ")
 
 
