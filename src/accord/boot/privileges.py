@@ -108,6 +108,8 @@ def drop_root(service: str, settings: Settings) -> None:
         raise Unavailable(
             f"The {service} cannot give up root: {error}. Start Accord as an ordinary user."
         ) from error
+    if service == "gateway":  # it imports its code only now, and root's cache is out of reach
+        os.environ["XDG_CACHE_HOME"] = str(layout.service_dir(service))
 
 
 def _prepare(needs: _Needs, own_dir: Path, uid: int) -> str:
