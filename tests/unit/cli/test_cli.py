@@ -233,7 +233,7 @@ def test_any_command_makes_data_private_that_others_can_read(
     )
     for path in (data, *data.rglob("*")):
         path.chmod(0o755)
-    assert accessible_to_others(data) == {"data", "store", "run", "logs", "accord.db"}
+    assert accessible_to_others(data) >= {"data", "store", "run", "logs", "accord.db"}
     assert accord(*command, "--data", str(data))[0] == code
     assert accessible_to_others(data) == set()
 

@@ -108,3 +108,11 @@ def test_sandbox_of_a_hidden_case_is_not_reused_for_visible_output(server, users
     sam, problem = users["sam"], put_problem(server, "by-leftover", sample=False)
     sam.wait(sam.submit_to(problem, language="python", source=BY_LEFTOVER).id, timeout=90)
     assert sam.run(language="python", source=BY_LEFTOVER, stdin="listen").stdout == "nothing\n"
+
+
+@pytest.mark.parametrize("sample", [False, True])
+def test_compiled_program_reaches_the_sandbox_of_its_hidden_case(server, users, sample):
+    problem = put_problem(server, f"compiled-{int(sample)}", sample=sample)
+    source = '#include <stdio.h>\nint main(void) { puts("x"); }'
+    submission = users["sam"].submit_to(problem, language="c", source=source)
+    assert users["sam"].wait(submission.id, timeout=90).verdict == "ok"
