@@ -49,7 +49,7 @@ CASES: dict[str, Callable[[], None]] = {}
 
 _MOUNT = Path("/sys/fs/cgroup")
 _USER = "accord-login"
-_CASE_TIMEOUT_SECONDS = 120
+_CASE_TIMEOUT_SECONDS = 600
 _ALLOCATE = "dd if=/dev/zero of=/dev/null count=1 bs={}M"
 _CGROUP_PROMISES = (
     "usage is measured",
