@@ -259,6 +259,12 @@ def test_volunteer_result_may_reference_only_its_own_uploads(lab: Lab) -> None:
     lab.clients[-1].write_blob("1", 0, data)
     digest, size = lab.clients[-1].commit_blob("1")
     honest.finish(*honest.take(), end=end)
+    assert lab.judicator.blob_size(digest, "eve") is None, "it is not confirmed yet"
+    witness = lab.connect_executor("ada-1", "ada")
+    lab.clients[-1].write_blob("1", 0, data)
+    lab.clients[-1].commit_blob("1")
+    lab.pass_time(2)  # the backoff after the failure
+    witness.finish(*witness.take(), end=end)
     assert lab.judicator.blob_size(digest, "eve") == size
 
 

@@ -29,7 +29,12 @@ class World(JudicatorHarness):
 
 
 def public_fields(**changes: Any) -> dict[str, Any]:
-    defaults = {"min_quorum": 2, "target_replicas": 2, "distinct": "owner", "adaptive": True}
+    defaults: dict[str, Any] = {
+        "min_quorum": 2,
+        "target_replicas": 2,
+        "distinct": "owner",
+        "adaptive": True,
+    }
     return {"public": True, "redundancy": Redundancy(**defaults | changes)}
 
 
