@@ -14,9 +14,12 @@ from thriftpy2.parser import parser as grammar
 
 from accord import user_cache
 
+_yacc = vars(grammar)["yacc"]
+"""PLY's parser generator, as thriftpy2 imports it."""
+
 
 def install_parser_tables() -> None:
-    key = [user_cache.identify_file(module.__file__) for module in (grammar, grammar.yacc)]
+    key = [user_cache.identify_file(str(module.__file__)) for module in (grammar, _yacc)]
     encoded = user_cache.get_or_compute("thrift", key, _generate_tables)
     parsetab = types.ModuleType(f"{grammar.__package__}.parsetab")
     vars(parsetab).update(marshal.loads(encoded))  # noqa: S302 - only this user can write the cache
@@ -24,13 +27,13 @@ def install_parser_tables() -> None:
 
 
 def _generate_tables() -> bytes:
-    parser = grammar.yacc.yacc(module=grammar, debug=False, write_tables=False)
-    reflection = grammar.yacc.ParserReflect(vars(grammar))
+    parser = _yacc.yacc(module=grammar, debug=False, write_tables=False)
+    reflection = _yacc.ParserReflect(vars(grammar))
     reflection.get_all()
     productions = [(p.str, p.name, p.len, p.func, p.file, p.line) for p in parser.productions]
     return marshal.dumps(
         {
-            "_tabversion": grammar.yacc.__tabversion__,
+            "_tabversion": _yacc.__tabversion__,
             "_lr_method": "LALR",
             "_lr_signature": reflection.signature(),
             "_lr_action": parser.action,
