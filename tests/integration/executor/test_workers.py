@@ -66,7 +66,7 @@ def wait_until_gone(programs: list[psutil.Process]) -> None:
 def test_a_killed_worker_fails_only_its_replica_and_leaves_nothing(cluster, victim):
     task_id, programs = start_hanging_task(cluster, 2)
     worker = worker_of(programs[victim == "second worker"])
-    (worker.parent() if victim == "template" else worker).kill()
+    (worker.parents()[0] if victim == "template" else worker).kill()
     task = cluster.done(task_id)
     assert status_of(task) is Status.SUCCESS
     assert task.replicas[0].error_class is ErrorClass.INTERNAL_FAIL
