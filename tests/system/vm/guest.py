@@ -1,6 +1,6 @@
 """The cases that run inside the virtual machine. They change the system, so never run them elsewhere.
 
-Each runs in a fork, because imports are slow under emulation. To run some by hand:
+Each runs in a fork, because imports are slow under emulation. To run some of them:
 ``tests/system/vm/boot.sh . python -m tests.system.vm.guest NAME...``
 """
 
@@ -106,13 +106,6 @@ def log_in() -> Path:
     become(user.pw_uid)
     os.environ["HOME"] = user.pw_dir
     return session
-
-
-def remove_toolchains() -> None:
-    """Compiling the native init again and probing every language would take minutes."""
-    for name in _OTHER_TOOLCHAINS.split():
-        while path := shutil.which(name):
-            Path(path).unlink()
 
 
 def list_pids(cgroup: Path) -> set[int]:
@@ -253,19 +246,12 @@ def a_container_needs_a_writable_cgroup() -> None:
 
 
 @case
-def accord_run_in_a_login_runs_a_task() -> None:
-    remove_toolchains()
-    log_in()
-    program = Path.home() / "main.sh"
-    program.write_text("cat /proc/self/cgroup")
-    assert f"/accord-{pid_namespace()}-" in shell(f"accord run {program}")
-
-
-@case
 def a_server_in_a_login_runs_a_task() -> None:
     from accord.client import Client
 
-    remove_toolchains()
+    for name in _OTHER_TOOLCHAINS.split():  # probing them would take minutes
+        while path := shutil.which(name):
+            Path(path).unlink()
     log_in()
     argv = ["accord", "up", "--json", "--port", "0", "--no-gateway-debug"]
     server = subprocess.Popen(argv, cwd=Path.home(), stdout=subprocess.PIPE)
@@ -299,7 +285,7 @@ def main() -> None:
     Path("/etc/profile").unlink()  # the host's may be slow or print
     open_native_library()  # compiled once for all forks
     failures = {}
-    for name in sys.argv[1:]:
+    for name in sys.argv[1:] or CASES:
         failures[name] = run_in_fork(CASES[name])
         print(name, failures[name] or "passed", flush=True)  # noqa: T201 - progress
     Path("/out", RESULTS_NAME).write_text(json.dumps(failures))

@@ -19,19 +19,18 @@ from tests.system.vm import guest
 pytestmark = pytest.mark.timeout(1500)
 
 _DOWNLOAD_FAILED = 126
-_SLOW_CASE = guest.a_server_in_a_login_runs_a_task.__name__
-"""Starting a server under emulation takes longer than all other cases together."""
-_CASES = [name for name in guest.CASES if name != _SLOW_CASE]
 
 
-def run_cases(names, out):
-    """Return each case's traceback by name; empty if it passed."""
+@pytest.fixture(scope="module")
+def failures(tmp_path_factory):
+    """Each case's traceback by name; empty if it passed."""
     if platform.machine() != "x86_64" or not shutil.which("apt-get"):
         pytest.skip("the virtual machine is built from Debian's packages for x86-64")
     if not Path("/usr/lib/systemd/user/dbus.socket").exists():
         skip_missing_dependency("dbus-user-session is missing. make deps-system installs it.")
     compileall.compile_dir(ROOT / "src", quiet=2)
-    argv = [Path(__file__).with_name("boot.sh"), ROOT, "python", "-m", guest.__name__, *names]
+    out = tmp_path_factory.mktemp("vm")
+    argv = [Path(__file__).with_name("boot.sh"), ROOT, "python", "-m", guest.__name__]
     env = {**os.environ, "VM_OUT": str(out)}
     process = subprocess.run(argv, env=env, capture_output=True, text=True, errors="replace")
     if process.returncode == _DOWNLOAD_FAILED:
@@ -40,16 +39,6 @@ def run_cases(names, out):
     return json.loads((out / guest.RESULTS_NAME).read_text())
 
 
-@pytest.fixture(scope="module")
-def failures(tmp_path_factory):
-    return run_cases(_CASES, tmp_path_factory.mktemp("vm"))
-
-
-@pytest.mark.parametrize("case", _CASES)
+@pytest.mark.parametrize("case", guest.CASES)
 def test_cgroup_v2(case, failures):
     assert not failures[case], failures[case]
-
-
-@pytest.mark.soak
-def test_a_server_runs_a_task_under_cgroup_v2(tmp_path):
-    assert run_cases([_SLOW_CASE], tmp_path) == {_SLOW_CASE: ""}
