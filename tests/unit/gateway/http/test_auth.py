@@ -21,7 +21,7 @@ from tests.support.builders import make_result, make_step_result
 from tests.support.clock import FakeClock
 from tests.support.site import BASE_URL, Site, open_site
 
-DOCUMENT = {"execute": {"command": "true"}}
+DOCUMENT: dict[str, Any] = {"execute": {"command": "true"}}
 ACCEPT_HTML = {"Accept": "text/html"}
 PROTECTED_ROUTES = [
     ("GET", "/api/v1/tasks"),
