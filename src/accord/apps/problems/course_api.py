@@ -105,9 +105,8 @@ class PersonOut(BaseModel):
         description="A sign-in link that contains the token, valid until the token expires."
     )
     expires: OptionalTime = None
-    created_by: str | None = Field(
-        default=None,
-        description="The other teacher who created this user, and can sign in as them.",
+    listed_as: str = Field(
+        description="The name in the request. It differs from user if another teacher's course has it."
     )
 
 
@@ -290,16 +289,17 @@ def enroll_users(name: str, students: list[str], *, reissue: bool) -> StudentsOu
     _find_editable_course(name)
     enrollment = problem_client().enroll(name, current_caller().user, users, reissue)
     sign_in_url = f"{_public_url()}/sign-in#"
-    tokens = [(user, enrollment.tokens.get(user)) for user in dict.fromkeys(users)]
+    members = {listed: enrollment.renamed.get(listed, listed) for listed in users}
+    tokens = [(listed, user, enrollment.tokens.get(user)) for listed, user in members.items()]
     items = [
         {
             "user": user,
             "token": secret,
             "link": secret and sign_in_url + secret,
-            "created_by": enrollment.creators.get(user),
+            "listed_as": listed,
             "expires": enrollment.expires if secret else None,
         }
-        for user, secret in tokens
+        for listed, user, secret in tokens
     ]
     return StudentsOut.model_validate({"items": items})
 

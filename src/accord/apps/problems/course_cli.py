@@ -72,15 +72,16 @@ def add(
         )
         added = client.add_students(name, students, reissue_tokens=reissue) if students else ()
     for person in added:
-        if creator := person["created_by"]:
+        if person["user"] != person["listed_as"]:
             print_progress(
-                f"{person['user']} was created by {creator}, who can sign in as this student"
+                f"Another teacher's course has the name {person['listed_as']}, so your student is "
+                f"{person['user']}"
             )
     if teacher:
         print_progress(f"New teachers must accept: accord course accept {name}")
-    issued = {person["user"]: person for person in added if person["token"]}
+    issued = {person["listed_as"]: person for person in added if person["token"]}
     token_rows = [
-        {**row, **{k: v for k, v in issued[user].items() if k != "created_by"}}
+        {**row, **{k: v for k, v in issued[user].items() if k != "listed_as"}}
         for row, user in zip(rows, students, strict=True)
         if user in issued
     ]

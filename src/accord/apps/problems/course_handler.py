@@ -2,13 +2,14 @@
 
 Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long as
 its user belongs to that course. A user's *creator* is the owner of the course that issued their first token;
-no other teacher's course ever issues one for them.
+no other teacher's course ever issues one for them. The creator can sign in as that user, so other teachers'
+lists give the user nothing, and the name stands for a separate user there (``resolve_names``).
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
@@ -59,6 +60,8 @@ class CourseHandler(CourseCalls):
         self._max_users_per_teacher = max_users_per_teacher
         self._store = store
         self._ids = ids
+        self._independent_users: set[UserName] = set()
+        """A cache for ``_is_independent``, which never becomes false again."""
 
     def list_courses(self, user: str) -> Courses:
         courses = (
@@ -69,9 +72,46 @@ class CourseHandler(CourseCalls):
             items=tuple(
                 course
                 for course in courses
-                if not user or user in course.students or course.is_taught_by(UserName(user))
+                if not user
+                or course.is_taught_by(UserName(user))
+                or (user in course.students and self.may_list(course.owner, UserName(user)))
             )
         )
+
+    def may_list(self, owner: UserName, user: UserName) -> bool:
+        """Return whether a teacher's lists give the user rights: no other teacher can sign in as them."""
+        return self._creator_of(user) in (None, owner) or self._is_independent(user)
+
+    def _is_independent(self, user: UserName) -> bool:
+        """Return whether an administrator gave the user a token, which revoked those of courses."""
+        if user not in self._independent_users:
+            self._independent_users.update(t.user for t in self._store.tokens() if not t.course)
+        return user in self._independent_users
+
+    def resolve_names(
+        self, owner: UserName, names: Iterable[UserName], field: str
+    ) -> dict[UserName, UserName]:
+        """Return the user that each name in a teacher's list stands for.
+
+        That is ``NAME@OWNER`` if another teacher created ``NAME``. Raises Invalid if that is unusable too.
+        """
+        users = {name: name for name in names}
+        foreign = [name for name in users if self._creator_of(name) not in (None, owner)]
+        independent = {t.user for t in self._store.tokens() if not t.course} if foreign else set()
+        for name in foreign:
+            qualified = UserName(f"{name}@{owner}")
+            creator = self._creator_of(qualified)
+            if name in independent and creator != owner:
+                continue
+            is_taken = creator != owner and (creator is not None or qualified in independent)
+            if is_taken or len(qualified) > ids.MAX_NAME_CHARS:
+                raise Invalid(
+                    f"The user name {name} belongs to another teacher's course, and {qualified} is not "
+                    "available. Choose another name.",
+                    field=field,
+                )
+            users[name] = qualified
+        return users
 
     def check_token(self, token: Token) -> Token | None:
         """Return None for a course's token whose user is not in that course. Other tokens are unchanged."""
@@ -85,7 +125,12 @@ class CourseHandler(CourseCalls):
         def apply(course: Course) -> Course:
             if change.accepts_invitation:
                 course = accept_invitation(course, UserName(user))
-            return apply_course_change(course, change)
+            if change.students is None:
+                return apply_course_change(course, change)
+            added = {*change.students} - {*course.students}
+            users = self.resolve_names(course.owner, added, "students")
+            students = tuple(users.get(student, student) for student in change.students)
+            return apply_course_change(course, msgspec.structs.replace(change, students=students))
 
         return self._update(name, UserName(user), apply)
 
@@ -169,19 +214,23 @@ class CourseHandler(CourseCalls):
         students: Sequence[UserName],
         reissue: bool,  # noqa: FBT001  # Thrift is positional
     ) -> Enrollment:
-        members = tuple(dict.fromkeys(UserName(ids.validate_name(s, "students")) for s in students))
+        names = [UserName(ids.validate_name(student, "students")) for student in students]
         stored = self._store.get_value(COURSE_PREFIX + ids.validate_name(name))
         owner = _read_course(stored).owner if stored else UserName(user)
+        users = self.resolve_names(owner, names, "students")
+        members = tuple(dict.fromkeys(users.values()))
         existing = {LOCAL_USER, AUDIT_USER, *(known.name for known in self._store.users())}
         creators = {member: self._creator_of(member) for member in members}
         new_users = [m for m in members if m not in existing and creators[m] is None]
         managed = {member for member in members if creators[member] == owner} - {
             token.user for token in self._store.tokens() if not token.course
         }
+        if stored and user in _read_course(stored).teachers:
+            managed -= self._students_of_others(UserName(user))
         if reissue and (foreign := {*members} - managed - {*new_users}):
             raise Invalid(
-                f"The courses of {owner} do not give tokens to {min(foreign)}. Ask an administrator for a "
-                "new one.",
+                f"You cannot replace the token of {min(foreign)}, who does not belong only to your "
+                "courses. Ask the course's owner or an administrator for a new one.",
                 field="students",
             )
 
@@ -198,15 +247,23 @@ class CourseHandler(CourseCalls):
             raise
         for member in new_users:  # of two teachers who create a user at once, only one gets a token
             creator = self._store.put_if_absent(CREATOR_PREFIX + member, owner.encode()).decode()
-            creators[member] = UserName(creator)
             if creator == owner:
                 managed.add(member)
         return Enrollment(
             course=course,
             tokens=self._issue_tokens(name, [m for m in members if m in managed], reissue=reissue),
             expires=self._store.now() + TOKEN_TTL_SECONDS,
-            creators={m: c for m, c in creators.items() if c and not course.is_taught_by(c)},
+            renamed={listed: member for listed, member in users.items() if listed != member},
         )
+
+    def _students_of_others(self, teacher: UserName) -> set[UserName]:
+        """Return the users who attend, or ever had a token of, a course that the teacher does not teach."""
+        courses = self.list_courses("").items
+        taught = {course.name for course in courses if course.is_taught_by(teacher)}
+        return {
+            *(token.user for token in self._store.tokens() if token.course not in taught),
+            *(user for course in courses if course.name not in taught for user in course.students),
+        }
 
     def _creator_of(self, user: UserName) -> UserName | None:
         stored = self._store.get_value(CREATOR_PREFIX + user)

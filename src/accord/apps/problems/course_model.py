@@ -83,8 +83,8 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     """The secrets of new tokens. They cannot be read again."""
     expires: float | None = None
     """When the new tokens expire, in seconds since the epoch."""
-    creators: Mapping[UserName, UserName] = {}
-    """For each user that another teacher created, that teacher, who knows the user's token."""
+    renamed: Mapping[UserName, UserName] = {}
+    """For each name that another teacher's course has taken, the user who was enrolled instead."""
 
 
 def apply_course_change(course: Course, change: CourseChange) -> Course:

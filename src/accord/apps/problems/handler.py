@@ -84,6 +84,8 @@ class ProblemHandler(ProblemCalls):
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
         ids.validate_name(new.name)
+        users = self._courses.resolve_names(new.owner, new.audience.users, "audience")
+        new = replace(new, audience=replace(new.audience, users=tuple(users.values())))
         size = len(encode(new))
         self._validate(new, size)
         self._courses.check_audience(new.owner, new.audience.courses)
@@ -131,7 +133,7 @@ class ProblemHandler(ProblemCalls):
     def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
         entry = self._get_entry(name)
         viewer, courses = self._viewer(user)
-        if not is_visible(entry, viewer, courses, self._store.now()):
+        if not is_visible(entry, viewer, courses, self._store.now(), self._courses.may_list):
             raise problem_not_found(name)
         if viewer and version not in (0, entry.version) and not teaches(entry, viewer, courses):
             raise NotFound(f"Only its teachers can see other versions of {name}.", name=name)
@@ -161,7 +163,7 @@ class ProblemHandler(ProblemCalls):
         matching = (
             entry
             for search_text, entry in self._candidates(query)
-            if text in search_text and is_visible(entry, user, courses, now)
+            if text in search_text and is_visible(entry, user, courses, now, self._courses.may_list)
         )
         entries = tuple(itertools.islice(matching, query.limit + 1))
         items = tuple(

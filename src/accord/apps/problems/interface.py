@@ -135,6 +135,7 @@ class CourseCalls(Protocol):
     ) -> Enrollment:
         """Add members to a course, creating it if needed, and issue tokens to new users.
 
-        With ``reissue``, also replace the tokens of existing users. Raises Invalid if the course's owner did
-        not create one of those, or would exceed the quota of users.
+        A name that another teacher created stands for ``NAME@OWNER``. With ``reissue``, also replace the
+        tokens of existing users. Raises Invalid if the course's owner did not create one of those, if a
+        co-teacher names one who is also in another course, or above the owner's quota of users.
         """

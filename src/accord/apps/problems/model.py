@@ -12,7 +12,7 @@ reactivating an earlier version restores its scores.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Annotated
 
@@ -252,12 +252,17 @@ def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) ->
 
 
 def is_visible(
-    entry: ProblemEntry, user: UserName | None, courses: Collection[Course], now: float
+    entry: ProblemEntry,
+    user: UserName | None,
+    courses: Collection[Course],
+    now: float,
+    may_list: Callable[[UserName, UserName], bool],
 ) -> bool:
     """Return whether a user who belongs to ``courses`` may see the problem. ``user=None`` sees all
     problems.
 
-    A course grants access only to problems that one of its teachers owns.
+    A course grants access only to problems that one of its teachers owns. The audience's list of users
+    grants it only if ``may_list(owner, user)``.
     """
     if not entry.version:
         return False
@@ -266,7 +271,7 @@ def is_visible(
     audience = entry.audience
     in_audience = (
         audience.everyone
-        or user in audience.users
+        or (user in audience.users and may_list(entry.owner, user))
         or any(
             course.name in audience.courses or entry.name in course.problems
             for course in courses

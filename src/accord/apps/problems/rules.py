@@ -107,9 +107,9 @@ class ProblemRules(SubmissionRules):
         return entry.closes is not None and self._store.now() >= entry.closes
 
     def _is_visible(self, entry: ProblemEntry, user: UserName) -> bool:
-        now = self._store.now()
-        return is_visible(entry, user, (), now) or is_visible(
-            entry, user, self._courses.list_courses(user).items, now
+        now, may_list = self._store.now(), self._courses.may_list
+        return is_visible(entry, user, (), now, may_list) or is_visible(
+            entry, user, self._courses.list_courses(user).items, now, may_list
         )
 
     def _is_exempt(self, entry: ProblemEntry, user: UserName) -> bool:

@@ -47,7 +47,7 @@ class CourseMethods(ProblemMethods):
 
         Returns each ``user`` with a ``token`` and a sign-in ``link``, or None if the user already had a
         token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
-        user.
+        user. ``user`` differs from ``listed_as`` if another teacher's course has that name.
         """
         body = {"students": list(students), "reissue": reissue_tokens}
         credentials: Sequence[Mapping[str, str | None]] = self._http.json(

@@ -30,7 +30,8 @@ _BASE32_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _BATCH_PREFIX_CHARS = 19
 """The prefix that a batch's tasks share with it: 48 bits of time and 45 random bits."""
 _DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
-_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
+MAX_NAME_CHARS = 64
+_NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._@-]{{0,{MAX_NAME_CHARS - 1}}}")
 _ULID_PATTERN = re.compile(r"[0-9A-HJKMNP-TV-Z]{26}")
 
 

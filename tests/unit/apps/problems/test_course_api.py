@@ -167,9 +167,8 @@ def test_reusing_a_deleted_course_name_inherits_no_tokens_or_problems(
     enroll(auth_site, tina, "sam")
     auth_site.call("DELETE", f"{COURSES}/algo", token=tina)
     auth_site.pass_time(1)
-    again = {"students": ["sam"], "reissue": True}
     for _ in ("without a course", "with his own"):
-        assert auth_site.post(f"{COURSES}/algo/students", json=again, token=tom).status_code == 422
+        assert enroll(auth_site, tom, "sam", reissue=True).keys() == {"sam@tom"}
         update_course(auth_site, tom)
     assert auth_site.get("/api/v1/problems/sum", token=tom).status_code == 404
 
@@ -218,7 +217,7 @@ def test_token_lives_and_dies_with_the_course_that_issued_it(
     auth_site.call(method, f"{COURSES}/algo", json={"students": []}, token=tina)
     other = {"json": {"students": ["eve"]}, "token": tom}
     (person,) = (auth_site.post(f"{COURSES}/other/students", **other).json or {})["items"]
-    assert (person["token"], person["created_by"]) == (None, "tina")
+    assert (person["user"], person["listed_as"]) == ("eve@tom", "eve")
     assert auth_site.judicator.authenticate(old) is None
     new = hash_token(enroll(auth_site, tina, "eve")["eve"] or "")
     assert auth_site.judicator.authenticate(old) is None
@@ -231,6 +230,57 @@ def test_listing_a_user_in_a_course_does_not_restrict_them(
     bob = auth_site.token("bob", Role.SUBMITTER)
     assert enroll(auth_site, teachers["tom"], "bob") == {"bob": None}
     assert auth_site.get("/api/v1/executors", token=bob).status_code == 200
+
+
+@pytest.mark.parametrize("is_listed_first", [False, True])
+@pytest.mark.parametrize("audience", [{"courses": ["algo"]}, {"users": ["eve"]}])
+def test_creating_a_name_first_gives_nothing_in_another_teachers_course(
+    auth_site: Site, teachers: dict[str, str], audience: dict[str, Any], is_listed_first: bool
+) -> None:
+    tina, tom = teachers["tina"], teachers["tom"]
+    if is_listed_first:
+        update_course(auth_site, tina, students=["eve"])
+        put_problem(auth_site, tina, audience=audience)
+    created = auth_site.post(f"{COURSES}/toms/students", json={"students": ["eve"]}, token=tom)
+    known_to_tom = (created.json or {})["items"][0]["token"]
+    paths = ["/api/v1/problems/sum", f"{COURSES}/algo"]
+    assert [auth_site.get(path, token=known_to_tom).status_code for path in paths] == [404] * 2
+
+    eve = enroll(auth_site, tina, "eve")["eve@tina"]
+    assert enroll(auth_site, tina, "eve") == {"eve@tina": None}
+    put_problem(auth_site, tina, audience=audience)
+    paths.append(submit(auth_site, eve or "")["links"]["self"])
+    assert [auth_site.get(path, token=eve).status_code for path in paths] == [200] * 3
+    assert [auth_site.get(path, token=known_to_tom).status_code for path in paths] == [404] * 3
+    assert (auth_site.get("/api/v1/problems", token=known_to_tom).json or {})["items"] == []
+    assert auth_site.get(f"{COURSES}/toms", token=known_to_tom).status_code == 200
+
+
+def test_taking_the_qualified_name_too_gives_nothing(
+    auth_site: Site, teachers: dict[str, str]
+) -> None:
+    enroll(auth_site, teachers["tom"], "eve", "eve@tina", "bob")
+    for method, path in (("POST", f"{COURSES}/hers/students"), ("PUT", f"{COURSES}/hers")):
+        options = {"json": {"students": ["eve"]}, "token": teachers["tina"]}
+        assert auth_site.call(method, path, **options).status_code == 422
+    bob = auth_site.token("bob", Role.SUBMITTER)  # an administrator's token works in every course
+    auth_site.call("PUT", f"{COURSES}/hers", json={"students": ["bob"]}, token=teachers["tina"])
+    assert auth_site.get(f"{COURSES}/hers", token=bob).status_code == 200
+
+
+def test_co_teacher_gets_no_token_for_a_student_of_another_course(
+    auth_site: Site, teachers: dict[str, str]
+) -> None:
+    tina, tom = teachers["tina"], teachers["tom"]
+    auth_site.post(f"{COURSES}/private/students", json={"students": ["sam"]}, token=tina)
+    enroll(auth_site, tina, "zoe")
+    update_course(auth_site, tina, teachers=["tom"])
+    auth_site.post(f"{COURSES}/algo/accept", token=tom)
+    again = {"students": ["sam"], "reissue": True}
+    assert auth_site.post(f"{COURSES}/algo/students", json=again, token=tom).status_code == 422
+    auth_site.call("DELETE", f"{COURSES}/private", token=tina)
+    assert enroll(auth_site, tom, "sam") == {"sam": None}
+    assert enroll(auth_site, tom, "zoe", reissue=True)["zoe"]
 
 
 def test_teacher_has_a_quota_of_users() -> None:
