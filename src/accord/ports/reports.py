@@ -45,6 +45,7 @@ class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
     """
     killed: bool = False
     started: bool = True
+    """Whether a program ran. For a killed submission, only its confidential test cases count."""
 
 
 class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):

@@ -127,6 +127,14 @@ def test_machines_of_one_owner_cannot_fail_a_task(world: World, report: dict[str
     assert world.status(task) is Status.SUCCESS
 
 
+def test_repeated_request_returns_nothing_unconfirmed(world: World) -> None:
+    request = make_task_request(key="k", **public_fields())
+    world.judicator.add([request])
+    eve = world.volunteer("eve")
+    eve.finish(*eve.take(), end=Failure(error_class=ErrorClass.BAD_INPUT, message="evil.example"))
+    assert "evil" not in repr(world.judicator.add([request]))
+
+
 def test_two_owners_can_fail_a_task(world: World) -> None:
     task = world.add_public()
     for machine in (world.volunteer("ada"), world.volunteer("bob")):

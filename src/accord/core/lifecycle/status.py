@@ -479,7 +479,7 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _uses_attempt_without_verdict(task: Task) -> bool:
-    """Return whether a submission was cancelled after its program started, or its results disagree.
+    """Return whether it was cancelled after a hidden test case started, or its results disagree.
 
     Either way, the program may have seen hidden test cases.
     """

@@ -113,7 +113,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     message: str = ""
     """The reason for the outcome, if it needs one."""
     started: bool = False
-    """True if the program is known to have started."""
+    """True if the program is known to have started; see ``FinishedReplica.started``."""
     killed_at: float | None = None
     """When its sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from accord.core.grading.cases import number_of_cases
+from accord.core.grading.exposure import has_confidential_cases
 from accord.core.model.ids import Digest
 from accord.core.model.result import Failure, Result, Verdict
 from accord.executor.run.case import create_checker_runner, judge
@@ -78,11 +79,14 @@ def _run_once(run: Run, outputs: Outputs) -> Result:
 def _build_finished(run: Run, end: Result | Failure | None) -> FinishedReplica:
     """Return the report of a run. ``end`` is None if it was stopped."""
     is_handed_back = run.control.stop_reason is StopReason.HANDED_BACK and not run.started
+    started = run.started or isinstance(end, Result)
+    if end is None and has_confidential_cases(run.assignment.task):
+        started = started and run.is_confidential  # the compiler and the samples use no attempt
     return FinishedReplica(
         task=run.assignment.task.id,
         number=run.assignment.number,
         registration=run.assignment.registration,
         end=end,
         killed=end is None and not is_handed_back,
-        started=run.started or isinstance(end, Result),
+        started=started,
     )

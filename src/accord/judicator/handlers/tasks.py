@@ -28,6 +28,7 @@ from accord.core.model.policy import Policy
 from accord.core.model.result import Content
 from accord.core.model.spec import Assimilation, contents_in
 from accord.core.model.task import NewTask, Scalar, Task
+from accord.core.model.volunteers import withhold_unconfirmed
 from accord.core.scheduling.activity import Backlog, PendingGroup
 from accord.core.scheduling.matching import Forecast, Queue, comparison_class, requirement_class
 from accord.judicator.context import JudicatorContext
@@ -255,7 +256,8 @@ class TaskHandler(TaskCalls):
         self._evaluator = evaluator
 
     def add(self, new_tasks: Sequence[NewTask]) -> list[Task]:
-        return self._add(new_tasks, "")
+        # A repeated idempotency key returns a task that may have results.
+        return [withhold_unconfirmed(task) for task in self._add(new_tasks, "")]
 
     def _add(self, new_tasks: Sequence[NewTask], actor: str) -> list[Task]:
         added = self._task_factory.add(new_tasks, actor)

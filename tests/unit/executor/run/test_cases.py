@@ -286,6 +286,19 @@ def test_hidden_cases_start_after_all_samples_and_then_use_the_free_slots(slots:
     assert not set(owners[:2]) & set(owners[2:])
 
 
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_cancelled_submission_has_started_only_once_a_hidden_case_has(
+    slots: Slots, is_hidden: bool
+) -> None:
+    blocked = ScriptedProgram(until=threading.Event())
+    sample = ScriptedProgram() if is_hidden else blocked
+    submit_with_samples(slots, 1, {b"0": sample, b"1": sample, b"2": blocked})
+    poll_until(lambda: len(slots.provider.runs) == 2 + is_hidden)
+    slots.jobs.cancel([(make_task_id(1), 0)], S1)
+    finished = slots.end()
+    assert (finished.killed, finished.started) == (True, is_hidden)
+
+
 def test_submission_that_waits_too_long_for_a_visible_run_is_handed_back(slots: Slots) -> None:
     slots.provider.acts["sleep"] = ScriptedProgram(until=threading.Event())
     slots.assign(1, execute=make_step(command=("sleep",)))
