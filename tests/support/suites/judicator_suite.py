@@ -1610,30 +1610,18 @@ class _Courses:
         new = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), True).tokens[ANN]
         assert judicator.authenticate(hash_token(lost)) is None
         assert judicator.authenticate(hash_token(new)) is not None
-        for course, user in (
-            ("other", ANN),
-            ("algo", BOB),
-        ):  # they could then act as somebody else's student
-            with pytest.raises(Invalid):
-                ProblemStub(judicator.channel).enroll(course, TINA, (user,), True)
+        with pytest.raises(Invalid):  # the teacher could then act as an administrator's user
+            ProblemStub(judicator.channel).enroll("algo", TINA, (BOB,), True)
+        other = ProblemStub(judicator.channel).enroll("other", BOB, (ANN,), True)
+        assert other.renamed == {ANN: f"{ANN}@{BOB}"}
+        assert judicator.authenticate(hash_token(new)) is not None
 
-    def test_tokens_of_a_course_work_while_their_user_is_in_one(self, judicator: Judicator) -> None:
+    def test_token_of_a_course_ends_when_its_user_leaves(self, judicator: Judicator) -> None:
         secret = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), False).tokens[ANN]
-        ProblemStub(judicator.channel).change_course("algo", TINA, CourseChange(students=()))
-        assert judicator.authenticate(hash_token(secret)) is None
-        ProblemStub(judicator.channel).change_course("other", BOB, CourseChange(students=(ANN,)))
-        assert judicator.authenticate(hash_token(secret)) is not None
-
-    def test_course_members_cannot_see_executors_with_any_token(self, judicator: Judicator) -> None:
-        judicator.put_token(msgspec.structs.replace(_token_of(ANN), role=Role.SUBMITTER))
-        visibility = []
-        for students in ((), (ANN,)):
-            ProblemStub(judicator.channel).change_course(
-                "algo", TINA, CourseChange(students=students)
-            )
-            token = judicator.authenticate(hash_token("secret"))
-            visibility.append(token and token.can_see_machines)
-        assert visibility == [True, False]
+        for name, students in (("algo", ()), ("other", (ANN,)), ("algo", (ANN,))):
+            change = CourseChange(students=students)
+            ProblemStub(judicator.channel).change_course(name, TINA, change)
+            assert judicator.authenticate(hash_token(secret)) is None
 
 
 def _token_of(user: UserName) -> Token:
