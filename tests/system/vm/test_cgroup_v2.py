@@ -30,7 +30,7 @@ def failures(tmp_path_factory):
         skip_missing_dependency("dbus-user-session is missing. make deps-system installs it.")
     compileall.compile_dir(ROOT / "src", quiet=2)
     out = tmp_path_factory.mktemp("vm")
-    argv = [Path(__file__).with_name("boot.sh"), ROOT, "python", "-m", guest.__name__]
+    argv = [str(Path(__file__).with_name("boot.sh")), str(ROOT), "python", "-m", guest.__name__]
     env = {**os.environ, "VM_OUT": str(out)}
     process = subprocess.run(argv, env=env, capture_output=True, text=True, errors="replace")
     if process.returncode == _DOWNLOAD_FAILED:

@@ -459,7 +459,7 @@ def _fill_step_defaults(
     limits = filled.setdefault("limits", default_limits)
     if isinstance(limits, dict):
         base = msgspec.structs.asdict(default_limits)
-        if type(cpu := limits.get("cpu")) in (int, float):
+        if isinstance(cpu := limits.get("cpu"), int | float) and not isinstance(cpu, bool):
             wall = min(max(cpu, MIN_LIMITS.wall), caps.wall) + wait_seconds
             limits = {"wall": min(caps.wall, wall), **limits}
         filled["limits"] = override_limits(base, limits, caps)
