@@ -81,6 +81,17 @@ def test_a_program_is_charged_for_sleeping(provider):
     assert run_python(provider, "time.sleep(5)").limit == "wall"
 
 
+@pytest.mark.parametrize("sleep", ["time.sleep(0.9)", "ctypes.CDLL(None).usleep(900_000)"])
+def test_a_waiting_thread_does_not_hide_the_sleep_of_the_main_thread(provider, sleep):
+    spinner = "import ctypes; threading.Thread(target=spin, args=(9,), daemon=True).start()"
+    assert run_python(provider, f"{spinner}\n{sleep}").limit == "wall"
+
+
+def test_a_sleep_that_another_thread_ends_is_not_charged_in_full(provider):
+    worker = "threading.Thread(target=lambda: (spin(0.15), os._exit(0))).start()"
+    assert run_python(provider, f"{worker}\ntime.sleep(200)").limit is None
+
+
 def test_a_program_is_not_charged_while_its_interactor_waits(provider):
     (question_read, question_write), (reply_read, reply_write) = os.pipe(), os.pipe()
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import struct
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -42,6 +43,9 @@ _BACKGROUND_THREADS = frozenset(
 """JVM threads that work while the main thread sleeps. On a busy machine their waits would hide that."""
 _FUTEX_CALLS = (b"202", b"98")
 """On x86-64 and aarch64."""
+_CLOCK_NANOSLEEP_CALLS = (b"230", b"115")
+_TIMER_ABSTIME = 1
+_TIMESPEC = struct.Struct("qq")
 
 
 class _ThreadSample(NamedTuple):
@@ -53,6 +57,15 @@ class _ThreadSample(NamedTuple):
     """Seconds in the run queue. The kernel adds a wait only once it is over."""
     name: bytes
     is_ignored: bool = False
+
+
+class _Sleep(NamedTuple):
+    """One ``sleep`` of the main thread."""
+
+    ran: float
+    """The thread's CPU time, which changes when it wakes up."""
+    min_seconds: float
+    earliest_end: float
 
 
 class _Thread(msgspec.Struct):
@@ -98,6 +111,7 @@ class WallMeter:
         self._baseline: tuple[float, float, dict[int, float]] | None = None
         """The time, the command's CPU time and each CPU's idle time at the first sample."""
         self._window_start = (self._started_at, 0.0)
+        self._last_sleep: _Sleep | None = None
         self._was_busy = False
         """True if its threads were active for most of the last interval."""
         self._blocked_by_host = False
@@ -156,6 +170,8 @@ class WallMeter:
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(now, max(self._sampled_at, _now() - age))
         samples = {tid: item for threads in processes.values() for tid, item in threads.items()}
+        if (len(samples) > 1 or self._last_sleep) and leader in samples:
+            self._track_sleep(samples[leader], now)
         self._account(samples, cpu, now)
         self._check_progress(now)
         charged = self._limit_deduction(now)
@@ -185,7 +201,27 @@ class WallMeter:
         # Threads other than the main one may have waited unseen since the last sample.
         is_exact = was_sampled and self._is_single_threaded
         self.is_undecidable = was_late and not is_exact and certain < self._limit <= charged
+        if self._last_sleep and self._last_sleep.earliest_end <= ended_at:
+            return max(charged, self._last_sleep.min_seconds)
         return charged
+
+    def _track_sleep(self, main: _ThreadSample, now: float) -> None:
+        """Remember the main thread's last sleep, which the waits of other threads would hide.
+
+        It counts only if it runs to its end. Earlier sleeps may be polls for the other threads, and an idle
+        machine would need fewer of those.
+        """
+        if self._last_sleep and self._last_sleep.ran == main.ran:
+            return
+        if self._last_sleep and now < self._last_sleep.earliest_end:  # a signal interrupted it
+            self._last_sleep = None
+        if main.state == b"S" and (request := _read_sleep_request(self._leader)):
+            seconds, is_absolute = request
+            self._last_sleep = (
+                _Sleep(main.ran, seconds - _now(), seconds)
+                if is_absolute
+                else _Sleep(main.ran, seconds, self._sampled_at + seconds)
+            )
 
     def _account(self, own: dict[int, _ThreadSample], cpu: float, now: float) -> None:
         interval, self._sampled_at = now - self._sampled_at, now
@@ -362,6 +398,25 @@ def _ignore_background_threads(
 def _waits_with_timeout(pid: int, tid: int) -> bool:
     call = (_read(f"/proc/{pid}/task/{tid}/syscall") or b"").split()
     return len(call) > 4 and call[0] in _FUTEX_CALLS and call[4] != b"0x0"
+
+
+def _read_sleep_request(pid: int) -> tuple[float, bool] | None:
+    """Return the seconds that a process passed to ``clock_nanosleep``, and whether they are a time of the
+    monotonic clock. None if it is not in that call, or may not be inspected.
+    """
+    call = (_read(f"/proc/{pid}/syscall") or b"").split()
+    if len(call) < 4 or call[0] not in _CLOCK_NANOSLEEP_CALLS:
+        return None
+    clock, flags, address = (int(word, 16) for word in call[1:4])
+    is_absolute = bool(flags & _TIMER_ABSTIME)
+    if is_absolute and clock != time.CLOCK_MONOTONIC:
+        return None
+    try:
+        with open(f"/proc/{pid}/mem", "rb", 0) as memory:  # noqa: PTH123 - faster
+            seconds, nanos = _TIMESPEC.unpack(os.pread(memory.fileno(), _TIMESPEC.size, address))
+    except (OSError, OverflowError, struct.error):
+        return None
+    return seconds + nanos / 1e9, is_absolute
 
 
 def _read_children(pid: int, tid: int) -> list[int]:
