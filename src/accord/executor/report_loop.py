@@ -10,6 +10,7 @@ outage. ``Watchdog`` handles calls that hang.
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Event, Lock
@@ -180,6 +181,7 @@ class Poller:
                 memory=self._jobs.demand.memory_to_offer(),
                 wait=wait,
                 draining=self._jobs.draining,
+                load=math.ceil(os.getloadavg()[0] / (os.cpu_count() or 1)),
             )
 
     def _send_poll(self, report: Report) -> None:

@@ -80,6 +80,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Total bytes available to new replicas. None means the share of their slots."""
     wait: float = 0.0
     draining: bool = False
+    load: int = 0
+    """On a poll: the machine's runnable threads per CPU, rounded up. It extends report deadlines."""
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):

@@ -346,6 +346,8 @@ struct Report {
   12: optional bool draining
   /** Total free memory in bytes. If unset, it is proportional to the vacant slots. */
   13: optional i64 memory
+  /** In a poll: runnable threads per CPU of the machine, rounded up. It extends report deadlines. */
+  14: optional i32 load
 }
 
 /** A replica to run. The task document refers to blobs by digest; fetch them with read_blob. */

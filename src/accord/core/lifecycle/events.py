@@ -38,6 +38,14 @@ class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The executor's core count, which limits the CPU times that are plausible (see ``sanitize``)."""
 
 
+class Delayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The executor that holds a replica is overloaded, so the replica takes longer than its limits (S1)."""
+
+    number: int
+    load: int
+    """The runnable threads per CPU of its machine."""
+
+
 class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """An executor confirms that a replica's sandbox was killed, on request or at shutdown, and is empty."""
 
@@ -153,6 +161,7 @@ class Tick(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 Event = (
     Claimed
     | Reported
+    | Delayed
     | Killed
     | HandedBack
     | Lost

@@ -22,6 +22,7 @@ from accord.core.lifecycle.events import (
     ComparisonClaimed,
     ComparisonReported,
     ComparisonReturned,
+    Delayed,
     DependencyEnded,
     DependentAdded,
     DependentsNotified,
@@ -285,6 +286,15 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
     return transitioner.replace_replicas(task, [over])
 
 
+def _on_delayed(task: Task, event: Delayed, _now: float, policy: Policy) -> Task | str:
+    """S1: extend a replica's report deadline in proportion to its executor's load."""
+    replica = task.replica(event.number)
+    deadline = replica and transitioner.extended_deadline(task, replica, event.load, policy)
+    if replica is None or deadline is None:
+        return "its report deadline cannot be extended"
+    return transitioner.replace_replicas(task, [replace(replica, report_deadline=deadline)])
+
+
 def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
     """F2: record that a sandbox is empty. If no kill was requested, the executor was shut down."""
     replica = _assigned_replica(task, event)
@@ -509,6 +519,7 @@ def _on_tick(task: Task, _event: Tick, _now: float, _policy: Policy) -> Task | s
 _HANDLERS: dict[type, Callable[[Task, Any, float, Policy], Task | str]] = {
     Claimed: _on_claimed,
     Reported: _on_reported,
+    Delayed: _on_delayed,
     Killed: _on_killed,
     HandedBack: _on_handed_back,
     Lost: _on_lost,

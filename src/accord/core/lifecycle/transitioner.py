@@ -153,6 +153,24 @@ def delay_bound(task: Task, policy: Policy) -> float:
     return compile_time + run_time + policy.grace
 
 
+MAX_DEADLINE_FACTOR = 200
+"""A run that is slowed down more than this ends as starved."""
+
+
+def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -> float | None:
+    """Return the replica's report deadline at ``load`` runnable threads per CPU, or None if it stays (S1).
+
+    Time limits do not count waiting for a CPU, so a run can take ``load`` times as long. A task's own
+    ``delay_bound`` is never extended, and a volunteer's load is not believed.
+    """
+    is_fixed = task.spec.redundancy.delay_bound is not None or replica.volunteer
+    if is_fixed or replica.state is not ReplicaState.IN_PROGRESS:
+        return None
+    factor = min(load, MAX_DEADLINE_FACTOR)
+    deadline = (replica.sent_time or 0.0) + factor * delay_bound(task, policy)
+    return deadline if deadline > (replica.report_deadline or 0.0) else None
+
+
 # -- the stages, in their order ----------------------------------------------------------
 
 

@@ -20,12 +20,14 @@ from accord import logs
 from accord.core.lifecycle.events import (
     ComparisonReported,
     ComparisonReturned,
+    Delayed,
     Event,
     HandedBack,
     Killed,
     Lost,
     Reported,
 )
+from accord.core.lifecycle.transitioner import extended_deadline
 from accord.core.model.comparison import parse_result
 from accord.core.model.errors import NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
@@ -82,6 +84,8 @@ MAX_POLL_WAIT_SECONDS = 60.0
 CANCEL_REPEAT_SECONDS = 3.0
 """A poll does not return just to repeat a cancellation that was sent more recently than this."""
 MAX_FAILURE_MESSAGE_CHARS = 2_000
+MIN_DELAYED_RUN_SECONDS = 15.0
+"""Younger runs keep their report deadline, so that load causes no extra writes for short tasks."""
 _RunUpdateT = TypeVar("_RunUpdateT", Chunk, HeldReplica)
 _log = logs.get_logger("judicator")
 _MISSING_RESULT_FAILURE = Failure(
@@ -99,6 +103,7 @@ class _ReportedRuns(NamedTuple):
 
     keys: Sequence[ReplicaKey]
     received_at: float
+    load: int
 
 
 class ReportHandler(ReportCalls):
@@ -116,6 +121,7 @@ class ReportHandler(ReportCalls):
     ) -> None:
         self._store = context.store
         self._clock = context.clock
+        self._policy = context.policy
         self._task_updater = context.task_updater
         self._executors = context.executors
         self._sessions = context.sessions
@@ -176,7 +182,9 @@ class ReportHandler(ReportCalls):
         )
         vacant = 0 if report.draining else max(0, report.vacant)
         reported_runs = _ReportedRuns(
-            tuple((held.task, held.number) for held in report.held_replicas), received_at
+            tuple((held.task, held.number) for held in report.held_replicas),
+            received_at,
+            report.load,
         )
         info = self._require_registered(session).info
         capacity, idle_slots = (
@@ -251,8 +259,24 @@ class ReportHandler(ReportCalls):
         )
         if difference.events:
             self._task_updater.apply_events_to(held_tasks, difference.events)
+        elif reported_runs.load > 1:
+            self._extend_deadlines(session.name, held_tasks, reported_runs)
         session.held_runs = difference.held_runs
         return difference
+
+    def _extend_deadlines(
+        self, executor: ExecutorName, held_tasks: Sequence[Task], reported_runs: _ReportedRuns
+    ) -> None:
+        """Give the long runs of an overloaded executor more time to report."""
+        cutoff, load = reported_runs.received_at - MIN_DELAYED_RUN_SECONDS, reported_runs.load
+        events: dict[TaskId, list[Event]] = {}
+        for task in held_tasks:
+            for replica in task.replicas:
+                is_long_run = replica.executor == executor and (replica.sent_time or 0.0) <= cutoff
+                if is_long_run and extended_deadline(task, replica, load, self._policy):
+                    events.setdefault(task.id, []).append(Delayed(number=replica.number, load=load))
+        if events:
+            self._task_updater.apply_events_to(held_tasks, events)
 
     def _require_registered(self, session: ExecutorSession) -> Executor:
         executor = self._executors.get(session.name)

@@ -230,6 +230,23 @@ def test_replicas_of_a_lost_executor_are_recovered_on_every_pass(world: Judicato
 SHORT_STEP = make_step(limits=Limits(wall=5.0))
 
 
+@pytest.mark.parametrize(
+    ("delay_bound", "load", "lost_after"), [(None, 1, 65), (None, 3, 195), (65.0, 3, 65)]
+)
+def test_default_report_deadline_grows_with_load(
+    world: JudicatorHarness, delay_bound: float | None, load: int, lost_after: int
+) -> None:
+    machine = world.machine()
+    task = world.add(execute=SHORT_STEP, redundancy=Redundancy(delay_bound=delay_bound))
+    machine.take()
+    world.pass_time(20, machine)
+    machine.poll(load=load)
+    world.pass_time(lost_after - 22, machine)
+    assert world.status(task) is Status.RUNNING
+    world.pass_time(4, machine)
+    assert world.status(task) is not Status.RUNNING
+
+
 def test_overdue_replica_is_killed_before_its_task_is_cancelled(world: JudicatorHarness) -> None:
     """The executor is alive and may still run it: a missed deadline does not mean the sandbox is gone."""
     machine = world.machine()
