@@ -36,7 +36,10 @@ _HEAP_RUNTIMES = ("java", "javac", "kotlinc", "node")
 _HEAP_FULL_PATTERN = re.compile(
     rb"OutOfMemoryError(?:: (?:Java heap space|GC overhead|Requested array size)| thrown from)"
     rb"|(?:JavaScript|JS) heap out of memory"
+    rb"|OutOfMemoryError: (?:Cannot reserve \d+ bytes of d|D)irect buffer memory"  # limited by -Xmx too
 )
+_GO_HEAP_FULL_PATTERN = re.compile(rb"^fatal error: (?:runtime: )?out of memory$", re.MULTILINE)
+"""A single allocation that the kernel refuses. Smaller ones end at the memory limit."""
 _DEAD_THREAD_PATTERN = re.compile(
     rb'^Exception(?: in thread "[^\n]{0,200}"|:) java.lang.OutOfMemoryError', re.MULTILINE
 )
@@ -222,6 +225,7 @@ def sandbox_env(*overrides: Mapping[str, str]) -> dict[str, str]:
     env = {"PATH": DEFAULT_PATH, "HOME": "/box", "USER": "box", "LANG": "C.UTF-8", "TMPDIR": "/tmp"}  # noqa: S108 - in sandbox
     # Programs that clear the screen need TERM. Contest programs read local files unless ONLINE_JUDGE is set.
     env |= {"TERM": "dumb", "ONLINE_JUDGE": "1"}
+    env["PWD"] = "/box"  # a symbolic link, which shells and compilers would otherwise resolve
     env["ASAN_OPTIONS"] = (
         "detect_leaks=0"  # leak detection needs ptrace and would fail correct programs
     )
@@ -268,6 +272,8 @@ def has_filled_heap(argv: Sequence[str], result: CommandResult, stderr: bytes) -
 
     A JVM exits with 0 if only a thread other than the main one dies.
     """
+    if result.exit_code == 2 and _GO_HEAP_FULL_PATTERN.search(stderr):
+        return True
     if argv[0].rpartition("/")[2] not in _HEAP_RUNTIMES or not _HEAP_FULL_PATTERN.search(stderr):
         return False
     return result.exit_code != 0 or bool(_DEAD_THREAD_PATTERN.search(stderr))

@@ -115,6 +115,12 @@ LANGUAGES: dict[str, tuple[Request, Expected]] = {
         program("javascript", "console.log(...Object.keys(require('os').networkInterfaces()))"),
         "lo\n",
     ),
+    "a test file with a byte order mark": (
+        program("python", "print(int(input()))", stdin="\ufeff3\r\n", expected="3"),
+        "3\n",
+    ),
+    "other input with a byte order mark": (program("bash", "wc -c", stdin="\ufeff3"), "4\n"),
+    "the shell's working directory": (program("bash", "pwd"), "/box\n"),
     "java without a main": (program("java", "class A { }"), {"status": "compile_failed"}),
     "java deep recursion": (
         program(

@@ -19,10 +19,16 @@ _ENCODING_BY_MARK = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _ENCODING_BY_PATTERN = (
-    (re.compile(rb"(?:[\t\n\r -~]\0)+\n\0"), "utf-16-le"),
-    (re.compile(rb"(?:\0[\t\n\r -~])+\0\n"), "utf-16-be"),
+    (re.compile(rb"(?:[\t\n\r -~]\0\0\0)*\r\0\0\0\n\0\0\0"), "utf-32-le"),
+    (re.compile(rb"(?:\0\0\0[\t\n\r -~])*\0\0\0\r\0\0\0\n"), "utf-32-be"),
+    (re.compile(rb"(?:[\t\n\r -~]\0)+\n\0|(?:[\t\n\r -~]\0){16}"), "utf-16-le"),
+    (re.compile(rb"(?:\0[\t\n\r -~])+\0\n|(?:\0[\t\n\r -~]){16}"), "utf-16-be"),
+    (re.compile(rb"(?s)(?:..)*?\r\0\n\0"), "utf-16-le"),
+    (re.compile(rb"(?s)(?:..)*?\0\r\0\n"), "utf-16-be"),
 )
-"""UTF-16 without a mark is recognized by a first line of ASCII characters."""
+"""A file without a mark is recognized by its ASCII start, or by a Windows line ending."""
+_CODE_PAGE_TEXT_PATTERN = re.compile(rb"(?:[\t -\xff]*\r\n)+[\t -\xff]*\r?")
+"""Lines in an unknown encoding such as Windows-1252, all of which end with CRLF."""
 _BINARY_CHAR_PATTERN = re.compile("[\0-\x08\x0e-\x19\x1c-\x1f]")
 
 
@@ -34,8 +40,8 @@ def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) 
 
     >>> b"".join(normalize_chunks(["é\r\n".encode("utf-16")])).decode()
     'é\n'
-    >>> list(normalize_chunks([b"\x89PNG\r\n"]))
-    [b'\x89PNG\r\n']
+    >>> list(normalize_chunks([b"\x89PNG\r\n\x1a\n"]))
+    [b'\x89PNG\r\n\x1a\n']
     """
     remaining, head = iter(chunks), b""
     for chunk in remaining:
@@ -56,8 +62,8 @@ def _detect_encoding(head: bytes) -> str | None:
     encoding = next(itertools.chain(marked, unmarked), "utf-8")
     try:
         text = codecs.getincrementaldecoder(encoding)().decode(head)
-    except UnicodeDecodeError:
-        return None
+    except UnicodeDecodeError:  # if it is text, only its line endings can be converted
+        return "utf-8" if _CODE_PAGE_TEXT_PATTERN.fullmatch(head) else None
     return None if _BINARY_CHAR_PATTERN.search(text) else encoding
 
 

@@ -9,14 +9,17 @@ Nothing in this package knows about jobs, workers or reports, so any process can
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from accord.core.grading.cases import number_of_cases
 from accord.core.grading.exposure import has_confidential_cases
+from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.ids import Digest
-from accord.core.model.result import Failure, Result, Verdict
+from accord.core.model.result import Content, Failure, Result, Verdict
 from accord.executor.run.case import create_checker_runner, judge
 from accord.executor.run.cases import run_cases
 from accord.executor.run.context import Run, StopReason
@@ -40,7 +43,10 @@ class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
 
 def run_replica(run: Run) -> RunOutcome:
     """Run the replica and clean up. Never raises: errors become a Failure."""
-    start, outputs = run.context.clock.monotonic(), Outputs(run)
+    start, outputs = (
+        run.context.clock.monotonic(),
+        Outputs(run, read_input=partial(_read_input, run)),
+    )
     end: Result | Failure
     try:
         has_cases = number_of_cases(run.assignment.task.spec)
@@ -59,6 +65,13 @@ def run_replica(run: Run) -> RunOutcome:
         return RunOutcome(finished=_build_finished(run, None))
     files = outputs.blob_paths if isinstance(end, Result) else {}
     return RunOutcome(finished=_build_finished(run, end), files=files)
+
+
+def _read_input(run: Run, content: Content) -> Iterator[bytes]:
+    """Yield a content. With an expected output, stdin is a test file, and normalized like a test case's."""
+    spec, chunks = run.assignment.task.spec, run.read(content)
+    is_test_file = spec.expected is not None and content == spec.execute.stdin
+    return normalize_chunks(chunks, keep_plain_crlf=True) if is_test_file else chunks
 
 
 def _run_once(run: Run, outputs: Outputs) -> Result:

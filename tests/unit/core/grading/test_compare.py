@@ -81,10 +81,26 @@ def test_a_file_is_normalized_wherever_its_chunks_end(encoding: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "data", [b"\xff\xfe\0\0\xff\xff\xff\xff\r\n", b"\1\0\2\0\r\n", b"\x89PNG\r\n"]
+    "data", [b"\xff\xfe\0\0\xff\xff\xff\xff\r\n", b"\1\0\2\0\r\n", b"\x89PNG\r\n\x1a\n"]
 )
 def test_binary_files_are_not_normalized(data: bytes) -> None:
     assert b"".join(normalize_chunks([data])) == data
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("text", ["été 1\r\n", "答案\r\n2\r\n", "12 " * 3000, "\r\n1"])
+def test_utf16_without_a_mark_needs_no_short_ascii_line(text: str, encoding: str) -> None:
+    normalized = b"".join(normalize_chunks([text.encode(encoding)]))
+    assert normalized.decode() == text.replace("\r\n", "\n")
+
+
+@pytest.mark.parametrize("encoding", ["utf-32-le", "utf-32-be"])
+def test_utf32_without_a_mark_is_normalized(encoding: str) -> None:
+    assert b"".join(normalize_chunks(["1 2\r\n".encode(encoding)])) == b"1 2\n"
+
+
+def test_a_file_in_a_code_page_loses_only_its_windows_line_endings() -> None:
+    assert b"".join(normalize_chunks([b"2\r\ncaf\xe9\r\n\xe9"])) == b"2\ncaf\xe9\n\xe9"
 
 
 def test_an_exact_comparison_names_windows_line_endings() -> None:

@@ -352,6 +352,13 @@ def test_a_starved_case_is_an_infrastructure_failure(bench):
         ("java", b"Caused by: java.lang.OutOfMemoryError: Java heap space", 1, "memory_limit"),
         (
             "java",
+            b"OutOfMemoryError: Cannot reserve 9 bytes of direct buffer memory",
+            1,
+            "memory_limit",
+        ),
+        ("main", b"fatal error: runtime: out of memory\n", 2, "memory_limit"),
+        (
+            "java",
             b'Exception in thread "T" java.lang.OutOfMemoryError: Java heap space',
             0,
             "memory_limit",
