@@ -155,6 +155,8 @@ class ServiceMonitor:
             started_at + self.service.start_timeout,
             started_at + SLOW_START_WARNING_SECONDS,
         )
+        # Nothing is ready at once, and a check would compete with the threads that start other services.
+        self._sleep(MIN_READY_POLL_SECONDS, process)
         while not (self._is_stopping() or process.has_exited):
             if self.service.ready():
                 return self._mark_ready()

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -26,7 +27,9 @@ from accord.config import (
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.clock import Clock
-from accord.ports.judicator import Judicator
+
+if TYPE_CHECKING:
+    from accord.ports.judicator import Judicator
 
 SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 """The services that a node can run, as named on the command line."""
@@ -85,16 +88,16 @@ def start_detached(argv: Sequence[str], cwd: Path, output_path: Path) -> subproc
 
 
 def judicator_service(
-    layout: DataLayout, client: Judicator, depends_on: tuple[str, ...] = ()
+    layout: DataLayout, client: Callable[[], Judicator], depends_on: tuple[str, ...] = ()
 ) -> ServiceSpec:
-    """Return the judicator service. ``client`` must connect to this judicator only."""
+    """Return the judicator service. ``client`` returns a client of this judicator only."""
     return ServiceSpec(
         name="judicator",
         argv=serve_command("judicator", layout),
         env=service_environment(),
         cwd=layout.run_dir,
-        ready=lambda: _ping_succeeds(client),
-        healthy=lambda: _responds_to_ping(client),
+        ready=lambda: _ping_succeeds(client()),
+        healthy=lambda: _responds_to_ping(client()),
         depends_on=depends_on,
     )
 
@@ -150,9 +153,7 @@ class HeartbeatMonitor:
         return now - self._changed_at < HEARTBEAT_TIMEOUT_SECONDS
 
 
-def executor_service(
-    settings: Settings, layout: DataLayout, depends_on: tuple[str, ...] = ()
-) -> ServiceSpec:
+def executor_service(settings: Settings, layout: DataLayout) -> ServiceSpec:
     """Return the executor service. It starts its heartbeat, and is ready, once a judicator knows it."""
     heartbeat = layout.heartbeat_file("executor")
     return ServiceSpec(
@@ -163,7 +164,6 @@ def executor_service(
         ready=heartbeat.exists,
         healthy=HeartbeatMonitor(heartbeat, SystemClock()).is_alive,
         prepare=lambda: heartbeat.unlink(missing_ok=True),
-        depends_on=depends_on,
         stop_timeout=settings.executor.drain + 15.0,
     )
 
@@ -179,7 +179,7 @@ SERVICES_BY_ROLE = {
 
 
 def embedded_services(
-    settings: Settings, layout: DataLayout, judicator: Judicator
+    settings: Settings, layout: DataLayout, judicator: Callable[[], Judicator]
 ) -> list[ServiceSpec]:
     """Return the judicator, executor and gateway services in start order. Raises Invalid for bad settings."""
     check_single_machine(settings)
@@ -189,10 +189,11 @@ def embedded_services(
             judicator_spec.stop_timeout + settings.executor.drain + 2 * POOL_SHUTDOWN_GRACE_SECONDS
         )
         judicator_spec = _replace(judicator_spec, stop_timeout=stop_timeout)
+    # None waits for the judicator, which is the first to be ready and is retried if it is not.
     return [
         judicator_spec,
-        executor_service(settings, layout, depends_on=("judicator",)),
-        *_gateway_services(settings, layout),  # the slowest to start, so it does not wait
+        executor_service(settings, layout),
+        *_gateway_services(settings, layout),
     ]
 
 
@@ -232,7 +233,7 @@ def with_node_defaults(settings: Settings) -> Settings:
 
 
 def node_services(
-    settings: Settings, layout: DataLayout, judicator: Judicator
+    settings: Settings, layout: DataLayout, judicator: Callable[[], Judicator]
 ) -> list[ServiceSpec]:
     """Return this node's services in start order."""
     role = settings.node.role
@@ -245,7 +246,7 @@ def node_services(
         _database_service("etcd", layout, lambda: _etcd_ready(settings)),
         _database_service("mongodb", layout, lambda: _mongodb_ready(settings), "etcd"),
         _without_start_timeout(
-            _replace(judicator_spec, healthy=lambda: responds_without_store(judicator))
+            _replace(judicator_spec, healthy=lambda: responds_without_store(judicator()))
         ),
     ]
 

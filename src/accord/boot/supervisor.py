@@ -139,8 +139,11 @@ class Supervisor:
             self._wait_ready(monitor)
 
     def _wait_ready(self, monitor: ServiceMonitor) -> None:
+        # Its failures so far may be due to an earlier service that was not ready.
+        max_failures = max(MAX_FAILED_STARTS, monitor.failed_starts + 1)
+
         def give_up() -> bool:
-            return self._stopping.is_set() or monitor.failed_starts >= MAX_FAILED_STARTS
+            return self._stopping.is_set() or monitor.failed_starts >= max_failures
 
         ready = monitor.wait_ready(None, give_up)
         if ready or self._stopping.is_set():

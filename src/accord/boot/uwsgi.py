@@ -11,7 +11,6 @@ Reasons for the less obvious options:
 from __future__ import annotations
 
 import errno
-import http.client
 import os
 import shutil
 import socket
@@ -168,18 +167,6 @@ def proxy_service(
     )
 
 
-class _UnixHTTPConnection(http.client.HTTPConnection):
-    """An HTTP connection to the gateway's Unix socket."""
-
-    def __init__(self, path: Path, timeout: float) -> None:
-        super().__init__("localhost", timeout=timeout)
-        self._path = path
-        self._connect_timeout = timeout
-
-    def connect(self) -> None:
-        self.sock = dial(str(self._path), self._connect_timeout)
-
-
 def is_responding(
     settings: GatewaySettings,
     path: str = "/api/v1/health",
@@ -190,14 +177,13 @@ def is_responding(
 
     Pass ``unix_socket`` to bypass the proxy.
     """
-    connection = (
-        _UnixHTTPConnection(unix_socket, timeout)
-        if unix_socket
-        else http.client.HTTPConnection(
-            local_connect_host(settings.host), settings.port, timeout=timeout
-        )
-    )
+    import http.client  # slow, and the services import this module too
+
+    host = local_connect_host(settings.host)
+    connection = http.client.HTTPConnection(host, settings.port, timeout=timeout)
     try:
+        if unix_socket:
+            connection.sock = dial(str(unix_socket), timeout)
         connection.request("GET", path)
         return connection.getresponse().status > 0
     except (OSError, http.client.HTTPException):

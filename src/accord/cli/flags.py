@@ -7,6 +7,9 @@ given or not, which would be a quarter of a short command's time.
 from __future__ import annotations
 
 import functools
+import os
+import re
+from pathlib import Path
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
@@ -35,12 +38,28 @@ def _adjust_params(params: list[Any]) -> list[Any]:
 
 
 def _process_value(param: Any, ctx: Any, value: Any) -> Any:
-    """Like Typer's method, but a missing value or an ASCII string is not converted."""
-    declared = param.type_descriptor
-    has_conversion = declared.parameter_info.parser or declared.is_path or declared.is_choice
-    is_plain_string = declared.annotation is str and isinstance(value, str) and value.isascii()
+    """Like Typer's method, but without a validator for a missing or plainly valid value."""
     if value in (None, ()) and not param.required:
         value = () if param.multiple or param.nargs == -1 else None
-    elif has_conversion or not is_plain_string:
+    elif (plain := _convert_plain_value(param.type_descriptor, value)) is not None:
+        value = plain
+    else:
         return type(param).process_value(param, ctx, value)
     return param.callback(ctx, param, value) if param.callback else value
+
+
+def _convert_plain_value(declared: Any, value: Any) -> str | int | Path | None:
+    """Return the string, count or path that Typer would, or None if Typer has to decide."""
+    info = declared.parameter_info
+    if not (isinstance(value, str) and value.isascii()) or info.parser or declared.is_choice:
+        return None
+    if declared.annotation is Path:
+        has_rules = info.exists or info.writable or info.resolve_path or info.path_type
+        is_readable = os.access(value, os.R_OK) or not os.access(value, os.F_OK)
+        is_plain = info.file_okay and info.dir_okay and is_readable and not has_rules
+        return Path(value) if is_plain else None
+    if declared.annotation is int and re.fullmatch("[0-9]{1,9}", value):
+        number = int(value)
+        is_too_large = info.max is not None and number > info.max
+        return None if number < (info.min or 0) or is_too_large else number
+    return value if declared.annotation is str and not declared.is_path else None

@@ -20,9 +20,7 @@ def application() -> Any:
     import gc
 
     gc.disable()  # imports create many objects and little garbage
-    from gevent import monkey
-
-    monkey.patch_all()
+    _patch_standard_library()
     import os
     import sys
     import threading
@@ -95,6 +93,15 @@ def application() -> Any:
         return app(environ | connection, start_response)
 
     return handle_request
+
+
+def _patch_standard_library() -> None:
+    from gevent import events, monkey
+
+    # gevent would search all installed packages for plugins, twice for each module that it patches. That
+    # takes a fifth of the gateway's start, and Accord has none.
+    events.notify_and_call_entry_points = events.notify
+    monkey.patch_all()
 
 
 def _debug_application(settings: Settings) -> Any:

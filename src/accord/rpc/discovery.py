@@ -17,7 +17,6 @@ from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.failover import REFRESH_INTERVAL_SECONDS, JudicatorSelector
 from accord.rpc.pool import PLAINTEXT_DIALER, Dialer, tls_dialer
-from accord.stores.factory import open_registry
 from accord.tls.credentials import credentials_of, node_directory
 
 
@@ -103,11 +102,11 @@ _EXECUTOR_REFRESH_SECONDS = 3.0
 
 def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     """Return this node's source of judicator addresses."""
-    return (
-        _open_judicator_directory(settings)
-        if settings.node.role in (EXECUTOR, GATEWAY)
-        else open_registry(settings)
-    )
+    if settings.node.role in (EXECUTOR, GATEWAY):
+        return _open_judicator_directory(settings)
+    from accord.stores.factory import open_registry  # slow, and only a judicator node needs it
+
+    return open_registry(settings)
 
 
 def connect(settings: Settings, **options: Any) -> RemoteJudicator:
@@ -118,7 +117,7 @@ def connect(settings: Settings, **options: Any) -> RemoteJudicator:
 def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJudicator]:
     """Return ``count`` clients that use the same judicator but share no connection."""
     if not settings.node.role:
-        (socket_address,) = (member.address for member in open_registry(settings).judicators())
+        socket_address = local_judicator_address(settings)
         return [RemoteJudicator(lambda: [socket_address], **options) for _ in range(count)]
     refresh = (
         _EXECUTOR_REFRESH_SECONDS if settings.node.role == EXECUTOR else REFRESH_INTERVAL_SECONDS

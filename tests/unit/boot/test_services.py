@@ -45,7 +45,7 @@ def main_service(
         node=NodeSettings(role=role, name="a", host="127.0.0.1"),
         gateway=GatewaySettings(host="127.0.0.1", port=port),
     )
-    return node_services(settings, DataLayout(directory), judicator)[-1]  # type: ignore[arg-type]  # a partial fake
+    return node_services(settings, DataLayout(directory), lambda: judicator)[-1]  # type: ignore[arg-type, return-value]  # a partial fake
 
 
 def test_judicator_stays_healthy_while_its_store_is_down(tmp_path):

@@ -32,6 +32,7 @@ from accord.core.model.user import LOCAL_USER, Role
 
 if TYPE_CHECKING:
     from accord.boot.enrollment import NodeCertificateManager
+    from accord.rpc.client import RemoteJudicator
 
 
 def find_free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
@@ -92,6 +93,7 @@ class Launcher:
         """The URL of the debug service after startup. Empty if there is none."""
         self._notify = notify
         self._supervisor: Supervisor | None = None
+        self._judicator: RemoteJudicator | None = None
         self._clock = SystemClock()
         self._stop_requested = threading.Event()
         self._node_certificate: NodeCertificateManager | None = None
@@ -118,10 +120,7 @@ class Launcher:
 
     def start(self) -> None:
         """Start all services and wait until they are ready. Raises BootError, CliError or Invalid."""
-        from accord.rpc.discovery import connect_local
-
         _check_judicator_exposure(self.settings)
-        self._judicator = connect_local(self.settings, response_timeout=5.0)
         if self.settings.node.role:
             self._obtain_certificate()
         elif self.settings.judicator.join:
@@ -133,7 +132,7 @@ class Launcher:
             return
         services = node_services if self.settings.node.role else embedded_services
         self._supervisor = Supervisor(
-            services(self.settings, self.layout, self._judicator),
+            services(self.settings, self.layout, self._connect_judicator),
             self.layout,
             self._clock,
             self._notify,
@@ -145,6 +144,13 @@ class Launcher:
         if not self._stop_requested.is_set():
             self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
             self._warn_about_root()
+
+    def _connect_judicator(self) -> RemoteJudicator:
+        """Create the client on first use, so that the services start while its slow imports run."""
+        from accord.rpc.discovery import connect_local
+
+        self._judicator = self._judicator or connect_local(self.settings, response_timeout=5.0)
+        return self._judicator
 
     def _warn_about_root(self) -> None:
         for name in privileges.UNPRIVILEGED_SERVICES if os.geteuid() == 0 else ():
@@ -203,6 +209,7 @@ class Launcher:
         if self._supervisor:
             with self._leave_cluster_if_configured():
                 self._supervisor.stop()
+        if self._judicator:
             self._judicator.close()
         if self._node_certificate:
             self._node_certificate.stop()

@@ -183,8 +183,6 @@ def _settings_overrides(
 
 def _check_token_exists(settings: Settings) -> None:
     """Raise CliError if the server would require tokens but no valid token exists."""
-    from accord.stores.factory import open_store
-
     site, debug = settings.gateway, debug_service_settings(settings.gateway)
     public_hosts = [
         service.host for service in (site, debug) if service and not is_loopback(service.host)
@@ -193,6 +191,8 @@ def _check_token_exists(settings: Settings) -> None:
         return
     database = Path(settings.data) / "store"
     if database.exists():
+        from accord.stores.factory import open_store
+
         data_dir_layout(database.parent).create_dirs()
         store = open_store(settings)
         try:
@@ -279,7 +279,9 @@ def health(data: Data = None) -> None:
     judicator = connect_local(settings, response_timeout=5.0)
     try:
         not_ready = [
-            service.name for service in services(settings, layout, judicator) if not service.ready()
+            service.name
+            for service in services(settings, layout, lambda: judicator)
+            if not service.ready()
         ]
     finally:
         judicator.close()
