@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 
 import psutil
 import pytest
@@ -23,6 +24,8 @@ FILES = {
     "grow.py": "x = b'x' * (1 << 30)",
     "spin.py": "print('before')\nwhile True: pass",
     "limits.sh": "ulimit -n -f -s; umask; nproc; df /box | tail -1; env | grep -v ACCORD_TASK | sort",
+    "sleep.sh": "echo before; sleep 100",
+    "abort.py": "import os; os.abort()",
     "crash.sh": "kill -SEGV $$",
     "write.sh": "mkdir d; seq 9999 > d/a.txt; cat large.in > b.txt",
     "broken.c": "int main( {",
@@ -140,6 +143,52 @@ def test_output_is_live_and_ctrl_c_kills_the_program(directory):
     assert process.returncode == 130
     assert list((directory / "tmp").iterdir()) == []
     poll_until(lambda: not any(map(is_alive, descendants)), description="the sandbox is gone")
+
+
+def test_ctrl_z_does_not_lift_the_limits(directory):
+    argv = [sys.executable, "-m", "accord", "run", "sleep.sh", "--wall", "3"]
+    with subprocess.Popen(
+        argv,
+        cwd=directory,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        env=clean_env(),
+        process_group=0,  # as a shell starts a job
+    ) as process:
+        try:
+            assert process.stdout
+            assert process.stdout.readline() == b"before\n"
+            os.killpg(process.pid, signal.SIGTSTP)
+            assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1])
+            descendants = filter(is_alive, psutil.Process(process.pid).children(recursive=True))
+            assert not {"bash", "sleep"} & {descendant.name() for descendant in descendants}
+        finally:
+            process.send_signal(signal.SIGCONT)
+    assert process.returncode == 124
+
+
+def test_a_broken_checker_is_reported_without_a_second_run(directory):
+    result = run_here(directory, "double.py", "--stdin", "cases/a.in", "--checker", "abort.py")
+    assert (result.returncode, result.stdout) == (1, b"2\n")
+    assert result.stderr.startswith(b"accord: Failed: the task has an error")
+    assert b"signal 6" in result.stderr
+
+
+def test_a_temporary_server_takes_over_if_the_sandbox_is_lost(directory):
+    with start_accord(None, "run", str(directory / "sleep.sh"), "--stdin", os.devnull) as process:
+        try:
+            assert process.stdout
+            assert process.stdout.readline() == b"before\n"
+            for descendant in psutil.Process(process.pid).children(recursive=True):
+                with suppress(psutil.NoSuchProcess):  # it died with the previous one
+                    if descendant.name() == "bwrap":
+                        descendant.kill()
+            assert process.stdout.readline() == b"before\n"
+        finally:
+            process.send_signal(signal.SIGINT)
+        stderr = process.communicate(timeout=60)[1]
+    assert stderr.endswith(b"starts again, on a temporary server.\naccord: cancelled\n")
+    assert process.returncode == 130
 
 
 def is_alive(process):

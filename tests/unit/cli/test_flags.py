@@ -17,7 +17,7 @@ def show(
     existing: Annotated[Path | None, typer.Option(exists=True)] = None,
     file: Annotated[Path | None, typer.Option(dir_okay=False)] = None,
 ) -> None:
-    print(repr((count, path, existing, file)))
+    typer.echo(repr((count, path, existing, file)))
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
+import signal
 import tempfile
 import threading
 from collections import defaultdict
@@ -19,14 +21,14 @@ from msgspec.structs import replace
 
 from accord import client
 from accord.cli.connection import merge_settings
-from accord.cli.errors import EXIT_UNAVAILABLE, CliError
+from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.grading.cases import number_of_cases, score_of
 from accord.core.lifecycle.status import status_of_result
 from accord.core.model.errors import NotFound, NotSupported
 from accord.core.model.ids import Digest, RegistrationId, UserName
-from accord.core.model.result import Content, Result, StepResult
+from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
 from accord.core.model.spec import Environments, auxiliary_programs
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER
@@ -109,10 +111,11 @@ class FinishedTask:
 
 @contextlib.contextmanager
 def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[FinishedTask | None]:
-    """Run a task, and keep its files during the block. Yield None if it failed without a verdict.
+    """Run a task, and keep its files during the block. Yield None if a server should try again.
 
     Raises Invalid for a bad task or setting, SandboxError if there is no safe sandbox, and CliError if this
-    machine lacks what the task needs. On any exception, such as Ctrl-C, the program is killed first.
+    machine lacks what the task needs or the task's checker or files are unusable. On any exception, such as
+    Ctrl-C, the program is killed first.
     """
     with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
         directory = Path(name, "executor")
@@ -136,7 +139,17 @@ def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[F
         finally:
             provider.close()
         end = outcome.finished.end
+        if isinstance(end, Failure):
+            _report_failure(end)
         yield FinishedTask(task, end, outcome.files) if isinstance(end, Result) else None
+
+
+def _report_failure(failure: Failure) -> None:
+    """Say that the task will run again. Raises CliError if it would fail in the same way."""
+    reason = failure.message.rstrip(".")
+    if failure.error_class is ErrorClass.BAD_INPUT:
+        raise CliError(f"Failed: the task has an error and cannot run. {reason}.")
+    print_error(f"{reason}. The program starts again, on a temporary server.")
 
 
 def _admit(fields: Mapping[str, Any], settings: Settings, blobs: _MemoryBlobs) -> Task:
@@ -246,18 +259,21 @@ class _LiveStreams(RunObserver):
 def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) -> RunOutcome:
     """Run in another thread, so that neither a slow reader nor a signal holds up the limits."""
     outcomes: list[RunOutcome] = []
+    ended = threading.Event()
 
     def work() -> None:
         outcomes.append(run_replica(run))
+        ended.set()
         streams.changed.set()
 
     thread = threading.Thread(target=work, name="run")
     thread.start()
     try:
-        while not outcomes:
-            streams.changed.wait()
-            streams.changed.clear()
-            streams.copy_available(write_output)
+        with _postpone_suspension(ended):
+            while not outcomes:
+                streams.changed.wait()
+                streams.changed.clear()
+                streams.copy_available(write_output)
         streams.copy_available(write_output)  # in case a rerun has come and gone
     except BaseException:
         run.control.cancel(StopReason.CANCELLED)
@@ -265,6 +281,25 @@ def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) 
     finally:
         thread.join()
     return outcomes[0]
+
+
+@contextlib.contextmanager
+def _postpone_suspension(until: threading.Event) -> Iterator[None]:
+    """Make Ctrl-Z wait. It would stop this process, which enforces the limits, but not the program."""
+
+    def suspend(*_: object) -> None:
+        signal.signal(signal.SIGTSTP, lambda *_: None)  # once is enough
+        with contextlib.suppress(OSError):  # print is not reentrant, and stderr may be closed
+            os.write(2, b"accord: suspending when the program has ended. Ctrl-C cancels it\n")
+        until.wait()
+        signal.signal(signal.SIGTSTP, previous)
+        signal.raise_signal(signal.SIGTSTP)
+
+    previous = signal.signal(signal.SIGTSTP, suspend)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTSTP, previous)
 
 
 class _MemoryBlobs:

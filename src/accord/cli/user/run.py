@@ -202,9 +202,7 @@ def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
         except KeyboardInterrupt:
             print_error("cancelled")
             raise
-        if finished is None:
-            writer.start_again()
-        else:
+        if finished is not None:
             writer.write_remaining(finished.task, finished)
         yield finished
 
@@ -351,13 +349,13 @@ class OutputWriter:
         if stream not in self._bytes_written:
             return
         if self._attempt not in (None, attempt):
-            self.start_again()
+            self._start_again()
         self._attempt = attempt
         written = self._bytes_written[stream]
         if offset <= written:
             self._append(stream, data[written - offset :])
 
-    def start_again(self) -> None:
+    def _start_again(self) -> None:
         """Tell the user that what was written so far is void."""
         if any(self._bytes_written.values()):
             print_error("the machine was lost, so the program starts again")
