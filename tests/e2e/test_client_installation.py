@@ -86,7 +86,9 @@ def test_the_help_marks_the_server_commands(client_python):
     assert re.search(r"\bup +Needs the server extra", client_python(ACCORD, "--help").stdout)
 
 
-@pytest.mark.parametrize("command", ["up --port 7100", "cluster up --help", "run - -l python"])
+@pytest.mark.parametrize(
+    "command", ["up --port 7100", "cluster up --help", "run - -l python", "serve node"]
+)
 def test_a_server_command_says_how_to_get_the_extra(client_python, command):
     result = client_python(ACCORD, *command.split())
     assert result.returncode == os.EX_UNAVAILABLE

@@ -6,7 +6,8 @@ import gc
 import sys
 from typing import NoReturn
 
-from accord.cli.errors import run_with_error_handling
+from accord.cli.errors import EXIT_UNAVAILABLE, print_error, run_with_error_handling
+from accord.cli.server_extra import has_server_extra, server_extra_hint
 
 
 def main() -> NoReturn:
@@ -14,6 +15,9 @@ def main() -> NoReturn:
     # Imports create many objects and little garbage, and by default it is searched for every 700 objects.
     gc.set_threshold(50_000, 20, 100)
     if sys.argv[1:2] == ["serve"]:  # started by Boot: skip the CLI's imports
+        if not has_server_extra():
+            print_error(f"'accord serve' needs the server extra. {server_extra_hint()}")
+            sys.exit(EXIT_UNAVAILABLE)
         from accord.entrypoints.serve import serve
 
         sys.exit(serve(sys.argv[2:]))
