@@ -33,7 +33,7 @@ from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.backup import RestoreMarker
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.output import REPLICAS_PER_DELETE
-from accord.stores.mongodb.reservations import RESERVATION_SECONDS
+from accord.stores.mongodb.reservations import MIN_RESERVATION_SECONDS
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
@@ -129,11 +129,38 @@ def test_tasks_that_a_failed_judicator_reserved_are_offered_again(rivals):
     assert claimable_ids(survivor, 5) == []
 
     def is_queue_reported() -> bool:
-        clock.advance(RESERVATION_SECONDS)
+        clock.advance(MIN_RESERVATION_SECONDS)
         return any(notice.ready == QUEUE for notice in feed.next(0))
 
     poll_until(is_queue_reported)
     assert claimable_ids(survivor, 5) == [task_id(1)]
+
+
+def test_a_judicator_that_keeps_declining_a_task_cannot_hide_it(rivals):
+    clock, (declining, other, _) = rivals
+    other.add([task(1)])
+    for _ in range(2):
+        assert claimable_ids(declining, 5) == [task_id(1)]
+        clock.advance(0.6 * MIN_RESERVATION_SECONDS)
+    assert claimable_ids(other, 5) == [task_id(1)]
+
+
+def test_reservations_outlast_slow_commits(rivals, monkeypatch):
+    clock, (slow, other, _) = rivals
+    slow.add([task(1), task(2)])
+    transact = Database.transact
+
+    def transact_slowly(*arguments, **options):
+        clock.advance(1.0)
+        return transact(*arguments, **options)
+
+    monkeypatch.setattr(Database, "transact", transact_slowly)
+    assert slow.apply([succeeded(1)]) == [True]
+    assert claimable_ids(slow, 5) == [task_id(2)]
+    clock.advance(2.0)
+    assert claimable_ids(other, 5) == []
+    clock.advance(2.0)
+    assert claimable_ids(other, 5) == [task_id(2)]
 
 
 def test_the_next_replica_of_a_reserved_task_is_available_at_once(rivals):

@@ -7,7 +7,8 @@ Queues keep their order, and no judicator owns any part of one.
 
 A reservation is only a hint: the compare-and-swap still decides. It expires by itself, so nothing has to
 be cleaned up when a judicator fails. It covers only tasks that have never been changed, because the next
-replica of a claimed task must be available to all at once.
+replica of a claimed task must be available to all at once. A judicator reserves a task only once:
+otherwise an executor that keeps polling for tasks that it may not run would hide them from all others.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from __future__ import annotations
 import math
 import threading
 import zlib
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
@@ -23,12 +24,18 @@ from bson import ObjectId
 from pymongo import WriteConcern
 
 from accord.clock import BackgroundLoop
+from accord.core.model.ids import TaskId
 from accord.ports.clock import Clock
 from accord.ports.store import ChangeNotice
 from accord.stores.mongodb.database import Database, Document
 
-RESERVATION_SECONDS = 0.5
-"""Longer than a claim takes. Also the delay of a task that is reserved but then not claimed."""
+MIN_RESERVATION_SECONDS = 0.5
+"""Longer than a claim usually takes. Also the delay of a task that is reserved but then not claimed."""
+MAX_RESERVATION_SECONDS = 5.0
+"""Reservations last longer while commits are slow. If they expired during their claims, the conflicts would
+slow an overloaded cluster down further.
+"""
+_COMMITS_PER_RESERVATION = 3
 CONTENTION_SECONDS = 10.0
 """Reservations are made for this long after another judicator has claimed a task."""
 _FIRST_VERSION = 1
@@ -36,6 +43,7 @@ _DOCUMENTS = 64
 """Queues share this many documents, so that none is left behind when a queue disappears."""
 _MAX_RANGES_PER_DOCUMENT = 32
 _MAX_ATTEMPTS = 4
+_MAX_REMEMBERED_TASKS = 20_000
 _IDLE_SECONDS = 3600.0
 
 FindTasks = Callable[[int, Sequence[Document]], list[Document]]
@@ -47,7 +55,7 @@ class ClaimReservations:
 
     Args:
         now: returns the time of the cluster.
-        publish: gets a notice for a queue when a reservation that hid its tasks has expired.
+        publish: gets a notice for a queue when a reservation that hid its tasks may have expired.
     """
 
     def __init__(
@@ -66,15 +74,23 @@ class ClaimReservations:
         self._publish = publish
         self._owner = ObjectId()
         self._contended_until = -math.inf
+        self._commit_seconds = 0.0
+        """How long an update has taken recently. Rises at once, and falls gradually."""
         self._lock = threading.Lock()
         self._awaited: dict[int, tuple[float, ChangeNotice]] = {}
         """By queue hash: when (monotonic) to look at the queue again, and the notice that says so."""
+        self._reserved_before: OrderedDict[TaskId, None] = OrderedDict()
+        """The tasks that this store has reserved, the most recently found last."""
         self._loop = BackgroundLoop("reservations", self._publish_expired, clock)
 
     def observe_foreign_changes(self, notices: Sequence[ChangeNotice]) -> None:
         """Take note of the changes that another judicator has committed."""
         if any(notice.held_by for notice in notices):
             self._contended_until = self._clock.monotonic() + CONTENTION_SECONDS
+
+    def observe_commit(self, seconds: float) -> None:
+        """Take note of how long an update of tasks has taken, including the wait for its turn."""
+        self._commit_seconds = max(seconds, (self._commit_seconds + seconds) / 2)
 
     def stop(self) -> None:
         self._loop.stop()
@@ -86,9 +102,7 @@ class ClaimReservations:
         if self._clock.monotonic() >= self._contended_until:
             return self._database.read(partial(find, limit, ()))
         queue_by_hash = {_hash(queue): queue for queue in queues}
-        query = {"_id": {"$in": list({number % _DOCUMENTS for number in queue_by_hash})}}
-        stored = self._database.read(lambda: list(self._collection.find(query)))
-        foreign = self._foreign_ranges(stored, queue_by_hash)
+        foreign = self._foreign_ranges(self._read_documents(queue_by_hash), queue_by_hash)
         won: list[Document] = []
         for _ in range(_MAX_ATTEMPTS):
             excluded = [_range_filter(range_, queue_by_hash[range_["queue"]]) for range_ in foreign]
@@ -106,6 +120,10 @@ class ClaimReservations:
             self._await_expiry(foreign, queue_by_hash)
         return won
 
+    def _read_documents(self, queue_hashes: Iterable[int]) -> list[Document]:
+        query = {"_id": {"$in": list({number % _DOCUMENTS for number in queue_hashes})}}
+        return self._database.read(lambda: list(self._collection.find(query)))
+
     def _foreign_ranges(
         self, documents: Iterable[Document], queue_hashes: Collection[int]
     ) -> list[Document]:
@@ -116,16 +134,20 @@ class ClaimReservations:
             for range_ in document["ranges"]
             if range_["owner"] != self._owner
             and range_["queue"] in queue_hashes
-            and now < range_["until"] < now + 2 * RESERVATION_SECONDS  # clocks may disagree
+            and now < range_["until"] < now + 2 * MAX_RESERVATION_SECONDS  # clocks may disagree
         ]
 
     def _reserve(self, tasks: Sequence[Document]) -> list[Document]:
         """Reserve the tasks, and return the documents as they were. Earlier reservations take precedence."""
+        unchanged = [task for task in tasks if task["version"] == _FIRST_VERSION]
         ids_by_queue = defaultdict(list)
-        for task in tasks:
-            if task["version"] == _FIRST_VERSION:
-                ids_by_queue[_hash(task["ready"])].append(task["_id"])
-        until, previous = self._now() + RESERVATION_SECONDS, []
+        for task in self._select_new(unchanged):
+            ids_by_queue[_hash(task["ready"])].append(task["_id"])
+        # Another poll of this judicator may have just lost these tasks to an earlier reservation.
+        only_read = {_hash(task["ready"]) for task in unchanged} - ids_by_queue.keys()
+        previous = self._read_documents(only_read) if only_read else []
+        seconds = max(MIN_RESERVATION_SECONDS, _COMMITS_PER_RESERVATION * self._commit_seconds)
+        until = self._now() + min(seconds, MAX_RESERVATION_SECONDS)
         for queue, ids in ids_by_queue.items():
             range_ = {
                 "owner": self._owner,
@@ -140,14 +162,26 @@ class ClaimReservations:
                 {"$push": {"ranges": {"$each": [range_], "$slice": -_MAX_RANGES_PER_DOCUMENT}}},
                 upsert=True,
             )
-            previous.append(self._database.write(push))
-        return [document for document in previous if document]
+            if document := self._database.write(push):
+                previous.append(document)
+        return previous
+
+    def _select_new(self, tasks: Sequence[Document]) -> list[Document]:
+        """Return the tasks that this store has not reserved yet, and remember them."""
+        with self._lock:
+            new = [task for task in tasks if task["_id"] not in self._reserved_before]
+            for task in tasks:
+                self._reserved_before[task["_id"]] = None
+                self._reserved_before.move_to_end(task["_id"])
+            while len(self._reserved_before) > _MAX_REMEMBERED_TASKS:
+                self._reserved_before.popitem(last=False)
+        return new
 
     def _await_expiry(self, ranges: Sequence[Document], queue_by_hash: dict[int, str]) -> None:
         """Arrange for idle executors to look again, in case the other judicator claims nothing."""
         if not ranges:
             return
-        due_at = self._clock.monotonic() + RESERVATION_SECONDS
+        due_at = self._clock.monotonic() + MIN_RESERVATION_SECONDS
         with self._lock:
             was_idle = not self._awaited
             for range_ in ranges:

@@ -108,7 +108,10 @@ class MongoStore(
         if not changed:
             return []
         rows = [prepare_task(next_version(task)) for task in changed]
-        return self._update_commits.execute((rows, self.now()))
+        started_at = self.now()
+        applied = self._update_commits.execute((rows, started_at))
+        self._reservations.observe_commit(self.now() - started_at)
+        return applied
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         deleted = self._tasks.purge(ids, self.now()) if ids else []
