@@ -14,7 +14,6 @@ from typing import NamedTuple
 from accord import logs
 from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
-from accord.core.model.errors import SandboxError
 from accord.core.model.result import ErrorClass, Failure
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from accord.executor.job import Activity, Job
@@ -147,9 +146,9 @@ class Slot:
         """Have the worker run an activity. Return a Failure if it cannot start or dies."""
         try:
             worker = self._send_work(activity.job, chunk)
-        except (SandboxError, OSError) as error:
+        except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
             self._log_failure("A slot worker could not be started", activity, error)
-            reason = error.message if isinstance(error, SandboxError) else error.strerror
+            reason = getattr(error, "strerror", None) or error
             message = f"The executor could not start a slot worker: {reason}"
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
         wait_for_privacy = partial(self._enter_gate, activity, confidential=True)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 
+import pytest
+
 from accord.core.model.errors import SandboxError
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.executor.slots.slot import WORKER_IDLE_TTL_SECONDS, Slot
@@ -60,8 +62,12 @@ def test_a_worker_that_died_while_idle_fails_no_replica(slots: Slots) -> None:
     run_echo(slots, 2)
 
 
-def test_a_worker_that_cannot_start_is_the_machines_failure(slots: Slots) -> None:
-    slots.launcher.launch_fails = SandboxError("Too many processes.")
+# Python raises RuntimeError if it has no descriptor left for one that it receives.
+@pytest.mark.parametrize("error_type", [SandboxError, OSError, RuntimeError])
+def test_a_worker_that_cannot_start_is_the_machines_failure(
+    slots: Slots, error_type: type[Exception]
+) -> None:
+    slots.launcher.launch_fails = error_type("Too many processes.")
     slots.assign(1)
     end = failure(slots)
     assert (end.error_class, end.started) == (ErrorClass.RESOURCE_FAIL, False)
