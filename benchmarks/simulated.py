@@ -11,8 +11,9 @@ import os
 import subprocess
 import sys
 import tempfile
+import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
@@ -20,9 +21,12 @@ import psutil
 
 from accord.client import Client
 from accord.config import Settings, local_judicator_address
+from accord.core.model.errors import NotRegistered, Unavailable
 
 CA_DIR_VARIABLE = "ACCORD_BENCHMARK_AUTHORITY"
 """The environment variable that names the directory of the cluster's certificate authority."""
+RESPONSE_TIMEOUT_SECONDS = 120.0
+"""Long, because repeating a call on an overloaded machine would add to the measured CPU time."""
 
 
 class BenchmarkServer:
@@ -116,10 +120,14 @@ def _run_executor_threads(judicator: str, name: str, count: int, slots: int, sto
 
 def _run_executor(judicator: str, name: str, slots: int, stop: Event) -> None:
     """Repeatedly claim tasks for all slots and report them as done."""
-    executor = SimulatedExecutor(judicator, name, slots)
     while not stop.is_set():
-        executor.claim_and_finish(1.0)
-    executor.close()
+        try:
+            with closing(SimulatedExecutor(judicator, name, slots)) as executor:
+                while not stop.is_set():
+                    executor.claim_and_finish(1.0)
+        except (NotRegistered, Unavailable) as error:
+            print(f"{name} starts again, which distorts the figures: {error}", file=sys.stderr)
+            stop.wait(1.0)
 
 
 def connector_for(name: str):
@@ -149,14 +157,18 @@ class SimulatedExecutor:
         from accord.rpc.client import RemoteJudicator
 
         dial = connector_for(name)
-        self._polls = RemoteJudicator(lambda: [judicator], dial=dial)
-        self._pushes = RemoteJudicator(lambda: [judicator], dial=dial)
+        self._polls, self._pushes = (
+            RemoteJudicator(
+                lambda: [judicator], dial=dial, response_timeout=RESPONSE_TIMEOUT_SECONDS
+            )
+            for _ in range(2)
+        )
         self._slots = slots
         self._sequence = 0
         self._info = ExecutorInfo(
             name=ExecutorName(name),
             instance_key=name,
-            registration=RegistrationId(f"registration of {name}"),
+            registration=RegistrationId(uuid.uuid4().hex),
             languages={"cpp": "g++", "python": "3", "c": "gcc"},
             cores=64,
             memory=1 << 40,
