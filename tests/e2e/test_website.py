@@ -14,6 +14,7 @@ from playwright.sync_api import Browser, Page, expect
 
 import accord
 from accord.client import Batch, Client, Conflict, NotFound, spec
+from accord.gateway.http.auth import TOKEN_COOKIE
 from tests.support.browser import SHARED_HOST
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import RunningServer
@@ -184,13 +185,16 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
         page.locator("[name=token]").fill(secret)
         page.locator("main button").click()
         page.wait_for_url(f"{site}/")
+        (login,) = (
+            cookie["value"] for cookie in context.cookies() if cookie["name"] == TOKEN_COOKIE
+        )
         mallory = f"http://{SHARED_HOST}:8081/~mallory"
         page.route(mallory, lambda route: route.fulfill(body=attack, content_type="text/html"))
         cookies.clear()
         page.goto(mallory)
         page.wait_for_url(f"{site}/submit")
         assert "another website" in page.locator("body").inner_text()
-        assert any(secret in sent for sent in cookies), "the attack did not send the cookie"
+        assert any(login in sent for sent in cookies), "the attack did not send the cookie"
         headers = {"Authorization": f"Bearer {secret}"}
         assert httpx.get(f"{url}/api/v1/tasks", headers=headers).json()["total"] == 0
 
