@@ -188,17 +188,16 @@ class ProgressBuffer:
 
     def _find(self, condition: Document) -> Iterator[ReplicaProgress]:
         """Yield stored progress that matches ``condition``, plus all unflushed progress."""
-        documents = self._database.read(lambda: list(self._database["progress"].find(condition)))
+        # Copied first: a flush during the query empties the buffer, and the query may miss its writes.
         with self._lock:
-            stored = [_read_progress(document["document"]) for document in documents]
-            stored = [
-                progress
-                for progress in stored
-                if not self._is_dropped(progress.task, progress.number)
-            ]
-            merged = {
-                (progress.task, progress.number): progress for progress in stored
-            } | self._unflushed
+            unflushed, dropped = dict(self._unflushed), set(self._dropped)
+        documents = self._database.read(lambda: list(self._database["progress"].find(condition)))
+        stored = (_read_progress(document["document"]) for document in documents)
+        merged = {
+            (progress.task, progress.number): progress
+            for progress in stored
+            if dropped.isdisjoint({(progress.task, progress.number), (progress.task, None)})
+        } | unflushed
         yield from merged.values()
 
 
