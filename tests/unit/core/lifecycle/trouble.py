@@ -45,41 +45,41 @@ POLICIES: Sequence[dict[str, Any]] = (
     },
 )
 
-_WHICH = {"which": range(6)}
+_INDEX = {"index": range(6)}
 _FAULT = {"fault": ("", "", "", BEFORE, AFTER)}
 _END = {
-    "how": ("result", "internal_fail", "hand back", "network_fail", "bad_input"),
+    "ending": ("result", "internal_fail", "hand back", "network_fail", "bad_input"),
     "stdout": (b"a", b"b", b"c"),
 }
 
 ACTIONS: Sequence[tuple[int, str, Mapping[str, Sequence[Any]]]] = (
     # weight, method name, choices for each argument
     (3, "submit", {"policy": POLICIES}),
-    (5, "claim", {**_WHICH, **_FAULT, "arrives": (True, True, False)}),
-    (1, "start", _WHICH),
-    (4, "end", {**_WHICH, **_END}),
-    (5, "deliver", {**_WHICH, **_FAULT}),
-    (2, "run_one_replica", {**_WHICH, **_END, **_FAULT}),
-    (3, "claim_comparison", {**_WHICH, **_FAULT, "arrives": (True, True, False)}),
-    (3, "end_comparison", {**_WHICH, "how": ("answer", "answer", "fail", "hand back")}),
-    (1, "mark_comparison_unsendable", _WHICH),
-    (3, "poll", _WHICH),
+    (5, "claim", {**_INDEX, **_FAULT, "arrives": (True, True, False)}),
+    (1, "start", _INDEX),
+    (4, "end", {**_INDEX, **_END}),
+    (5, "deliver", {**_INDEX, **_FAULT}),
+    (2, "run_one_replica", {**_INDEX, **_END, **_FAULT}),
+    (3, "claim_comparison", {**_INDEX, **_FAULT, "arrives": (True, True, False)}),
+    (3, "end_comparison", {**_INDEX, "ending": ("answer", "answer", "fail", "hand back")}),
+    (1, "mark_comparison_unsendable", _INDEX),
+    (3, "poll", _INDEX),
     (2, "run_periodic_jobs", {}),
     (
         3,
         "time_passes",
         {"seconds": (2.0, 8.0, 121.0, 3600.0, 20 * 86400.0), "swept": (False, True)},
     ),
-    (1, "cancel", {**_WHICH, "fault": ("", BEFORE, AFTER)}),
-    (1, "redeliver_old_message", {"which": range(30)}),
-    (1, "report_from_clone", {"which": range(30), **_END}),
-    (1, "claim_stale_replica", {**_WHICH, "number": range(4)}),
-    (1, "restart", _WHICH),
-    (1, "vanish", _WHICH),
-    (1, "expire", {**_WHICH, **_FAULT}),
-    (1, "mark_unsendable", _WHICH),
-    (1, "slow_judicator_decides", {**_WHICH, "what": ("tick", "cancel", "lost", "message")}),
-    (1, "slow_judicator_writes", _WHICH),
+    (1, "cancel", {**_INDEX, "fault": ("", BEFORE, AFTER)}),
+    (1, "redeliver_old_message", {"index": range(30)}),
+    (1, "report_from_clone", {"index": range(30), **_END}),
+    (1, "claim_stale_replica", {**_INDEX, "number": range(4)}),
+    (1, "restart", _INDEX),
+    (1, "vanish", _INDEX),
+    (1, "expire", {**_INDEX, **_FAULT}),
+    (1, "mark_unsendable", _INDEX),
+    (1, "slow_judicator_decides", {**_INDEX, "event_name": ("tick", "cancel", "lost", "message")}),
+    (1, "slow_judicator_writes", _INDEX),
 )
 
 T = TypeVar("T")
