@@ -109,6 +109,7 @@ def test_without_the_app_only_the_owner_of_hidden_cases_and_admins_see_them(auth
     course = {"students": ["ada"], "teachers": ["alan"], "problems": ["sum"]}
     auth_site.call("PUT", "/api/v1/problems/sum", json=problem, token=owner)
     auth_site.call("PUT", "/api/v1/courses/intro", json=course, token=owner)
+    auth_site.post("/api/v1/courses/intro/accept", token=other)
     task = auth_site.post("/api/v1/problems/sum/submissions", json=PROGRAM, token=student).json[
         "id"
     ]
