@@ -51,6 +51,7 @@ UNAUTHENTICATED_IDLE_TIMEOUT_SECONDS = 10.0
 """A new connection must start its first frame within this time; one without a certificate, every frame."""
 FRAME_TIMEOUT_SECONDS = 10.0
 """For receiving or sending one frame."""
+MAX_DROP_WARNINGS_PER_MINUTE = 20
 MAX_ANONYMOUS_CALLS = 4
 """Per connection without a certificate. A joining node makes two calls, on separate connections."""
 SHUTDOWN_GRACE_SECONDS = 5.0
@@ -222,6 +223,7 @@ class RpcServer:
         self._changed = threading.Condition(self._lock)
         self._connections: dict[int, _Connection] = {}
         """By file descriptor."""
+        self._drop_log = _DropLog(clock)
         self._was_full = False
         self._closing = False
 
@@ -339,7 +341,7 @@ class RpcServer:
                 self._set_frame_deadline(connection)
         except OSError as error:
             sock.close()
-            _log_dropped(peer, error)
+            self._drop_log.record(peer, error)
 
     # -- the workers ---------------------------------------------------------------------
 
@@ -374,7 +376,7 @@ class RpcServer:
                         keep_open = True
                         return
         except (MalformedMessage, BadFrameLength, _ClientRejected, TimeoutError) as error:
-            _log_dropped(connection.peer, error)
+            self._drop_log.record(connection.peer, error)
         except (ConnectionClosed, OSError) as error:  # an ordinary disconnect
             extra = {"action": "ended", "peer": connection.peer, "reason": str(error)}
             _log.debug("A connection ended", extra=extra)
@@ -519,9 +521,25 @@ class RpcServer:
             self._changed.notify_all()
 
 
-def _log_dropped(peer: str, error: Exception) -> None:
-    extra = {"action": "dropped", "peer": peer, "reason": str(error)}
-    _log.warning("A connection was dropped", extra=extra)
+class _DropLog:
+    """Logs dropped connections at a limited rate, because anyone can cause them. Thread-safe."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._logged_at: deque[float] = deque(maxlen=MAX_DROP_WARNINGS_PER_MINUTE)
+        self._skipped_count = 0
+
+    def record(self, peer: str, error: Exception) -> None:
+        now, logged_at = self._clock.monotonic(), self._logged_at
+        with self._lock:
+            if len(logged_at) == logged_at.maxlen and now - logged_at[0] < 60:
+                self._skipped_count += 1
+                return
+            logged_at.append(now)
+            skipped_count, self._skipped_count = self._skipped_count, 0
+        extra = {"action": "dropped", "peer": peer, "reason": str(error), "skipped": skipped_count}
+        _log.warning("A connection was dropped", extra=extra)
 
 
 def _linger(sock: socket.socket) -> None:

@@ -26,7 +26,13 @@ from accord.ports.stub import JudicatorStub
 from accord.ports.tracing import TracedCall
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.pool import tls_dialer
-from accord.rpc.server import MAX_ANONYMOUS_CALLS, SMALL_FRAME_BYTES, RpcServer, ServerTls
+from accord.rpc.server import (
+    MAX_ANONYMOUS_CALLS,
+    MAX_DROP_WARNINGS_PER_MINUTE,
+    SMALL_FRAME_BYTES,
+    RpcServer,
+    ServerTls,
+)
 from accord.rpc.tracing import ObservedPool
 from accord.tls.authority import CertificateAuthority, serial_of
 from accord.tls.credentials import Credentials, unverified_client_context
@@ -49,6 +55,7 @@ from tests.support.rpc_helpers import (
 )
 from tests.support.suites.judicator_suite import JudicatorSuite
 from tests.support.tls_credentials import DAY_SECONDS, OffsetClock, issue_credentials
+from tests.support.waiting import poll_until
 from tests.support.wire import METHODS
 
 
@@ -421,6 +428,17 @@ def test_only_gateways_and_judicators_get_tracebacks(served: TlsJudicator) -> No
         ):
             client.tokens()
     assert [bool(call.traceback) for call in calls] == [True, False, False]
+
+
+def test_anonymous_connections_cannot_fill_the_log(
+    served: TlsJudicator, caplog: pytest.LogCaptureFixture
+) -> None:
+    for _ in range(MAX_DROP_WARNINGS_PER_MINUTE + 5):
+        with raw_connection(served.server.address) as sock:
+            sock.sendall(b"not a TLS handshake")
+            assert sock.recv(1) in (b"", b"\x15")  # the end, or an alert
+    poll_until(lambda: served.server._drop_log._skipped_count == 5)
+    assert caplog.messages.count("A connection was dropped") <= MAX_DROP_WARNINGS_PER_MINUTE
 
 
 def test_anonymous_connections_cannot_fill_the_port(served: TlsJudicator) -> None:
