@@ -67,7 +67,7 @@ _BODY_HEADER_PATTERN = re.compile(rb"\r\n(Content-Length|Expect):[^\r]*", re.IGN
 _IDENTIFY_TIMEOUT_SECONDS = 2.0
 """For the gateway to authenticate a request before its body is read. It takes longer only in an outage."""
 _MAX_DROPPED_PROBES = 3
-"""The gateway closes the connection without a response if it is killed, or if the headers are malformed."""
+"""The gateway sends no response if it is killed, or if the headers are malformed. A 500 counts too."""
 _BAD_REQUEST_RESPONSE = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 )
@@ -160,7 +160,10 @@ class Proxy:
 
     def __init__(self, settings: Settings, retried_paths: Sequence[bytes]) -> None:
         self._settings = settings.gateway
-        self._retried_prefixes = tuple(b"POST %s " % path for path in retried_paths)
+        self._retried_prefixes = tuple(
+            b"POST %s HTTP/1.%d\r\n" % (path, minor) for path in retried_paths for minor in (0, 1)
+        )
+        """Whole lines: uWSGI echoes any version, so "HTTP/1.1 503" would forge a retryable status."""
         self._tls_files = website_files(settings) if settings.gateway.uses_https else ()
         self._tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -400,12 +403,17 @@ def _probe_user(probe: bytes, host: str) -> str:
     """Send the probe until the gateway decides. Return the user, or "" if there is none."""
     dropped_count, delays = 0, _retry_delays()
     while not _is_result((response := _exchange(probe, host)) or b""):
-        dropped_count = dropped_count + 1 if response == b"" else 0
+        dropped_count = dropped_count + 1 if _is_rejection(response) else 0
         if dropped_count >= _MAX_DROPPED_PROBES:
             return ""
         gevent.sleep(next(delays))
     user = _USER_PATTERN.search((response or b"").partition(b"\r\n\r\n")[0])
     return user[1].decode() if user else ""
+
+
+def _is_rejection(response: bytes | None) -> bool:
+    """Return whether the probe's own headers may have made it fail, and not an outage."""
+    return response is not None and (not response or response.startswith(b" 500 ", len("HTTP/1.1")))
 
 
 def _open_upstream(host: str) -> socket.socket:

@@ -110,7 +110,9 @@ def test_last_client_attempt_is_held_until_it_succeeds(
 
 
 @pytest.mark.parametrize(
-    "probes", [[make_response(200)], [b""] * 3], ids=["anonymous", "malformed"]
+    "probes",
+    [[make_response(200)], [b""] * 3, [make_response(500)] * 3],
+    ids=["anonymous", "malformed", "crashing"],
 )
 def test_request_of_an_unknown_caller_is_not_retried(
     gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, probes: list[bytes]
@@ -118,6 +120,17 @@ def test_request_of_an_unknown_caller_is_not_retried(
     gateway.respond_with(*probes[1:], b"", probe=probes[0])
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab").startswith(b"HTTP/1.1 400 ")
     assert gateway.requests.count(REQUEST) == 1
+
+
+def test_request_that_forges_a_retryable_status_is_not_retried(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+) -> None:
+    request = REQUEST.replace(b"HTTP/1.1", b"HTTP/1.1 503")
+    echo = make_response(401).replace(b"HTTP/1.1", b"HTTP/1.1 503")
+    gateway.respond_with(probe=echo)
+    ends[1].sendall(request)
+    gevent.spawn(compat_proxy._handle_connection, ends[0], ("lab", 1)).get(timeout=30)
+    assert (gateway.requests, ends[1].recv(1000)) == ([request], echo)
 
 
 def test_client_that_disconnects_frees_its_slot(

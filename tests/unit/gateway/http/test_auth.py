@@ -600,6 +600,7 @@ def test_signing_in_works_even_with_tokens_off(site: Site) -> None:
         {"HTTP_FORWARDED": "for=203.0.113.9"},
         {"HTTP_X_REAL_IP": "127.0.0.1"},
         {"HTTP_VIA": "1.1 lab"},
+        {"HTTP_X_FORWARDED_PREFIX": "/accord"},
         {"SERVER_PROTOCOL": "HTTP/1.0"},
     ],
 )
