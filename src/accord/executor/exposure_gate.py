@@ -2,37 +2,54 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections import Counter
+from contextlib import suppress
 
 from accord.core.grading.exposure import Exposure, are_conflicting
+from accord.executor.exposure_board import Claim, ExposureBoard, log_board_failure
 from accord.ports.clock import Clock
 
 MAX_WAIT_SECONDS = 20.0
 """The replica is then handed back, which frees its slot and counts as no attempt. It may wait twice, and
 both waits together must stay within ``Policy.grace``.
 """
-_STOP_POLL_SECONDS = 0.1
+_POLL_SECONDS = 0.1
+"""For a stop, and for the claims of other executors."""
+_SHARED_DEVICES = tuple(
+    f"/dev/{name}" for name in ("null", "zero", "full", "random", "urandom", "tty")
+)
+"""All sandboxes have the host's, and any program can set their times to a moment of its choice."""
 
 
 class ExposureGate:
     """Admits runs that do not conflict, in order of arrival. Thread-safe.
 
     Equal runs are admitted together, so that one user's many submissions alternate between two phases
-    instead of running one at a time.
+    instead of running one at a time. With a ``board``, the runs of the machine's other executors count too.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, board: ExposureBoard | None = None) -> None:
         self._clock = clock
+        self._board = board
+        self._is_board_failing = False
         self._changed = threading.Condition()
         self._admitted: Counter[Exposure] = Counter()
-        self._waiting: dict[GatePass, Exposure] = {}
+        self._waiting: dict[GatePass, tuple[Exposure, float]] = {}
+        """With the time of arrival."""
+
+    def close(self) -> None:
+        with self._changed:
+            board, self._board = self._board, None
+            if board is not None:
+                board.close()
 
     def enter(self, holder: GatePass, exposure: Exposure, stop: threading.Event) -> bool:
         """Give up the holder's admission, and wait for a new one. Return False on a stop or a timeout."""
         with self._changed:
             self._revoke(holder)
-            self._waiting[holder] = exposure
+            self._waiting[holder] = exposure, self._clock.monotonic()
             self._admit_waiting()
             deadline = self._clock.monotonic() + MAX_WAIT_SECONDS
             while holder in self._waiting:
@@ -40,7 +57,9 @@ class ExposureGate:
                     del self._waiting[holder]
                     self._admit_waiting()
                     return False
-                self._clock.wait(self._changed, _STOP_POLL_SECONDS)
+                self._clock.wait(self._changed, _POLL_SECONDS)
+                if holder is next(iter(self._waiting), None):  # one of them polls for all
+                    self._admit_waiting()
         return True
 
     def leave(self, holder: GatePass) -> None:
@@ -52,23 +71,67 @@ class ExposureGate:
     def _revoke(self, holder: GatePass) -> None:
         exposure, holder.exposure = holder.exposure, None
         if exposure is not None:
+            if exposure.is_confidential:
+                _reset_device_times()
             self._admitted[exposure] -= 1
             if not self._admitted[exposure]:
                 del self._admitted[exposure]
 
     def _admit_waiting(self) -> None:
         admitted: set[Exposure] = set()
-        blocked: set[Exposure] = set()
-        for holder, exposure in list(self._waiting.items()):
+        blocked: dict[Exposure, float] = {}
+        for holder, (exposure, since) in list(self._waiting.items()):
             others = (*self._admitted, *blocked)
-            if exposure not in admitted and any(are_conflicting(exposure, o) for o in others):
-                blocked.add(exposure)
+            if exposure not in admitted and (
+                any(are_conflicting(exposure, other) for other in others)
+                or not self._claim_machine(exposure, since)
+            ):
+                blocked.setdefault(exposure, since)
                 continue
             admitted.add(exposure)
             self._admitted[exposure] += 1
-            holder.exposure = self._waiting.pop(holder)
+            holder.exposure = exposure
+            del self._waiting[holder]
+        self._publish()
         if admitted:
             self._changed.notify_all()
+
+    def _claim_machine(self, exposure: Exposure, since: float) -> bool:
+        """Return whether the other executors allow a run that has waited since then."""
+        if self._conflicts_elsewhere(exposure, since):
+            return False
+        if exposure in self._admitted:
+            return True
+        # Publish, then look again: of two executors that do so at once, at least one sees the other.
+        self._publish(exposure)
+        return not self._conflicts_elsewhere(exposure, since)
+
+    def _conflicts_elsewhere(self, exposure: Exposure, since: float) -> bool:
+        expired = self._clock.monotonic() - MAX_WAIT_SECONDS  # its executor must be suspended
+        return self._board is not None and any(
+            are_conflicting(exposure, claim.exposure)
+            and (claim.waiting_since is None or expired < claim.waiting_since < since)
+            for claim in self._board.read_others()
+        )
+
+    def _publish(self, *starting: Exposure) -> None:
+        if self._board is None:
+            return
+        earliest = {e: since for e, since in reversed(self._waiting.values()) if e not in starting}
+        claims = {Claim(exposure) for exposure in (*self._admitted, *starting)}
+        claims |= {Claim(exposure, since) for exposure, since in earliest.items()}
+        try:
+            self._board.publish(claims)
+        except OSError as error:  # a full /tmp must not stop all work
+            if not self._is_board_failing:
+                log_board_failure(error)
+            self._is_board_failing = True
+
+
+def _reset_device_times() -> None:
+    for path in _SHARED_DEVICES:
+        with suppress(OSError):  # missing or read-only, and then for programs too
+            os.utime(path)
 
 
 class GatePass:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from accord import logs
-from accord.config import Settings
+from accord.config import Settings, local_judicator_address
 from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
@@ -26,6 +26,7 @@ from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.exposure_board import open_machine_board
 from accord.executor.exposure_gate import ExposureGate
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
@@ -193,6 +194,7 @@ class ExecutorService:
         self._threads: list[threading.Thread] = []
         self._state: RegistrationState | None = None
         self._poller: Poller | None = None
+        self._gate: ExposureGate | None = None
         self._stopped = False
         self._terminated = threading.Event()
         self._failure: str | None = None
@@ -346,13 +348,15 @@ class ExecutorService:
         self._workers.configure(
             WorkerSetup(self._settings, self._data, self._toolchains, self._slots)
         )
+        server = "" if self._settings.node.role else local_judicator_address(self._settings)
+        self._gate = ExposureGate(self._clock, open_machine_board(server))
         slot_parts = SlotParts(
             jobs=self._jobs,
             dispatcher=self._dispatcher,
             launcher=self._workers,
             shared=self._create_shared_parts(),
             spool=self._spool,
-            gate=ExposureGate(self._clock),
+            gate=self._gate,
             on_no_slots=self._on_no_slots,
         )
         self._poller = Poller(state, self._polls, settings)
@@ -411,6 +415,8 @@ class ExecutorService:
             self._jobs.wait_for_runs(KILL_TIMEOUT_SECONDS)
         delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery_timeout)
         self._jobs.close()
+        if self._gate is not None:
+            self._gate.close()
         if self._hung:
             self._reconnect()  # abort the calls in flight
         elif self._poller is not None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -15,6 +17,7 @@ from accord.core.model.result import EMPTY_CONTENT
 from accord.core.model.spec import CasePackRef
 from accord.core.model.user import AUDIT_USER
 from accord.executor import exposure_gate
+from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from tests.support.builders import make_task
 from tests.support.waiting import poll_until
@@ -79,3 +82,59 @@ def test_wait_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert gate.enter(GatePass(), visible("sam"), stop)
     assert not gate.enter(GatePass(), hidden("sam"), stop)
     assert gate.enter(GatePass(), visible("sam"), stop)
+
+
+@pytest.fixture
+def make_gate(tmp_path: Path) -> Iterator[Callable[[str], ExposureGate]]:
+    """Return a function that creates the gate of one more executor on the machine, for a server."""
+    gates: list[ExposureGate] = []
+
+    def make(server: str) -> ExposureGate:
+        gates.append(ExposureGate(SystemClock(), ExposureBoard(tmp_path / "board", server)))
+        return gates[-1]
+
+    yield make
+    for gate in gates:
+        gate.close()
+
+
+def test_executors_of_one_machine_keep_their_runs_apart(
+    make_gate: Callable[[str], ExposureGate],
+) -> None:
+    first, second, node, unrelated = map(make_gate, ("a", "a", "", "b"))
+    at_once = threading.Event()
+    at_once.set()
+    for user in ("ann", "sam", "zoe"):
+        assert first.enter(GatePass(), visible(user), at_once)
+    for user in ("ann", "sam", "zoe"):
+        assert not second.enter(GatePass(), hidden(user), at_once)
+    assert not node.enter(GatePass(), hidden("bob", exam=True), at_once)
+    assert unrelated.enter(GatePass(), hidden("sam"), at_once)
+    assert second.enter(GatePass(), hidden("bob"), at_once)
+    assert not first.enter(GatePass(), visible("bob"), at_once)
+    first.close()  # as if it had crashed
+    assert second.enter(GatePass(), hidden("sam"), at_once)
+
+
+def test_waiting_hidden_case_is_not_overtaken_by_another_executor(
+    make_gate: Callable[[str], ExposureGate],
+) -> None:
+    first, second, running = make_gate("a"), make_gate("a"), GatePass()
+    at_once = threading.Event()
+    at_once.set()
+    assert first.enter(running, visible("sam"), at_once)
+    with ThreadPoolExecutor(1) as pool:
+        admission = pool.submit(second.enter, GatePass(), hidden("sam"), threading.Event())
+        poll_until(lambda: second._waiting)
+        with second._changed:  # it has published its claim
+            assert not first.enter(GatePass(), visible("sam"), at_once)
+        first.leave(running)
+        assert admission.result()
+
+
+def test_board_that_others_can_change_is_rejected(tmp_path: Path) -> None:
+    path = tmp_path / "board"
+    path.touch()
+    path.chmod(0o666)
+    with pytest.raises(PermissionError, match="not a private file"):
+        ExposureBoard(path, "")

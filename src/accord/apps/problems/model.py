@@ -96,7 +96,7 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The submission whose score counts."""
     exam: bool = False
     """Never run hidden test cases while another student's program with visible output runs on the same
-    executor. This keeps students from leaking them to each other, and costs throughput.
+    machine. This keeps students from leaking them to each other, and costs throughput.
     """
     stop_at_failure: bool = False
     """Skip the remaining test cases after the first failure."""

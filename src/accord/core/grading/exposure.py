@@ -1,4 +1,4 @@
-"""Which runs must not overlap on an executor, because one could pass a hidden test case to the other.
+"""Which runs must not overlap on a machine, because one could pass a hidden test case to the other.
 
 Sandboxes share a kernel, so two running programs can always signal each other, for example through futexes
 in a shared library. Only keeping them apart in time closes all such channels.

@@ -48,6 +48,16 @@ if input() == "listen":
 else:
     os.utime("/dev/pts", (42, 42))
 """
+BY_DEVICE = """
+import os, time
+if input() == "listen":
+    gap = os.stat("/dev/full").st_mtime - os.stat("/dev/zero").st_mtime
+    print("leaked" if gap > 0.4 else "nothing")
+else:
+    os.utime("/dev/zero")
+    time.sleep(0.5)
+    os.utime("/dev/full")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -108,6 +118,12 @@ def test_sandbox_of_a_hidden_case_is_not_reused_for_visible_output(server, users
     sam, problem = users["sam"], put_problem(server, "by-leftover", sample=False)
     sam.wait(sam.submit_to(problem, language="python", source=BY_LEFTOVER).id, timeout=90)
     assert sam.run(language="python", source=BY_LEFTOVER, stdin="listen").stdout == "nothing\n"
+
+
+def test_hidden_case_leaves_nothing_in_the_times_of_devices(server, users):
+    sam, problem = users["sam"], put_problem(server, "by-device", sample=False)
+    sam.wait(sam.submit_to(problem, language="python", source=BY_DEVICE).id, timeout=90)
+    assert sam.run(language="python", source=BY_DEVICE, stdin="listen").stdout == "nothing\n"
 
 
 @pytest.mark.parametrize("sample", [False, True])
