@@ -13,6 +13,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.errors import SandboxError, Unavailable
 from accord.core.scheduling.executor import Isolation
+from accord.executor.exposure_board import open_machine_board
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.service import ExecutorService
 from accord.executor.workers.launcher import ProcessLauncher
@@ -52,6 +53,7 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]
         pushes=pushes,
         sandbox=sandbox_provider,
         workers=ProcessLauncher(sandbox_provider),
+        board=open_machine_board(settings),
         cache_probes=True,
         clock=SystemClock(),
         ids=SystemIds(),

@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
+from accord.config import Settings, local_judicator_address
 from accord.core.grading.exposure import Exposure
 
 _RECORD_BYTES = 8192
@@ -117,8 +118,9 @@ class ExposureBoard:
         return kind, offset
 
 
-def open_machine_board(server: str) -> ExposureBoard | None:
+def open_machine_board(settings: Settings) -> ExposureBoard | None:
     """Return the board of all executors that this user runs here, or log why there is none."""
+    server = "" if settings.node.role else local_judicator_address(settings)
     try:
         # Not $TMPDIR, which may differ between the executors.
         return ExposureBoard(Path(f"/tmp/accord-runs-{os.geteuid()}"), server)  # noqa: S108

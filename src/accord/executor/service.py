@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from accord import logs
-from accord.config import Settings, local_judicator_address
+from accord.config import Settings
 from accord.core.model.errors import AccordError, Corrupt, SandboxError
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
@@ -26,7 +26,7 @@ from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.exposure_board import open_machine_board
+from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
@@ -145,6 +145,7 @@ class ExecutorService:
         delivery_timeout: seconds that ``stop`` spends delivering results; the rest stay in the spool.
         reconnect: reopens the connections of both clients, failing the calls in flight.
         judicators: addresses that programs with network access must not reach.
+        board: shared with the machine's other executors; ``stop`` closes it.
     """
 
     def __init__(
@@ -164,6 +165,7 @@ class ExecutorService:
         delivery_timeout: float = DELIVERY_TIMEOUT_SECONDS,
         reconnect: Callable[[], None] = lambda: None,
         judicators: Sequence[str] = (),
+        board: ExposureBoard | None = None,
     ) -> None:
         self._settings = settings
         self._data = data
@@ -194,7 +196,7 @@ class ExecutorService:
         self._threads: list[threading.Thread] = []
         self._state: RegistrationState | None = None
         self._poller: Poller | None = None
-        self._gate: ExposureGate | None = None
+        self._gate = ExposureGate(clock, board)
         self._stopped = False
         self._terminated = threading.Event()
         self._failure: str | None = None
@@ -348,8 +350,6 @@ class ExecutorService:
         self._workers.configure(
             WorkerSetup(self._settings, self._data, self._toolchains, self._slots)
         )
-        server = "" if self._settings.node.role else local_judicator_address(self._settings)
-        self._gate = ExposureGate(self._clock, open_machine_board(server))
         slot_parts = SlotParts(
             jobs=self._jobs,
             dispatcher=self._dispatcher,
@@ -415,8 +415,7 @@ class ExecutorService:
             self._jobs.wait_for_runs(KILL_TIMEOUT_SECONDS)
         delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery_timeout)
         self._jobs.close()
-        if self._gate is not None:
-            self._gate.close()
+        self._gate.close()
         if self._hung:
             self._reconnect()  # abort the calls in flight
         elif self._poller is not None:
