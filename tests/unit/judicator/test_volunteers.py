@@ -6,15 +6,26 @@ import json
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
+from accord.core.grading.cases import encode_case_results, spill_case_results
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import Status, dependency_outcome_of, result_of
 from accord.core.model.ids import UserName
-from accord.core.model.result import ErrorClass, Failure, Result, StepResult, inline_content
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    ErrorClass,
+    Failure,
+    Result,
+    StepResult,
+    Verdict,
+    inline_content,
+)
 from accord.core.model.spec import FilesComparator, NumbersComparator, Redundancy
 from accord.core.model.task import Task
-from accord.core.model.volunteers import MAX_FAILURES_PER_VOLUNTEER
+from accord.core.model.volunteers import MAX_FAILURES_PER_VOLUNTEER, confirmed_part
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, make_result, make_task_request
 from tests.support.site import open_site
@@ -78,6 +89,25 @@ def test_public_task_yields_only_what_two_owners_produced(
     assert all(chunk.data != b"evil" for chunk in judicator.follow(task_id, "", 0).chunks)
     assert list(json.loads(judicator.results(batch.id, "", 1).lines[0])["files"]) == ["same"]
     assert list(dependency_outcome_of(world.store.get([task_id])[task_id]).files) == ["same"]
+
+
+def test_spilled_cases_and_dropped_names_need_confirmation(world: World) -> None:
+    task_id = world.add_public().id
+    for name in ("eve", "ada"):
+        volunteer = world.volunteer(name)
+        volunteer.finish(*volunteer.take(), end=produce(b"good"))
+    task = world.store.get([task_id])[task_id]
+    replicas = []
+    for number, replica in enumerate(task.replicas):
+        cases = [CaseResult(verdict=Verdict.OK, peak_memory=number)]
+        end = spill_case_results(produce(b""), cases, inline_content(encode_case_results(cases)))
+        end = msgspec.structs.replace(end, dropped_output_files=("large", f"invented-{number}"))
+        replicas.append(msgspec.structs.replace(replica, result=end))
+    task = msgspec.structs.replace(task, replicas=tuple(replicas))
+    result = confirmed_part(task, replicas[0]).result
+    assert result
+    assert result.spilled_cases
+    assert (result.spilled_cases.file, result.dropped_output_files) == (EMPTY_CONTENT, ("large",))
 
 
 def test_own_machine_provides_the_result_and_the_credit(world: World) -> None:

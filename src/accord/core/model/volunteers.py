@@ -97,6 +97,8 @@ def confirmed_part(task: Task, replica: Replica, *, keep_streams: bool = False) 
         return replica
     witnesses = [r.result for r in others if r.result]
     result = _confirmed_files(replica.result, witnesses)
+    if replica.volunteer:
+        result = _confirmed_dropped_paths(result, witnesses)
     if replica.volunteer and not keep_streams:
         was_stdout_compared = (
             replica.number == task.canonical
@@ -114,6 +116,12 @@ def _confirmed_files(result: Result, witnesses: Sequence[Result]) -> Result:
     return replace(result, output_files=files, dropped_output_files=dropped)
 
 
+def _confirmed_dropped_paths(result: Result, witnesses: Sequence[Result]) -> Result:
+    known = {path for w in witnesses for path in (*w.output_files, *w.dropped_output_files)}
+    dropped = tuple(path for path in result.dropped_output_files if path in known)
+    return replace(result, dropped_output_files=dropped)
+
+
 def _confirmed_text(
     result: Result, witnesses: Sequence[Result], *, was_stdout_compared: bool
 ) -> Result:
@@ -123,12 +131,17 @@ def _confirmed_text(
     executed = _confirmed_step(result.execute, [w.execute for w in witnesses if w.execute])
     if executed and result.execute and was_stdout_compared:
         executed = replace(executed, stdout=result.execute.stdout)
+    spilled = result.spilled_cases
+    case_files = {w.spilled_cases.file.digest for w in witnesses if w.spilled_cases}
+    if spilled and spilled.file.digest not in case_files:
+        spilled = replace(spilled, file=EMPTY_CONTENT)
     return replace(
         result,
         compile=_confirmed_step(result.compile, [w.compile for w in witnesses if w.compile]),
         execute=executed,
         feedback=result.feedback if result.feedback in feedback else None,
         encoded_cases=encode_cases(cases),
+        spilled_cases=spilled,
     )
 
 
