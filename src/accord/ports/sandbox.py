@@ -214,7 +214,8 @@ class SandboxProvider(Protocol):
         imported before the program starts.
 
         A ``confidential`` sandbox is for hidden test cases. It is never reused as any other kind, and its
-        file locks have no effect, because other sandboxes could read them.
+        file locks have no effect, because other sandboxes could read them. With a cgroup, closing it
+        evicts the pages that it brought into the page cache.
 
         Raises SandboxError, and whatever ``Sandbox.restore`` raises.
         """

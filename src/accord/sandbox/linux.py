@@ -332,7 +332,8 @@ class LinuxSandboxProvider:
             preload_module=key.preload_module,
             confidential=key.confidential,
         )
-        return RunningSandbox(started, f"{key.slot}-{next(_SANDBOX_IDS)}", self._accounting)
+        name = f"{key.slot}-{next(_SANDBOX_IDS)}"
+        return RunningSandbox(started, name, self._accounting, confidential=key.confidential)
 
     def _uid_for_slot(self, slot: int) -> int:
         return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
@@ -637,6 +638,7 @@ class LinuxSandbox:
             self._closed = True
             return
         self._running.kill_and_wait()
+        self._running.evict_confidential_pages()
         with self._lock:
             self._released = self._closed = True
             self._running.close()

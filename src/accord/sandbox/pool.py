@@ -35,8 +35,16 @@ _LARGE_FILES_BYTES = 8 << 20
 class RunningSandbox:
     """A sandbox and its init, which may outlive the task that uses it. Only ``kill`` is thread-safe."""
 
-    def __init__(self, started: StartedSandbox, name: str, accounting: Accounting) -> None:
+    def __init__(
+        self,
+        started: StartedSandbox,
+        name: str,
+        accounting: Accounting,
+        *,
+        confidential: bool = False,
+    ) -> None:
         self.started = started
+        self._is_confidential = confidential
         self.usage_after_wipe: Sequence[DiskUsage] | None = None
         """The disk usage if the init already wiped the sandbox after the last command, otherwise None."""
         self.last_cpus: Sequence[int] = ()
@@ -130,6 +138,21 @@ class RunningSandbox:
         misses.
         """
         return self.started.disk_meter.measure(self.started.root_fds, fresh=True)
+
+    def evict_confidential_pages(self) -> None:
+        """If it is confidential, evict what it read into the page cache. Call it after a wipe or a kill.
+
+        By reading some pages of /usr and not others, a program could leave its input for a later one.
+        """
+        if not self._is_confidential or self._released:
+            return
+        try:
+            self.account.evict_page_cache()
+        except OSError as error:
+            _log.error(
+                "Could not evict the page cache of a hidden test case",
+                extra={"action": "eviction_failed", "reason": str(error)},
+            )
 
     def kill(self) -> None:
         """Kill all processes without waiting. Must not be called after ``close``."""
@@ -282,6 +305,7 @@ class SandboxPool:
         """Wipe a sandbox and keep it for its owner. If this returns False, the caller must destroy it."""
         if not owner or not sandbox.wipe():
             return False
+        sandbox.evict_confidential_pages()
         with self._changed:
             if self._closed:
                 return False

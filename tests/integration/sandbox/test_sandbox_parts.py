@@ -5,6 +5,7 @@ malicious init.
 from __future__ import annotations
 
 import _socket
+import errno
 import fcntl
 import os
 import platform
@@ -128,6 +129,18 @@ def test_filter_checks_syscall_arguments(machine):
         assert run_filter(program, audit, machine.socketpair, family, 3, 12) == EAFNOSUPPORT
     assert run_filter(program, audit, machine.socket, 16, 3, 0) == ALLOW  # lists interfaces
     assert run_filter(program, audit, 435) == ENOSYS
+
+
+def test_page_cache_cannot_be_queried_or_steered(machine):
+    ordinary, audit = seccomp.build_filter(machine), machine.audit_arch
+    confidential = seccomp.build_filter(machine, confidential=True)
+    for advice in range(26):
+        expected = SKIP if advice in (3, 20, 21) else ALLOW
+        assert run_filter(confidential, audit, machine.madvise, 0, 0, advice) == expected
+        assert run_filter(ordinary, audit, machine.madvise, 0, 0, advice) == ALLOW
+    assert run_filter(confidential, audit, machine.readahead) == SKIP
+    refused = run_filter(ordinary, audit, machine.preadv2, 0, 0, 0, 0, 0, 8)  # RWF_NOWAIT
+    assert refused == SKIP | errno.EOPNOTSUPP
 
 
 def test_foreign_architectures_are_killed(machine):

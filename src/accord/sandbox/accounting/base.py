@@ -96,6 +96,12 @@ class Account(Protocol):
     def create_meter(self, limits: Limits) -> Meter:
         """Return a meter for the next command. The previous one must be finished. Raises SandboxError."""
 
+    def evict_page_cache(self) -> None:
+        """Evict the file pages that the sandbox brought into memory, if this method knows which they are.
+
+        No command may be running. Raises OSError.
+        """
+
     def close(self) -> None:
         """Release the account after the sandbox has exited. Idempotent."""
 

@@ -8,6 +8,7 @@ because tmpfs files count as memory; samples enforce the exact limit. hierarchy.
 from __future__ import annotations
 
 import abc
+import contextlib
 import os
 import threading
 from collections.abc import Iterator, Sequence
@@ -62,6 +63,11 @@ class _Cgroup:
     def reset(self, name: str) -> None:
         """Reset a peak counter. It must not have been read before the first reset."""
         os.pwrite(self._cached_fd(name, os.O_RDWR), b"0", 0)
+
+    def reclaim(self, size: int) -> None:
+        """Reclaim up to ``size`` bytes (v2). Raises FileNotFoundError before Linux 5.19."""
+        with contextlib.suppress(BlockingIOError):  # there was less to reclaim
+            os.write(self._cached_fd("memory.reclaim", os.O_WRONLY), b"%d" % size)
 
     def write_if_exists(self, name: str, value: str) -> None:
         """Write a control file that some kernels lack (no swap, or another version)."""
@@ -326,6 +332,9 @@ class _CgroupAccount(abc.ABC):
         return max(0, private - self._memory_before) + max(0, shmem - file_bytes)
 
     @abc.abstractmethod
+    def evict_page_cache(self) -> None: ...
+
+    @abc.abstractmethod
     def _configure(self) -> None:
         """Write the settings that are the same for every command."""
 
@@ -358,6 +367,9 @@ class _CgroupAccount(abc.ABC):
 
 
 class _V1Account(_CgroupAccount):
+    def evict_page_cache(self) -> None:
+        self._memory.write("memory.force_empty", "0")
+
     def _configure(self) -> None:
         self._memory.write_if_exists("memory.swappiness", "0")
         # TCP and UDP buffers are counted only once a limit is set.
@@ -393,7 +405,7 @@ class _V1Account(_CgroupAccount):
         memory += self._memory.read_int("memory.kmem.tcp.usage_in_bytes")
         if memory > self._memory_limit or memory + self._read_kernel_memory() <= self._memory_limit:
             return memory
-        self._memory.write("memory.force_empty", "0")
+        self.evict_page_cache()
         return memory + self._read_kernel_memory()
 
     def _read_kernel_memory(self) -> int:
@@ -409,6 +421,15 @@ class _V1Account(_CgroupAccount):
 class _V2Account(_CgroupAccount):
     _can_reset_peak = True
     _peak_before = _touched_before = _own_ooms_before = 0
+
+    def evict_page_cache(self) -> None:
+        try:
+            self._memory.reclaim(self._memory.read_int("memory.current"))
+        except FileNotFoundError:
+            try:
+                self._memory.write("memory.high", "0")  # unlike memory.max, it kills nothing
+            finally:
+                self._memory.write("memory.high", "max")
 
     def _configure(self) -> None:
         self._memory.write_if_exists("memory.swap.max", "0")

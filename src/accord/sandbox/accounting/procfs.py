@@ -56,6 +56,9 @@ class _ProcAccount:
         self._write_counter.reset()
         return _ProcMeter(limits, self._init_pid, self._write_counter)
 
+    def evict_page_cache(self) -> None:
+        """Do nothing: only a cgroup records who read a page."""
+
     def close(self) -> None:
         self._write_counter.close()
 

@@ -315,6 +315,7 @@ class BwrapLauncher:
             *mounts.system_mount_args(),
             *mounts.scratch_mount_args(disk),
             *mounts.readonly_sysctl_args(),
+            *mounts.masked_proc_args(),
             *mounts.extra_mount_args((*self._interpreter_mounts, *extra_mounts), stage_path),
             *("--seccomp", "@3"),
         ]

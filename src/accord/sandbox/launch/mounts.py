@@ -126,6 +126,14 @@ def readonly_sysctl_args() -> list[str]:
     return ["--ro-bind", "/proc/sys", "/proc/sys"]
 
 
+def masked_proc_args() -> list[str]:
+    """Return the arguments that hide the kernel's count of pages read again after an eviction. It would
+    tell which pages a hidden test case read.
+    """
+    paths = filter(os.path.exists, ("/proc/vmstat", "/proc/zoneinfo"))
+    return [arg for path in paths for arg in ("--ro-bind", "/dev/null", path)]
+
+
 def system_mount_args() -> list[str]:
     """Return the arguments that mount the system directories read-only."""
     arguments = ["--dir", "/etc", "--ro-bind", "/usr", "/usr"]

@@ -16,7 +16,8 @@ from accord.sandbox.launch.syscalls import ALLOWED_CALLS
 
 _BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
 _BPF_AND = 0x54
-_OFFSET_NR, _OFFSET_ARCH, _OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2 = 0, 4, 16, 24, 32
+_OFFSET_NR, _OFFSET_ARCH = 0, 4
+_OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2, _OFFSET_ARG5 = 16, 24, 32, 56
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
 _RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
     0x8000_0000,
@@ -46,6 +47,10 @@ F_SET_RW_HINT stores a value that the next test case could read.
 """
 _LOCK_FCNTLS = (6, 7, 37, 38)
 """F_SETLK, F_SETLKW, F_OFD_SETLK and F_OFD_SETLKW."""
+_PAGE_CACHE_ADVICE = (3, 20, 21)
+"""MADV_WILLNEED, MADV_COLD and MADV_PAGEOUT."""
+_RWF_NOWAIT = 8
+"""A read with this flag tells whether a page is cached."""
 _FUTEX_FLAGS = 128 | 256
 """FUTEX_PRIVATE_FLAG and FUTEX_CLOCK_REALTIME."""
 _FUTEX_OPERATIONS = (0, 1, 9, 10, 3, 4, 5, 6, 7, 8, 13)
@@ -69,6 +74,9 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     flock: int
     futex: int
     fadvise64: int
+    madvise: int
+    readahead: int
+    preadv2: int
     allowed_calls: tuple[int, ...]
     denied_calls: tuple[int, ...]
     """These fail with EPERM instead of ENOSYS, as programs expect if they lack a privilege."""
@@ -102,6 +110,9 @@ X86_64 = Architecture(
     flock=73,
     futex=202,
     fadvise64=221,
+    madvise=28,
+    readahead=187,
+    preadv2=327,
     allowed_calls=tuple(number for number, _ in ALLOWED_CALLS.values()),
     denied_calls=(
         *_COMMON_DENIED_CALLS,
@@ -149,6 +160,9 @@ AARCH64 = Architecture(
     flock=32,
     futex=98,
     fadvise64=223,
+    madvise=233,
+    readahead=213,
+    preadv2=286,
     allowed_calls=tuple(number for _, number in ALLOWED_CALLS.values() if number is not None),
     denied_calls=(
         *_COMMON_DENIED_CALLS,
@@ -196,7 +210,8 @@ def build_filter(
     cgroup can measure their memory. Programs fall back to files.
 
     With ``confidential``, file locks are granted but not taken. All sandboxes share the files in /usr, so
-    any of them could read data from the offsets of locks there.
+    any of them could read data from the offsets of locks there. Advice to evict or prefetch pages is ignored
+    too: a page that is still being read when the program ends could not be evicted.
     """
     asm = _Assembler()
     # Other ABIs use other call numbers, and would bypass the rules below.
@@ -218,6 +233,9 @@ def build_filter(
         arch.flock: "skip" if confidential else "allow",
         # Only advice. By evicting pages of /usr, a program could leave a message for a later one.
         arch.fadvise64: "skip",
+        arch.madvise: "madvise" if confidential else "allow",
+        arch.readahead: "skip" if confidential else "allow",
+        arch.preadv2: "preadv2",
     }
     if not has_namespaces:
         labels |= dict.fromkeys(arch.ipc_calls, "enosys")
@@ -287,6 +305,17 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     for operation in _FUTEX_OPERATIONS:
         asm.jump_if_equal(operation, "allow")
     asm.ret(_RET_ERRNO | errno.ENOSYS)
+    asm.label("madvise")
+    asm.load(_OFFSET_ARG2)
+    for advice in _PAGE_CACHE_ADVICE:
+        asm.jump_if_equal(advice, "skip")
+    asm.ret(_RET_ALLOW)
+    asm.label("preadv2")
+    asm.load(_OFFSET_ARG5)
+    asm.jump(_BPF_JSET, _RWF_NOWAIT, "eopnotsupp")
+    asm.ret(_RET_ALLOW)
+    asm.label("eopnotsupp")  # as on a file system without the flag
+    asm.ret(_RET_ERRNO | errno.EOPNOTSUPP)
     asm.label("fcntl_without_locks")
     asm.load(_OFFSET_ARG1)
     for command in _LOCK_FCNTLS:

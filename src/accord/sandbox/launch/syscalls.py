@@ -3,7 +3,7 @@
 Left out on purpose:
 
 - clone3, because BPF cannot read its flags. On ENOSYS, glibc falls back to clone.
-- inotify and cachestat, because sandboxes share the files in /usr and could watch what others run.
+- inotify, cachestat and mincore, because sandboxes share the files in /usr and could watch what others run.
 - futex_waitv and the other futex2 calls, and kernel AIO, which C libraries do not use.
 """
 
@@ -128,7 +128,6 @@ ALLOWED_CALLS: dict[str, tuple[int, int | None]] = {
     "map_shadow_stack": (453, 453),
     "membarrier": (324, 283),
     "memfd_create": (319, 279),
-    "mincore": (27, 232),
     "mlock": (149, 228),
     "mlock2": (325, 284),
     "mlockall": (151, 230),

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import httpx
 import pytest
 
 from accord.client import Client
 from tests.support.command_line import accord
+from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -57,6 +60,17 @@ else:
     os.utime("/dev/zero")
     time.sleep(0.5)
     os.utime("/dev/full")
+"""
+UNUSED_FILE = Path("/usr/share/common-licenses/GFDL-1.2")
+BY_PAGE_CACHE = f"""
+import mmap, os, resource
+page = mmap.mmap(os.open("{UNUSED_FILE}", os.O_RDONLY), 1, prot=mmap.PROT_READ)
+def count_major_faults(data):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+    data[0]
+    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt - before
+count_major_faults(mmap.mmap(-1, 1))  # loads the code that measures
+print("nothing" if count_major_faults(page) else "leaked")
 """
 
 
@@ -124,6 +138,26 @@ def test_hidden_case_leaves_nothing_in_the_times_of_devices(server, users):
     sam, problem = users["sam"], put_problem(server, "by-device", sample=False)
     sam.wait(sam.submit_to(problem, language="python", source=BY_DEVICE).id, timeout=90)
     assert sam.run(language="python", source=BY_DEVICE, stdin="listen").stdout == "nothing\n"
+
+
+def test_hidden_case_leaves_nothing_in_the_page_cache(server, users, client):
+    if not all("+cgv" in executor.isolation for executor in client.executors()):
+        pytest.skip("Only a memory cgroup records which pages a sandbox read.")
+    if not UNUSED_FILE.exists():
+        skip_missing_dependency(f"{UNUSED_FILE} is missing.")
+    sam, problem = users["sam"], put_problem(server, "by-page-cache", sample=False)
+
+    def output_after(sender: Client) -> str:
+        with UNUSED_FILE.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        submission = sender.submit_to(problem, language="python", source=BY_PAGE_CACHE)
+        assert sender.wait(submission.id, timeout=90).verdict == "wrong_answer"
+        return str(sam.run(language="python", source=BY_PAGE_CACHE).stdout)
+
+    assert output_after(sam) == "nothing\n"
+    assert output_after(client) == "leaked\n"  # the problem's author pays for no eviction
+    counters = sam.run(language="bash", source="cat /proc/vmstat /proc/zoneinfo; echo end")
+    assert counters.stdout == "end\n"  # they count the evicted pages that are read again
 
 
 @pytest.mark.parametrize("sample", [False, True])
