@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -44,11 +45,21 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     running.stop()
 
 
-@pytest.fixture(scope="package")
-def engine() -> Iterator[docker_engine.Engine]:
-    """A Docker engine that has the image of this checkout."""
-    with docker_engine.engine() as running:
-        yield running
+_session_resources = ExitStack()
+
+
+def pytest_sessionfinish() -> None:
+    _session_resources.close()
+
+
+@pytest.fixture(scope="session")
+def engine() -> docker_engine.Engine:
+    """A Docker engine that has the image of this checkout.
+
+    Deleting its layers can take minutes. As a teardown, that would count against the timeout of whichever
+    test runs last.
+    """
+    return _session_resources.enter_context(docker_engine.engine())
 
 
 @pytest.fixture(scope="module")
