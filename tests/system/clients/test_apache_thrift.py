@@ -515,12 +515,12 @@ class Examples:
         assert self.client.authenticate(token.hash).token is None
 
     def start_login(self) -> None:
-        token, login = self.make_token(), "1" * 64
+        token, login = self.make_token(), f"1{next(_numbers):063x}"
         assert self.client.start_login(token.hash, login)
         assert self.client.authenticate(login).token.id == token.id
 
     def end_login(self) -> None:
-        self.client.start_login(self.make_token().hash, login := "2" * 64)
+        self.client.start_login(self.make_token().hash, login := f"2{next(_numbers):063x}")
         self.client.end_login(login)
         assert self.client.authenticate(login).token is None
 

@@ -178,7 +178,7 @@ def test_the_client_of_piston_for_node_runs_programs(server, tmp_path):
 def test_the_client_of_judge0_runs_programs(server):
     import judge0
 
-    client = judge0.Client(endpoint=server.url, headers={"X-Auth-Token": "any"})
+    client = judge0.Client(endpoint=server.url, headers={})
     program = "name = input()\nprint('Hello', name)"
     cases = [judge0.TestCase("Ann", "Hello Ann"), judge0.TestCase("Bob", "Hello Ann")]
     result = judge0.run(
