@@ -139,6 +139,8 @@ FORCES_DISCARD = {
     *("a message queue of System V", "semaphores of System V", "shared memory of System V"),
 }
 """Leftovers that cause the sandbox to be discarded."""
+NEEDS_USER_NAMESPACE = {"the mode of the roots' parent", "swapped roots"}
+"""Leftovers in a directory that programs own only inside a user namespace."""
 NEEDS_CGROUP = {"shared memory of System V", "a message queue of System V"}
 """Leftovers that cannot be created without a cgroup to account for them."""
 
@@ -166,6 +168,8 @@ def test_leftover_is_visible_without_the_wipe(scenario, provider, fresh_state):
         pytest.skip(
             "without cgroups the seccomp filter refuses to create it, so nothing can be left"
         )
+    if scenario in NEEDS_USER_NAMESPACE and provider.backend == "bwrap-root":
+        pytest.skip("the directory belongs to root, so a program cannot change it")
     with open_sandbox(provider) as sandbox:
         ran = python(sandbox, PREFIX + LEFTOVERS[scenario])
         assert ran.ran.exit_code == 0, ran.err

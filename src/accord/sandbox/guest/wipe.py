@@ -63,7 +63,7 @@ class Wiper:
                 status = os.stat(path)  # noqa: PTH116 - pathlib is slow to import
                 if stat.S_IMODE(status.st_mode) != mode:
                     os.chmod(path, mode)  # noqa: PTH101 - pathlib is slow to import
-                if status.st_uid == os.getuid():
+                if status.st_uid == os.geteuid():
                     os.utime(path)
         if self._read_tables() != self._clean_tables:
             raise WipeFailed("a System V object or a socket remains, or the network was used")
