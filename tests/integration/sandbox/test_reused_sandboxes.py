@@ -120,6 +120,7 @@ LEFTOVERS = {
     "swapped roots": "os.chdir('..'); os.chmod('.', 0o700);"
     " [os.rename(*p) for p in (('box', 'x'), ('tmp', 'box'), ('x', 'tmp'))]; os.chmod('.', 0o555)",
     "times of a root": "os.utime('/box', (5, 5))",
+    "times of /dev/pts": "os.utime('/dev/pts', (5, 5))",
     "attributes of a root": "os.setxattr('/box', 'user.left', b'x')",
     "an access list of a root": "os.setxattr('/tmp', 'system.posix_acl_default', bytes.fromhex("
     "'0200000001000700ffffffff04000700ffffffff20000700ffffffff'))",
@@ -139,7 +140,7 @@ FORCES_DISCARD = {
     *("a message queue of System V", "semaphores of System V", "shared memory of System V"),
 }
 """Leftovers that cause the sandbox to be discarded."""
-NEEDS_USER_NAMESPACE = {"the mode of the roots' parent", "swapped roots"}
+NEEDS_USER_NAMESPACE = {"the mode of the roots' parent", "swapped roots", "times of /dev/pts"}
 """Leftovers in a directory that programs own only inside a user namespace."""
 NEEDS_CGROUP = {"shared memory of System V", "a message queue of System V"}
 """Leftovers that cannot be created without a cgroup to account for them."""

@@ -481,6 +481,8 @@ static int try_clean(const int *roots, int first)
         return 0;
     if (chmod("/dev/pts", 0755) != 0 || chmod("/dev/pts/ptmx", 0666) != 0) /* terminals */
         return 0;
+    if (utimensat(AT_FDCWD, "/dev/pts", NULL, 0) || utimensat(AT_FDCWD, "/dev/pts/ptmx", NULL, 0))
+        return 0;
     for (int index = 0; index < TABLE_COUNT; index++) {
         ssize_t length = pread(table_fds[index], now, MAX_TABLE_BYTES, 0);
         if (length < 0 || length != table_sizes[index] || memcmp(now, clean_tables[index], length))
