@@ -555,7 +555,7 @@ def usage_is_measured(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
         result = python(sandbox, program).ran
     assert 0.29 < result.cpu_time < 2.0, result
-    assert result.wall_time >= 0.3, result
+    assert result.wall_time > 0.2, result  # its CPU time also counts what precedes the exec
     assert 55 * MIB < result.peak_memory < 120 * MIB, result
 
 
