@@ -346,6 +346,7 @@ class CommandRun:
         frame = self._sandbox.connection.recv()
         if frame.verb == b"ready" and len(frame.fds) == 1 and self._pidfd < 0:
             self._pidfd = frame.fds.pop()
+            self._wall_meter.note_started(self._pidfd)
             if self._killed_at is not None:
                 self._send_signal()
             return
@@ -373,8 +374,9 @@ class CommandRun:
         )
         elapsed = min(self._wall_meter.elapsed, max(0.0, ended_at - started_at))
         status, cpu, peak_memory = self._resolve_usage(self._done_frame, total, elapsed)
-        wall = max(
-            self._wall_at_kill, self._wall_meter.finish(started_at, ended_at, leader_active, cpu)
+        # How long a killed program takes to exit depends on the machine alone.
+        wall = self._wall_at_kill or self._wall_meter.finish(
+            started_at, ended_at, leader_active, cpu
         )
         is_undecidable = self._wall_meter.is_undecidable and self._killed_at is None
         if self._wall_meter.is_starved or (is_undecidable and cpu < self._limits.cpu):

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
+from accord import syscalls
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import Starved
@@ -124,3 +125,14 @@ def test_a_starved_program_gets_no_verdict(provider, monkeypatch):
     monkeypatch.setattr(wall_time, "MIN_PROGRESS", 0.6)
     with pytest.raises(Starved):
         run_python(provider, "spin(5)")
+
+
+def test_an_older_child_of_the_init_is_not_taken_for_the_program(monkeypatch):
+    monkeypatch.setattr(wall_time, "_MIN_INTERVAL_SECONDS", 0.0)
+    meter = wall_time.WallMeter(os.getpid(), [0], limit=0.0)
+    assert meter.sample_if_due(0.0) is None, "a busy process was taken for it"
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
+        pidfd = syscalls.pidfd_open(program.pid)
+        meter.note_started(pidfd)
+        assert meter.sample_if_due(0.0) is not None
+    os.close(pidfd)

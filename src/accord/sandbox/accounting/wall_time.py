@@ -27,7 +27,7 @@ _SAMPLES_PER_REMAINING_TIME = 20
 """Samples get more frequent as the limit nears, so that runs far from it cost almost nothing."""
 _LATE_SAMPLE_SECONDS = 0.05
 _MISSING_PROGRAM_SECONDS = 1.0
-"""If neither a program nor the init is active for this long, the init hangs, and time is charged again."""
+"""If no program runs and nothing in the sandbox is active for this long, the init hangs, and time is charged again."""
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
 """A command is starved if it is charged less than this fraction of a whole window."""
@@ -101,6 +101,7 @@ class WallMeter:
         self._started_at = self._sampled_at = _now()
         self._interval = self._plan_interval(0.0)
         self._threads: dict[int, _Thread] = {}
+        self._pidfd = -1
         self._leader = 0
         """The program's pid, once a sample has seen it."""
         self._missing_since: float | None = None
@@ -143,6 +144,10 @@ class WallMeter:
             with _pairing_lock:
                 _meter_by_pipes.pop(key, None)
 
+    def note_started(self, pidfd: int) -> None:
+        """Record which process is the program. Other children of the init may still be exiting."""
+        self._pidfd = pidfd
+
     def note_blocked_by_host(self) -> None:
         """Record that the program had to wait until this process served one of its pipes."""
         self._blocked_by_host = True
@@ -157,10 +162,12 @@ class WallMeter:
         # Before reading: if this process is preempted, the samples must be newer than it, not older.
         now = _now()
         processes = _read_tree(self._init_pid)
-        leader = self._leader or next(iter(processes), 0)
+        samples = {tid: item for threads in processes.values() for tid, item in threads.items()}
+        leader = self._leader or _read_pid(self._pidfd)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # It has not started or has exited. In both cases the init knows when.
-            if init.state == b"R" or self._missing_since is None:
+            is_active = any(thread.state == b"R" for thread in (init, *samples.values()))
+            if is_active or self._missing_since is None:
                 self._missing_since = now
             if now - self._missing_since < _MISSING_PROGRAM_SECONDS:
                 self._check_progress(now)
@@ -169,7 +176,6 @@ class WallMeter:
             self._leader, self._missing_since = leader, None
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(now, max(self._sampled_at, _now() - age))
-        samples = {tid: item for threads in processes.values() for tid, item in threads.items()}
         if (len(samples) > 1 or self._last_sleep) and leader in samples:
             self._track_sleep(samples[leader], now)
         self._account(samples, cpu, now)
@@ -186,7 +192,7 @@ class WallMeter:
         ended_at = max(self._sampled_at, min(ended_at, _now()))
         interval = ended_at - self._sampled_at
         leader = self._threads.pop(self._leader, None) or _Thread()
-        leader.max_unreported_wait = 0.0
+        was_runnable, leader.max_unreported_wait = leader.max_unreported_wait > 0, 0.0
         was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
         leader.stayed_runnable &= interval < _MAX_INTERVAL_SECONDS
         activity = [leader.advance(leader_active, interval)] if leader_active else []
@@ -198,9 +204,13 @@ class WallMeter:
         self._cpu = cpu
         self._proven_wait = max(self._proven_wait, leader_active - cpu)
         charged = self._limit_deduction(ended_at)
-        # Threads other than the main one may have waited unseen since the last sample.
-        is_exact = was_sampled and self._is_single_threaded
-        self.is_undecidable = was_late and not is_exact and certain < self._limit <= charged
+        # Unseen since the last sample, other threads may have waited for a CPU, and the main one for a
+        # kernel lock whose holder did.
+        saw_all_threads = was_sampled and self._is_single_threaded
+        may_have_waited = was_late and not saw_all_threads
+        if self._proven_wait > charged:  # the machine is busy
+            may_have_waited |= was_runnable or not saw_all_threads
+        self.is_undecidable = may_have_waited and certain < self._limit <= charged
         if self._last_sleep and self._last_sleep.earliest_end <= ended_at:
             return max(charged, self._last_sleep.min_seconds)
         return charged
@@ -348,6 +358,12 @@ def _read(path: str) -> bytes | None:
         return None
 
 
+def _read_pid(pidfd: int) -> int:
+    """Return the pid that a pidfd refers to, or a number below 1 if there is none."""
+    info = (_read(f"/proc/self/fdinfo/{pidfd}") if pidfd >= 0 else None) or b""
+    return int(info.partition(b"Pid:")[2].partition(b"\n")[0] or 0)
+
+
 def _read_thread(pid: int, tid: int) -> _ThreadSample | None:
     # The state comes first: a thread that is asleep by then has reported all its waits.
     stat = _read(f"/proc/{pid}/task/{tid}/stat")
@@ -363,7 +379,7 @@ def _read_thread(pid: int, tid: int) -> _ThreadSample | None:
 
 
 def _read_tree(init_pid: int) -> dict[int, dict[int, _ThreadSample]]:
-    """Return the threads of the init's descendants, by pid and thread id. Its oldest child comes first."""
+    """Return the threads of the init's descendants, by pid and thread id."""
     processes: dict[int, dict[int, _ThreadSample]] = {}
     pending = _read_children(init_pid, init_pid)
     for pid in pending:

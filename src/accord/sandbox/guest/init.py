@@ -368,6 +368,14 @@ def _read_schedstat(pid: int | str) -> tuple[float, float]:
     return int(ran) / 1e9, int(waited) / 1e9
 
 
+def _read_time_and_wait() -> tuple[float, float]:
+    """Return the time, and this process's run queue time at that moment."""
+    while True:
+        waited, now = _read_schedstat("self")[1], _now()
+        if _read_schedstat("self")[1] == waited:  # otherwise it was preempted in between
+            return now, waited
+
+
 def _now() -> float:
     return time.monotonic()  # noqa: TID251 - no Clock in the sandbox
 
@@ -391,7 +399,8 @@ class _Reaper:
                 own_wait = wait_now
             exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
             if exited is None or exited.si_pid == pid:
-                return _now() - (_read_schedstat("self")[1] - own_wait)
+                now, wait_now = _read_time_and_wait()
+                return now - (wait_now - own_wait)
             self.reap(exited.si_pid)
 
     def reap(self, pid: int) -> int:

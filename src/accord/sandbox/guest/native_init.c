@@ -173,6 +173,16 @@ static unsigned long read_active_micros(pid_t pid)
     return micros;
 }
 
+/* Returns the time, and our run queue time at that moment. Being preempted in between would skew them. */
+static unsigned long read_time_and_wait(unsigned long *waited)
+{
+    for (*waited = read_schedstat(own_schedstat_fd, 0);;) {
+        unsigned long time = now(), before = *waited;
+        if ((*waited = read_schedstat(own_schedstat_fd, 0)) == before)
+            return time;
+    }
+}
+
 static void start_timing(void)
 {
     own_wait_micros = read_schedstat(own_schedstat_fd, 0);
@@ -395,10 +405,11 @@ static unsigned long reap_orphans_until_exit(pid_t pid, struct exit_info *used)
         if (waitid(P_ALL, 0, &info, options | WNOHANG) == 0 && !info.si_pid) {
             own_wait_micros = waited;
             waitid(P_ALL, 0, &info, options);
-            waited = read_schedstat(own_schedstat_fd, 0);
         }
-        if (info.si_pid == pid || (!info.si_pid && errno != EINTR))
-            return now() - (waited - own_wait_micros);
+        if (info.si_pid == pid || (!info.si_pid && errno != EINTR)) {
+            unsigned long time = read_time_and_wait(&waited);
+            return time - (waited - own_wait_micros);
+        }
         if (info.si_pid)
             reap(info.si_pid, 0, &status, used);
     }
