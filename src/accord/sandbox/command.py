@@ -302,6 +302,7 @@ class CommandRun:
 
     def _on_limit_exceeded(self, limit: str) -> None:
         self._exceeded_limits.add(limit)
+        self._wall_meter.note_killed()
         if limit in ("cpu", "wall") and self._command.record_crash and self._pidfd >= 0:
             self._flush_deadline = self._clock.monotonic() + _FLUSH_TIMEOUT_SECONDS
             self._send_signal(FLUSH_SIGNAL)
@@ -315,6 +316,7 @@ class CommandRun:
         """Kill the program. The init then kills the remaining processes and sends ``done``."""
         if self._killed_at is None:
             self._killed_at = self._clock.monotonic()
+            self._wall_meter.note_killed()
             if self._pidfd >= 0:  # otherwise it is killed when the pidfd arrives
                 self._send_signal()
 
@@ -374,7 +376,6 @@ class CommandRun:
         )
         elapsed = min(self._wall_meter.elapsed, max(0.0, ended_at - started_at))
         status, cpu, peak_memory = self._resolve_usage(self._done_frame, total, elapsed)
-        # How long a killed program takes to exit depends on the machine alone.
         wall = self._wall_at_kill or self._wall_meter.finish(
             started_at, ended_at, leader_active, cpu
         )

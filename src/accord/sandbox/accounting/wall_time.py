@@ -11,12 +11,13 @@ demonstrably took (``WallMeter._max_deduction``).
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import select
 import struct
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -27,7 +28,9 @@ _SAMPLES_PER_REMAINING_TIME = 20
 """Samples get more frequent as the limit nears, so that runs far from it cost almost nothing."""
 _LATE_SAMPLE_SECONDS = 0.05
 _MISSING_PROGRAM_SECONDS = 1.0
-"""If no program runs and nothing in the sandbox is active for this long, the init hangs, and time is charged again."""
+"""If the init has no child and is asleep for this long, it hangs, and time is charged again."""
+_ACTIVE_STATES = b"RD"
+"""Runnable, or waiting for a kernel lock or a disk, which other programs hold up."""
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
 """A command is starved if it is charged less than this fraction of a whole window."""
@@ -76,8 +79,8 @@ class _Thread(msgspec.Struct):
     """The seconds of running and waiting that have been accounted for."""
     max_unreported_wait: float = 0.0
     """Positive if it was runnable at the last sample."""
-    stayed_runnable: bool = False
-    """True if it was runnable at the last two samples. It was then at most held up by a kernel lock."""
+    follows_sleep: bool = False
+    """True if the command slept just before that wait. Otherwise an excess was a wait for a kernel lock."""
     was_alone: bool = False
     """True if no other thread was active in the last interval."""
 
@@ -88,7 +91,7 @@ class _Thread(msgspec.Struct):
         seconds = min(interval, reported + self.max_unreported_wait - self.active)
         self.active = self.active + seconds if self.max_unreported_wait else reported
         self.reported = reported
-        return interval if self.stayed_runnable else seconds
+        return seconds if self.follows_sleep else max(0.0, seconds)
 
 
 class WallMeter:
@@ -113,12 +116,15 @@ class WallMeter:
         """The time, the command's CPU time and each CPU's idle time at the first sample."""
         self._window_start = (self._started_at, 0.0)
         self._last_sleep: _Sleep | None = None
+        self._was_active = True
+        """True if a thread was runnable or blocked in the kernel at the last sample, as it is at its start."""
         self._was_busy = False
         """True if its threads were active for most of the last interval."""
         self._blocked_by_host = False
         self._partner: WallMeter | None = None
         self._partner_pipe = -1
         self._has_ended = False
+        self._killed_at = math.inf
         self.is_starved = False
         """True if other programs leave it almost no CPU time."""
         self.is_undecidable = False
@@ -148,6 +154,10 @@ class WallMeter:
         """Record which process is the program. Other children of the init may still be exiting."""
         self._pidfd = pidfd
 
+    def note_killed(self) -> None:
+        """Stop charging: how long a killed program takes to exit depends on the machine alone."""
+        self._killed_at = min(self._killed_at, _now())
+
     def note_blocked_by_host(self) -> None:
         """Record that the program had to wait until this process served one of its pipes."""
         self._blocked_by_host = True
@@ -166,8 +176,8 @@ class WallMeter:
         leader = self._leader or _read_pid(self._pidfd)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # It has not started or has exited. In both cases the init knows when.
-            is_active = any(thread.state == b"R" for thread in (init, *samples.values()))
-            if is_active or self._missing_since is None:
+            is_alive = any(thread.state not in b"ZX" for thread in samples.values())
+            if is_alive or init.state in _ACTIVE_STATES or self._missing_since is None:
                 self._missing_since = now
             if now - self._missing_since < _MISSING_PROGRAM_SECONDS:
                 self._check_progress(now)
@@ -189,16 +199,17 @@ class WallMeter:
         was_sampled = bool(self._leader)
         if not was_sampled:
             self._started_at = self._sampled_at = max(self._started_at, min(started_at, _now()))
-        ended_at = max(self._sampled_at, min(ended_at, _now()))
+        ended_at = max(self._sampled_at, min(ended_at, self._killed_at, _now()))
         interval = ended_at - self._sampled_at
         leader = self._threads.pop(self._leader, None) or _Thread()
-        was_runnable, leader.max_unreported_wait = leader.max_unreported_wait > 0, 0.0
+        leader.max_unreported_wait = 0.0
         was_late = interval > self._interval + _LATE_SAMPLE_SECONDS
-        leader.stayed_runnable &= interval < _MAX_INTERVAL_SECONDS
         activity = [leader.advance(leader_active, interval)] if leader_active else []
         activity += [interval for thread in self._threads.values() if self._exited_busy(thread)]
         if self._partner or self._blocked_by_host:
             activity.append(interval)
+        if was_sampled and self._was_active and interval < _MAX_INTERVAL_SECONDS:
+            activity.append(_count_inactive_seconds(activity, interval))
         certain = self._charged + (cpu - self._cpu) / len(self._cpus)
         self._charge(interval, activity, cpu - self._cpu)
         self._cpu = cpu
@@ -209,7 +220,7 @@ class WallMeter:
         saw_all_threads = was_sampled and self._is_single_threaded
         may_have_waited = was_late and not saw_all_threads
         if self._proven_wait > charged:  # the machine is busy
-            may_have_waited |= was_runnable or not saw_all_threads
+            may_have_waited |= self._was_active or not saw_all_threads
         self.is_undecidable = may_have_waited and certain < self._limit <= charged
         if self._last_sleep and self._last_sleep.earliest_end <= ended_at:
             return max(charged, self._last_sleep.min_seconds)
@@ -245,12 +256,13 @@ class WallMeter:
             thread = self._threads[tid] = known or _Thread()
             if tid not in own:
                 partner_cpu += min(interval, sample.ran - thread.ran)
-            thread.stayed_runnable = bool(thread.max_unreported_wait) and sample.state == b"R"
             still_waiting = thread.max_unreported_wait if sample.ran == thread.ran else 0.0
             thread.max_unreported_wait = still_waiting + interval if sample.state == b"R" else 0.0
             thread.ran = sample.ran
             activity[tid] = thread.advance(sample.ran + sample.waited, interval)
-            if sample.state == b"D":  # it waits for a kernel lock or a disk, which others hold up
+            if not still_waiting:
+                thread.follows_sleep = not self._was_active
+            if sample.state == b"D":
                 activity[tid] = interval
             if sample.is_ignored:
                 activity[tid] = thread.max_unreported_wait = 0.0
@@ -263,6 +275,12 @@ class WallMeter:
         active_count = sum(seconds > 0 for seconds in activity.values())
         for tid, thread in self._threads.items():
             thread.was_alone = active_count == 1 and activity[tid] > 0
+        is_active = any(
+            sample.state in _ACTIVE_STATES and not sample.is_ignored for sample in samples.values()
+        )
+        if is_active and self._was_active:  # in between, it was at most held up by a kernel lock
+            activity[-1] = _count_inactive_seconds(activity.values(), interval)
+        self._was_active = is_active
         self._charge(interval, list(activity.values()), cpu - self._cpu + partner_cpu)
         self._cpu = cpu
         self._partner_cpu += partner_cpu
@@ -299,7 +317,7 @@ class WallMeter:
         Under a CPU quota, threads wait while CPUs are idle, so a wait that is proven counts too.
         """
         if self._baseline is None:
-            return float("inf")
+            return math.inf
         since, cpu_before, idle_before = self._baseline
         cpus = {*self._cpus, *(self._partner._cpus if self._partner else ())}
         idle_now = _read_idle_seconds()
@@ -340,6 +358,10 @@ class WallMeter:
 
 _meter_by_pipes: dict[frozenset[int], WallMeter] = {}
 _pairing_lock = threading.Lock()
+
+
+def _count_inactive_seconds(activity: Iterable[float], interval: float) -> float:
+    return max(0.0, interval - sum(seconds for seconds in activity if seconds > 0))
 
 
 def _now() -> float:
