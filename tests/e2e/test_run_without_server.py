@@ -4,14 +4,17 @@ import os
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import suppress
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
 
 from accord.cli.user.in_process import can_run
+from accord.client.api import DEFAULT_URL
 from tests.support.command_line import accord, start_accord
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import clean_env
@@ -54,6 +57,14 @@ COMMANDS = {
     "double.py --memory 100G": 1,
 }
 """The arguments of ``accord run``, and its exit code."""
+
+
+@pytest.fixture(autouse=True)
+def _no_local_server():
+    address = urlsplit(DEFAULT_URL)
+    with socket.socket() as probe:
+        if probe.connect_ex((address.hostname, address.port)) == 0:
+            skip_missing_dependency(f"accord run would use the server at {DEFAULT_URL}. Stop it.")
 
 
 @pytest.fixture
