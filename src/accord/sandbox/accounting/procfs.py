@@ -82,7 +82,8 @@ class _ProcMeter:
         return False
 
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
-        cpu = self._reaped_cpu() - self._reaped_cpu_before
+        # User and system time are each rounded down to ticks, so the difference can be two too high.
+        cpu = max(0.0, self._reaped_cpu() - self._reaped_cpu_before - 2 / _TICKS_PER_SECOND)
         threads = 0
         pids = list(descendants(self._init_pid))
         cpu_by_process: dict[tuple[int, int], float] = {}
