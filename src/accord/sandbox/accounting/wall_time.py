@@ -46,6 +46,8 @@ _BACKGROUND_THREADS = frozenset(
 """JVM threads that work while the main thread sleeps. On a busy machine their waits would hide that."""
 _FUTEX_CALLS = (b"202", b"98")
 """On x86-64 and aarch64."""
+_FUTEX_WAIT_UNTIL = b"0x89"
+"""FUTEX_WAIT_BITSET_PRIVATE, whose timeout is a time of the monotonic clock, or null."""
 _CLOCK_NANOSLEEP_CALLS = (b"230", b"115")
 _TIMER_ABSTIME = 1
 _TIMESPEC = struct.Struct("qq")
@@ -186,8 +188,9 @@ class WallMeter:
             self._leader, self._missing_since = leader, None
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(now, max(self._sampled_at, _now() - age))
-        if (len(samples) > 1 or self._last_sleep) and leader in samples:
-            self._track_sleep(samples[leader], now)
+        if (len(samples) > 1 or self._last_sleep) and leader in processes:
+            main = _find_jvm_main_thread(leader, processes[leader]) or leader
+            self._track_sleep(main, samples[main], now)
         self._account(samples, cpu, now)
         self._check_progress(now)
         charged = self._limit_deduction(now)
@@ -223,10 +226,10 @@ class WallMeter:
             may_have_waited |= self._was_active or not saw_all_threads
         self.is_undecidable = may_have_waited and certain < self._limit <= charged
         if self._last_sleep and self._last_sleep.earliest_end <= ended_at:
-            return max(charged, self._last_sleep.min_seconds)
+            return max(charged, self._last_sleep.ran + self._last_sleep.min_seconds)
         return charged
 
-    def _track_sleep(self, main: _ThreadSample, now: float) -> None:
+    def _track_sleep(self, tid: int, main: _ThreadSample, now: float) -> None:
         """Remember the main thread's last sleep, which the waits of other threads would hide.
 
         It counts only if it runs to its end. Earlier sleeps may be polls for the other threads, and an idle
@@ -236,7 +239,7 @@ class WallMeter:
             return
         if self._last_sleep and now < self._last_sleep.earliest_end:  # a signal interrupted it
             self._last_sleep = None
-        if main.state == b"S" and (request := _read_sleep_request(self._leader)):
+        if main.state == b"S" and (request := _read_sleep_request(self._leader, tid)):
             seconds, is_absolute = request
             self._last_sleep = (
                 _Sleep(main.ran, seconds - _now(), seconds)
@@ -423,29 +426,37 @@ def _read_tree(init_pid: int) -> dict[int, dict[int, _ThreadSample]]:
 def _ignore_background_threads(
     pid: int, threads: dict[int, _ThreadSample]
 ) -> dict[int, _ThreadSample]:
-    """Mark a JVM's background threads as ignored if its main thread, which has the process's name, sleeps."""
-    background = {tid for tid, thread in threads.items() if thread.name in _BACKGROUND_THREADS}
-    main = (
-        tid for tid, thread in threads.items() if tid != pid and thread.name == threads[pid].name
-    )
-    if not background or not any(_waits_with_timeout(pid, tid) for tid in main):
+    """Mark a JVM's background threads as ignored if its main thread sleeps."""
+    main = _find_jvm_main_thread(pid, threads)
+    if not main or not _read_sleep_request(pid, main):
         return threads
-    return {tid: thread._replace(is_ignored=tid in background) for tid, thread in threads.items()}
+    return {
+        tid: thread._replace(is_ignored=thread.name in _BACKGROUND_THREADS)
+        for tid, thread in threads.items()
+    }
 
 
-def _waits_with_timeout(pid: int, tid: int) -> bool:
-    call = (_read(f"/proc/{pid}/task/{tid}/syscall") or b"").split()
-    return len(call) > 4 and call[0] in _FUTEX_CALLS and call[4] != b"0x0"
-
-
-def _read_sleep_request(pid: int) -> tuple[float, bool] | None:
-    """Return the seconds that a process passed to ``clock_nanosleep``, and whether they are a time of the
-    monotonic clock. None if it is not in that call, or may not be inspected.
-    """
-    call = (_read(f"/proc/{pid}/syscall") or b"").split()
-    if len(call) < 4 or call[0] not in _CLOCK_NANOSLEEP_CALLS:
+def _find_jvm_main_thread(pid: int, threads: dict[int, _ThreadSample]) -> int | None:
+    """Return the thread that runs a JVM's ``main``: the launcher's first, which keeps the process's name."""
+    if not any(thread.name in _BACKGROUND_THREADS for thread in threads.values()):
         return None
-    clock, flags, address = (int(word, 16) for word in call[1:4])
+    name = threads[pid].name
+    return next((tid for tid, item in threads.items() if tid != pid and item.name == name), None)
+
+
+def _read_sleep_request(pid: int, tid: int) -> tuple[float, bool] | None:
+    """Return the seconds that a thread sleeps, and whether they are a time of the monotonic clock. None if
+    it does not sleep, or may not be inspected.
+
+    The first thread sleeps in ``clock_nanosleep``. Any other is a JVM's, which sleeps on a futex.
+    """
+    call = (_read(f"/proc/{pid}/task/{tid}/syscall") or b"").split()
+    if len(call) > 4 and call[0] in _CLOCK_NANOSLEEP_CALLS:
+        clock, flags, address = (int(word, 16) for word in call[1:4])
+    elif tid != pid and len(call) > 4 and call[0] in _FUTEX_CALLS and call[2] == _FUTEX_WAIT_UNTIL:
+        clock, flags, address = time.CLOCK_MONOTONIC, _TIMER_ABSTIME, int(call[4], 16)
+    else:
+        return None
     is_absolute = bool(flags & _TIMER_ABSTIME)
     if is_absolute and clock != time.CLOCK_MONOTONIC:
         return None
