@@ -119,7 +119,7 @@ class WallMeter:
         self._window_start = (self._started_at, 0.0)
         self._last_sleep: _Sleep | None = None
         self._was_active = True
-        """True if a thread was runnable or blocked in the kernel at the last sample, as it is at its start."""
+        """True if a thread was runnable or blocked in the kernel at the last sample, or before any."""
         self._was_busy = False
         """True if its threads were active for most of the last interval."""
         self._blocked_by_host = False
