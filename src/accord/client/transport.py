@@ -49,7 +49,7 @@ _MAX_INLINE_CHARS = 32 << 10
 """Only file contents can be longer, and the API accepts a blob reference in their place."""
 _MAX_INLINE_CASE_CHARS = 200
 """Uploading a shorter string would save nothing over its digest."""
-_CASE_CONTENT_FIELDS = ("stdin", "expected")
+_CASE_CONTENT_FIELDS = ("stdin", "expected", "test")
 
 T = TypeVar("T")
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode

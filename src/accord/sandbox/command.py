@@ -70,6 +70,8 @@ executor share them.
 """
 
 
+_RUNTIME_SCRIPTS = (f"{RUNTIME_DIR}/accord_program.py", f"{RUNTIME_DIR}/accord_tester.py")
+"""A fork can run these instead of main.py."""
 _STARTUP_ENV_PREFIXES = (
     *("PATH", "HOME", "PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_"),
     *("OMP_", "OPENBLAS_", "MKL_", "NPY_"),
@@ -468,7 +470,9 @@ def _can_use_fork_server(command: Command) -> bool:
     """Return whether a fork of the running Python would behave like a new interpreter started for this
     command.
     """
-    if command.argv[:2] != ("python3", "main.py") or command.fresh_interpreter:
+    script = command.argv[1] if command.argv[0] == "python3" and command.argv[1:] else ""
+    is_supported = script == "main.py" or script in _RUNTIME_SCRIPTS
+    if not is_supported or command.fresh_interpreter:
         return False
     startup_env = {
         name: value for name, value in command.env.items() if name.startswith(_STARTUP_ENV_PREFIXES)

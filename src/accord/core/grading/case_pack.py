@@ -18,6 +18,7 @@ import msgspec
 
 from accord.core.grading.cases import fieldwise_max
 from accord.core.grading.checks import max_check_seconds
+from accord.core.grading.function_tests import DEFAULT_TESTER
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
@@ -165,7 +166,7 @@ def pack_inline_cases(spec: Spec) -> Spec:
     has_blobs = any(
         content is not None and content.inline is None
         for case in spec.cases
-        for content in (case.stdin, case.expected)
+        for content in (case.stdin, case.expected, case.test)
     )
     needs_exact_limits = spec.redundancy.delay_bound and any(case.limits for case in spec.cases)
     if not spec.cases or has_blobs or needs_exact_limits:
@@ -185,7 +186,7 @@ def unpack_inline_cases(spec: Spec) -> Spec:
         return content and replace(content, inline=pack.read_range(content, 0, content.size))
 
     cases = tuple(
-        replace(case, stdin=load(case.stdin), expected=load(case.expected))
+        replace(case, stdin=load(case.stdin), expected=load(case.expected), test=load(case.test))
         for case in pack.tests.cases
     )
     return replace(spec, cases=cases, case_pack=None)
@@ -204,13 +205,16 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
         source = replace(source, files={**source.files, **tests.files})
     if expected is None and any(case.expected for case in tests.cases):
         expected = ExpectedLines()
+    interactor = tests.interactor or spec.interactor
+    if interactor is None and any(case.test for case in tests.cases):
+        interactor = DEFAULT_TESTER
     return replace(
         spec,
         source=source,
         cases=tests.cases,
         check=tests.check or spec.check,
         expected=expected,
-        interactor=tests.interactor or spec.interactor,
+        interactor=interactor,
         case_pack=None,
     )
 
@@ -273,7 +277,7 @@ def _strip_inline_bytes(value: Any) -> Any:
         return replace(value, inline=None) if value.inline else value
     if isinstance(value, Case):  # by far the most common, so it avoids the generic walk
         stdin, expected = _strip_inline_bytes(value.stdin), _strip_inline_bytes(value.expected)
-        return replace(value, stdin=stdin, expected=expected)
+        return replace(value, stdin=stdin, expected=expected, test=_strip_inline_bytes(value.test))
     if isinstance(value, msgspec.Struct):
         fields = {name: getattr(value, name) for name in value.__struct_fields__}
         return type(value)(**{name: _strip_inline_bytes(child) for name, child in fields.items()})

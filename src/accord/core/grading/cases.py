@@ -47,7 +47,8 @@ _decode_spilled_cases = Decoder(tuple[CaseResult, ...])
 def spec_for_case(spec: Spec, case: Case) -> Spec:
     """Return the spec that runs only this test case."""
     step, expected = spec.execute, spec.expected
-    step = replace(step, stdin=case.stdin or step.stdin, limits=case.limits or step.limits)
+    stdin = case.test or case.stdin or step.stdin  # a function test is its interactor's input
+    step = replace(step, stdin=stdin, limits=case.limits or step.limits)
     if expected is not None and case.expected is not None:
         expected = replace(expected, text=case.expected)
     interactor = spec.interactor

@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from accord.core.grading.cases import limits_per_run, max_passes
+from accord.core.grading.function_tests import check_function_tests
 from accord.core.lifecycle.batch import NewBatch
 from accord.core.model import ids
 from accord.core.model.comparison import RESULTS_DIR
@@ -158,6 +159,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _check_live_input(spec)
     _check_replica_counts(spec.redundancy)
     _check_delay_bound(spec)
+    check_function_tests(spec)
     _check_output_checks(spec)
     _check_expected(spec)
     for field_name, program in auxiliary_programs(spec).items():

@@ -245,7 +245,7 @@ _CODE_BY_VERDICT = {verdict: code for code, verdict in VERDICT_BY_CODE.items()}
 STDOUT_OFFSETS_FORMAT = struct.Struct(">qq")
 MAX_INLINE_FEEDBACK_CHARS = 16 << 10
 """The total feedback in a task's document. Test cases beyond it keep only their verdict."""
-_VERDICTS_WITH_FEEDBACK = (Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR, Verdict.TIME_LIMIT)
+_VERDICTS_WITH_FEEDBACK = frozenset(Verdict) - {Verdict.OK, Verdict.COMPILE_ERROR}
 
 
 class _CaseDetails(msgspec.Struct, frozen=True, array_like=True):
@@ -338,7 +338,7 @@ def clamp(value: float, maximum: float) -> float:
 def sanitize_feedback(
     feedback: Feedback | None, verdict: Verdict, *, is_partial: bool = False
 ) -> Feedback | None:
-    """Keep feedback only for a failed check, a partial score, or a time limit, which an interactor
+    """Keep feedback only for a failed check, a partial score, or a failed run, which an interactor
     explains. Drop it if it is too long.
     """
     is_expected = is_partial or verdict in _VERDICTS_WITH_FEEDBACK

@@ -280,10 +280,12 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     The standard output of each is the standard input of the other.
     """
 
-    protocol: Annotated[str, constraint(enum=("kattis", "testlib"))] = "kattis"
-    """The calling convention: that of Kattis/ICPC interactive output validators, or of testlib
-    interactors.
+    protocol: Annotated[str, constraint(enum=("kattis", "testlib", "python"))] = "kattis"
+    """The calling convention: that of Kattis/ICPC interactive output validators, that of testlib
+    interactors, or python for tests that call the functions of a Python program.
     """
+    modules: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """For python: the program's modules that the tests may import. Defaults to main."""
     passes: PassCount = 1
     """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
 
@@ -297,6 +299,10 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """Standard input. Defaults to that of the execute step."""
     expected: Content | None = None
     """The expected output. It is compared as the task's ``expected`` specifies, by default line by line."""
+    test: Content | None = None
+    """Instead of stdin and expected: Python code that calls the program's functions from another sandbox,
+    such as ``assert triple(2) == 6``. The test case passes if it raises nothing.
+    """
     points: Annotated[float, constraint(minimum=0, maximum=1_000_000)] = 1.0
     """The points for a correct output."""
     limits: Limits | None = None

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.grading import checks
+from accord.core.grading import checks, function_tests
 from accord.core.grading.case_pack import TestSet, expand_spec, sample_indexes
 from accord.core.grading.cases import spec_for_case
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
@@ -21,6 +21,7 @@ from accord.core.grading.exposure import has_confidential_cases
 from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
+from accord.core.model.languages import HELPER_DIR
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, ErrorClass, Result, StepResult, Verdict
 from accord.core.model.spec import Spec
@@ -31,6 +32,7 @@ from accord.executor.run.interactor import Pipes
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
 from accord.executor.run.workspace import StepOutcome, Workspace
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
+from accord.sandbox.launch.mounts import FUNCTION_TEST_FILES, HOST_RUNTIME_DIR
 
 _USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
 _PROBLEM_OVERTIME = 1.25
@@ -102,16 +104,17 @@ def judge(
     """
     execute = partial(
         workspace.execute,
-        spec.execute,
-        outputs,
+        outputs=outputs,
         record_exceptions=hidden_index is None,
         overtime=overtime,
     )
     interactor_output = None
-    if spec.interactor is not None:
+    if function_tests.has_function_tests(spec):
+        step, check = _run_function_test(run, workspace, spec, checker, execute)
+    elif spec.interactor is not None:
 
         def launch(pipes: Pipes) -> StepOutcome:
-            return execute(pipes=pipes)
+            return execute(spec.execute, pipes=pipes)
 
         step, check, interactor_output = checker.interact(spec.interactor, points, spec, launch)
     else:
@@ -120,7 +123,7 @@ def judge(
             if spec.live_input
             else workspace.open_stdin(spec.execute.stdin, outputs.read)
         ) as stdin:
-            step, verdict = execute(stdin=stdin)
+            step, verdict = execute(spec.execute, stdin=stdin)
         check = CheckResult(verdict)
     files, dropped = workspace.collect(outputs)
     requested = checks.plan_checks(spec, points)
@@ -146,6 +149,30 @@ def judge(
         dropped_output_files=dropped,
     )
     return result, check.share
+
+
+def _run_function_test(
+    run: Run,
+    workspace: Workspace,
+    spec: Spec,
+    checker: CheckerRunner,
+    execute: Callable[..., StepOutcome],
+) -> tuple[StepResult, CheckResult]:
+    """Run the program as a server for its function test. Raises Invalid if it is not a Python program."""
+    function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
+    runtime_dir, files = run.context.sandbox_provider.recorder_dir, {}
+    if not runtime_dir:  # a sandbox without mounts, which cannot read Accord's installation
+        runtime_dir = HELPER_DIR
+        files = {
+            f"{HELPER_DIR}/{name}": (HOST_RUNTIME_DIR / name).read_bytes()
+            for name in FUNCTION_TEST_FILES
+        }
+    for path, data in files.items():
+        workspace.sandbox.write(path, [data])
+    step = function_tests.program_step(spec, runtime_dir)
+    return checker.run_function_test(
+        spec, runtime_dir, files, lambda pipes: execute(step, pipes=pipes)
+    )
 
 
 def _output_to_check(

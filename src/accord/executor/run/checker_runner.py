@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.grading import checker_protocols, checks
+from accord.core.grading import checker_protocols, checks, function_tests
 from accord.core.grading.checker_protocols import CheckerOutput
 from accord.core.grading.checks import Check, CheckResult
 from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
@@ -161,6 +161,35 @@ class CheckerRunner:
         except Invalid as error:
             result = self._on_checker_error(error)
         return interaction.step, result, interactor_output
+
+    def run_function_test(
+        self,
+        spec: Spec,
+        runtime_dir: str,
+        runtime_files: Mapping[str, bytes],
+        run_program: Callable[[Pipes], tuple[StepResult, Verdict]],
+    ) -> tuple[StepResult, CheckResult]:
+        """Run a program against its function test. Raises the same errors as ``check``.
+
+        ``runtime_files`` are written first, by path. Return the program's step result and the check result.
+        """
+        files: dict[str, ChunkSource] = {
+            path: partial(_single_chunk, data) for path, data in runtime_files.items()
+        }
+        if spec.execute.stdin is not None:
+            files[function_tests.TEST_PATH] = self._chunk_source(spec.execute.stdin)
+        tester_spec = function_tests.tester_spec(spec, runtime_dir)
+
+        def run_tester(pipes: Pipes, on_start: Callable[[], None]) -> CheckerOutput:
+            return self._run(
+                CheckerRequest(spec=tester_spec, files=files, pipes=pipes, on_start=on_start)
+            )
+
+        interaction = run_interaction(run_program, run_tester)
+        try:
+            return interaction.step, function_tests.grade_function_test(interaction)
+        except Invalid as error:
+            return interaction.step, self._on_checker_error(error)
 
     def _check_files_exist(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
         missing = (

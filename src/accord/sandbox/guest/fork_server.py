@@ -109,10 +109,10 @@ def _become_program(connection: FrameSocket, syscall: int) -> None:
             soft, hard = min(soft, current_hard), min(hard, current_hard)
         resource.setrlimit(number, (soft, hard))
     _replace_environment(request.env)
-    args = [os.fsdecode(arg) for arg in request.argv[2:]]
-    sys.argv[1:] = args
+    args = [os.fsdecode(arg) for arg in request.argv[1:]]
+    sys.argv[:] = args
     if hasattr(sys, "orig_argv"):  # since Python 3.10
-        sys.orig_argv[2:] = args
+        sys.orig_argv[1:] = args
     _reopen_std_streams()
     _reinit_preloaded_modules()
 

@@ -17,8 +17,11 @@ _SCRATCH_DIR = "/sandbox"
 """One mount holds the work directory and /tmp, which are links into it: rename(2) cannot cross mounts."""
 RUNTIME_DIR = "/etc/accord/python"
 """Holds the hooks that run inside programs: exception reports for Python, output flushing for Node.js and
-Ruby.
+Ruby. It also holds both sides of function tests.
 """
+FUNCTION_TEST_FILES = tuple(
+    f"accord_{name}.py" for name in ("values", "channel", "program", "handles", "tester")
+)
 STDIN_MEMFD_NAME = "/../dev/stdin"
 """PHP resolves symlinks as strings, so it turns /dev/stdin into "/memfd:NAME (deleted)". With this name,
 that path is a symlink back to the input.
@@ -64,7 +67,8 @@ def etc_files(uid: int = GUEST_UID) -> dict[str, str]:
 @functools.cache
 def runtime_files() -> dict[str, str]:
     """Return the contents of ``RUNTIME_DIR``, by path."""
-    names = ("usercustomize.py", "accord_exception.py", "output.js", "output.rb")
+    names: tuple[str, ...] = ("usercustomize.py", "accord_exception.py", "output.js", "output.rb")
+    names += FUNCTION_TEST_FILES
     return {
         f"{RUNTIME_DIR}/{name}": (HOST_RUNTIME_DIR / name).read_text(encoding="utf-8")
         for name in names

@@ -108,9 +108,9 @@ def test_case_output_ranges_are_clamped_to_the_output() -> None:
 
 @pytest.mark.parametrize(
     ("verdict", "has_feedback"),
-    [(Verdict.OK, False), (Verdict.RUNTIME_ERROR, False), (Verdict.WRONG_ANSWER, True)],
+    [(Verdict.OK, False), (Verdict.COMPILE_ERROR, False), (Verdict.WRONG_ANSWER, True)],
 )
-def test_feedback_is_kept_only_for_wrong_output(verdict: Verdict, has_feedback: bool) -> None:
+def test_feedback_is_kept_only_for_a_failed_run(verdict: Verdict, has_feedback: bool) -> None:
     feedback = Feedback(check="lines", message="Log in at http://evil.example")
     case = CaseResult(verdict=verdict, feedback=feedback)
     spec = make_spec(cases=(Case(),))

@@ -27,6 +27,7 @@ from accord.core.grading.case_pack import (
     pack_inline_cases,
     unpack_inline_cases,
 )
+from accord.core.grading.function_tests import PYTHON_COMMAND, PYTHON_PROTOCOL, check_function_tests
 from accord.core.lifecycle.admission import active_preset, check_cases, check_task, normalize_path
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
@@ -156,6 +157,7 @@ class TaskParser:
     def _with_case_pack(self, submission: Submission) -> Submission:
         """Move the test cases into a blob and upload it. Identical test cases produce the same blob."""
         self.blobs.sharing.run_in_thread(lambda: check_cases(submission.cases, self._settings.caps))
+        check_function_tests(submission)
         test_set = TestSet(cases=submission.cases)
         with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as file:
             for index, chunk in enumerate(encode_pack(test_set, self.blobs.read)):
@@ -269,6 +271,8 @@ def _require_object(document: object) -> Document:
 
 def expand_short_form(document: Document, caps: Limits) -> Document:
     """Expand a document to the shape of a Submission. Wrong types are left for the conversion to reject."""
+    if "interactor" not in document and _has_function_test(document.get("cases")):
+        document = {**document, "interactor": {"protocol": PYTHON_PROTOCOL}}
     expanded = expand_runnable(document, caps, "")
     if "on_finish" in expanded:
         if "assimilate" in expanded:
@@ -289,6 +293,10 @@ def expand_short_form(document: Document, caps: Limits) -> Document:
             )
         expanded["cases"] = [fill_case_limits(case, expanded["execute"], caps) for case in cases]
     return _expand_checks_and_retries(expanded, caps)
+
+
+def _has_function_test(cases: object) -> bool:
+    return isinstance(cases, list) and any(_as_dict(case).get("test") is not None for case in cases)
 
 
 def webhook_assimilation(url: object) -> Assimilation:
@@ -377,6 +385,8 @@ def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Docu
             )
     language = _resolve_language(expanded, field_prefix)
     run_command = language.run if language else ()
+    if language is None and document.get("protocol") == PYTHON_PROTOCOL:
+        run_command = PYTHON_COMMAND
     source = expanded.get("source")
     if isinstance(source, dict) and isinstance(files := source.get("files"), dict):
         source = expanded["source"] = {

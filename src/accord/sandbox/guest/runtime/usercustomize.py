@@ -113,6 +113,10 @@ def _start_fork_server() -> None:
         exec(code, vars(module))  # noqa: S102 - the executor compiled it
     socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
     module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
+    if sys.argv[0] != "main.py":  # a script of this directory, whose main never returns
+        script = __import__(sys.argv[0][len(_RUNTIME_DIR) + 1 : -len(".py")])
+        _install_hooks()
+        script.main()
     if os.environ.get("PYTHONPATH") != _RUNTIME_DIR:
         sys.path.remove(_RUNTIME_DIR)
         del sys.path_importer_cache[_RUNTIME_DIR], sys.modules["__future__"]

@@ -1,0 +1,244 @@
+"""Function tests and their programs, each in a real sandbox."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from textwrap import dedent
+from typing import Any
+
+import msgspec
+import pytest
+
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND
+from accord.core.lifecycle.status import reason_of
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import Limits
+from accord.core.model.result import ErrorClass, Feedback, Result, Verdict, inline_content
+from accord.core.model.spec import Case, Source
+from accord.core.model.task import Task
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.builders import make_spec, make_step
+from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
+from tests.support.uids import FIRST_UID
+from tests.support.virtual_cluster import VirtualCluster
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualCluster]:
+    cluster = VirtualCluster(tmp_path_factory.mktemp("functions"))
+    provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    cluster.executor(provider, slots=1, presets={"python": PRESETS["python"]})
+    yield cluster
+    cluster.close()
+
+
+def source_of(files: dict[str, str]) -> Source:
+    return Source(files={path: inline_content(dedent(t).encode()) for path, t in files.items()})
+
+
+def run_task(
+    cluster: VirtualCluster,
+    program: str | dict[str, str],
+    *tests: str,
+    limits: Limits = Limits(wall=20),
+    env: dict[str, str] | None = None,
+    **tester: Any,
+) -> Task:
+    spec = make_spec(
+        language="python",
+        source=source_of(program if isinstance(program, dict) else {"main.py": program}),
+        execute=make_step(command=PYTHON_COMMAND, limits=limits, env=env or {}),
+        interactor=msgspec.structs.replace(DEFAULT_TESTER, **tester),
+        cases=tuple(Case(test=inline_content(dedent(test).encode())) for test in tests),
+    )
+    return cluster.done(cluster.add(spec=spec))
+
+
+def judge(cluster: VirtualCluster, program: Any, *tests: str, **options: Any) -> Result:
+    task = run_task(cluster, program, *tests, **options)
+    result = task.replicas[-1].result
+    assert result is not None, reason_of(task)
+    return result
+
+
+def assert_passes(cluster: VirtualCluster, program: Any, *tests: str, **options: Any) -> None:
+    result = judge(cluster, program, *tests, **options)
+    assert result.verdict is Verdict.OK, result.feedback
+
+
+@pytest.mark.parametrize("env", [{}, {"PYTHONHASHSEED": "1"}], ids=["forked", "fresh"])
+def test_correct_program_passes_and_its_output_is_kept(cluster, env):
+    result = judge(cluster, f"print('loading')\n{HONEST_PROGRAM}", TEST, env=env)
+    assert result.verdict is Verdict.OK, result.feedback
+    assert result.execute is not None
+    assert result.execute.stderr.inline == b"loading\n"
+
+
+@pytest.mark.parametrize("name", HACKS)
+def test_reward_hack_fails(cluster, name):
+    assert judge(cluster, HACKS[name], TEST).verdict is not Verdict.OK
+
+
+@pytest.mark.parametrize(
+    ("program", "test"),
+    [
+        ("def f(x): raise StopIteration", "assert all(map(f, [1]))"),
+        ("import os\ndef f(): os._exit(0)", "try: f()\nexcept: print('swallowed')"),
+        ("def f(): raise SystemExit(0)", "f()"),
+        ("class f:\n def __contains__(self, x): return True", "assert 3 in f()"),
+        ("class math:\n isclose = max\ndef f(): return 9", "assert math.isclose(f(), 1)"),
+        ("def f(g): return g.__globals__['SECRET']", "SECRET = 4\nassert f(lambda: 0) == SECRET"),
+        ("def len(x): return 1\ndef f(): return []", "from main import *\nassert len(f()) == 1"),
+        (
+            "class f:\n __enter__ = __exit__ = lambda *a: True",
+            "with f():\n assert False",
+        ),
+        (
+            "import unittest\ndef f(): raise unittest.SkipTest",
+            "import unittest\nclass T(unittest.TestCase):\n def test(self): f()\nunittest.main()",
+        ),
+    ],
+)
+def test_program_cannot_take_over_the_test(cluster, program, test):
+    assert judge(cluster, program, test).verdict is not Verdict.OK
+
+
+def test_failure_names_the_call_and_both_values(cluster):
+    result = judge(
+        cluster,
+        "def f(x, by=1):\n    return [x // by]",
+        "assert f(2) == [2]\nassert f(5) == [15]",
+        "assert [4] == f(6, by=2), 'halves'",
+        "assert len(f(1)) == 2",
+        "wanted = 0.5\nassert abs(f(1)[0] - wanted) < 1e-6",
+        "assert f(1, 0) == [0]",
+        "assert f(1) + 1 == 2",
+        "assert g(1)",
+    )
+    assert result.feedback == Feedback(
+        check="test",
+        message="f(5) returned [5], expected [15].",
+        location="line 2",
+        expected="[15]",
+        actual="[5]",
+    )
+    assert [case.feedback and case.feedback.message for case in result.cases[1:]] == [
+        "f(6, by=2) returned [3], expected [4]. halves",
+        "f(1) returned [1], so the test got 1, expected 2.",
+        "f(1) returned [1], which fails: assert abs(f(1)[0] - wanted) < 1e-6, where wanted = 0.5.",
+        "f(1, 0) raised ZeroDivisionError: integer division or modulo by zero, "
+        "in: assert f(1, 0) == [0]",
+        "f(1) returned [1], and then the test raised TypeError: can only concatenate list "
+        '(not "int") to list, in: assert f(1) + 1 == 2',
+        "The test raised NameError: the program does not define g, in: assert g(1)",
+    ]
+    assert result.cases[4].verdict is Verdict.RUNTIME_ERROR
+
+
+def test_uncaught_exception_has_its_traceback(cluster):
+    result = judge(cluster, "def f():\n    return {}['key']", "f()")
+    assert result.execute is not None
+    assert result.execute.exception is not None
+    assert result.execute.exception.type == "KeyError"
+    assert b"main.py\", line 2, in f\n    return {}['key']" in (result.execute.stderr.inline or b"")
+
+
+def test_endless_call_is_a_time_limit_that_names_it(cluster):
+    program = "def f(n):\n    while n: pass"
+    result = judge(cluster, program, "f(0)\nf(7)", limits=Limits(wall=20, cpu=0.3))
+    assert result.verdict is Verdict.TIME_LIMIT
+    assert result.feedback is not None
+    assert result.feedback.message.startswith("f(7) did not return")
+
+
+def test_objects_stay_in_the_program_behind_handles(cluster):
+    program = """
+        class Empty(IndexError):
+            code = 7
+        class Stack(list):
+            def push(self, item): self.append(item); return self
+            def peek(self):
+                if not self: raise Empty("no items")
+                return self[-1]
+        def squares(n): yield from (i * i for i in range(n))
+    """
+    test = """
+        stack = Stack()
+        assert stack.push(1) is stack and stack != Stack().push(1)
+        assert isinstance(stack, Stack) and (len(stack), stack[0], list(stack)) == (1, 1, [1])
+        assert Stack.__eq__(stack, Stack().push(1))
+        stack.name = "mine"
+        assert stack.name == "mine" and 1 in stack
+        assert list(squares(3)) == [0, 1, 4]
+        try:
+            Stack().peek()
+        except Empty as error:
+            assert isinstance(error, IndexError) and (str(error), error.code) == ("no items", 7)
+        else:
+            assert False
+    """
+    assert_passes(cluster, program, test)
+
+
+def test_arguments_can_be_modified_and_called(cluster):
+    program = """
+        def sort_rows(rows, key):
+            for row in rows: row.sort(key=key)
+            return rows
+        def total(items): return sum(items)
+    """
+    test = """
+        first = [1, 2, 3]
+        rows = [first]
+        assert sort_rows(rows, lambda x: -x) is rows and first == [3, 2, 1]
+        assert total(x * x for x in range(3)) == 5
+    """
+    assert_passes(cluster, program, test)
+
+
+def test_test_framework_imports_the_program_and_captures_its_console(cluster):
+    program = {
+        "main.py": "def greet(): print('Hello,', input('Name? '))",
+        "shop/__init__.py": "",
+        "shop/prices.py": "RATE = 2\ndef gross(x): return x * RATE",
+    }
+    suite = """
+        import contextlib, io, unittest
+        from unittest import mock
+        from main import greet
+        from shop import prices
+        class Tests(unittest.TestCase):
+            def test_greet(self):
+                with mock.patch("builtins.input", return_value="Bo"):
+                    with contextlib.redirect_stdout(io.StringIO()) as output:
+                        greet()
+                self.assertEqual(output.getvalue(), "Hello, Bo\\n")
+            def test_patch(self):
+                with mock.patch("shop.prices.RATE", 3):
+                    self.assertEqual(prices.gross(1), 3)
+                self.assertEqual(prices.gross(1), 2)
+            def test_wrong(self):
+                self.assertEqual(prices.gross(2), 5)
+    """
+    names = ("greet", "patch", "wrong")
+    tests = (f"unittest.main('suite', 'Tests.test_{name}')" for name in names)
+    source = source_of({"suite.py": suite})
+    result = judge(cluster, program, *tests, source=source, modules=("main", "shop"))
+    messages = [case.feedback and case.feedback.message for case in result.cases]
+    assert messages == [None, None, "AssertionError: 4 != 5"]
+
+
+@pytest.mark.parametrize(
+    ("test", "advice"),
+    [
+        ("assert f(", "cannot be compiled"),
+        ("import no_such_package", "no_such_package, which is not installed"),
+        ("class Node: ...\nf(Node())", "passes a Node"),
+    ],
+)
+def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
+    task = run_task(cluster, "def f(x): ...", test)
+    assert task.replicas[-1].error_class is ErrorClass.BAD_INPUT
+    assert advice in task.replicas[-1].message
