@@ -35,4 +35,4 @@ def test_case_with_a_test_needs_nothing_else(site):
 )
 def test_what_function_tests_would_ignore_is_rejected(site, changes, field):
     response = site.post("/api/v1/tasks", json=TASK | changes)
-    assert (response.status_code, response.json["error"]["field"]) == (422, field)
+    assert (response.status_code, response.json["field"]) == (422, field)
