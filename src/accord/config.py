@@ -265,11 +265,15 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The file with the private key of the certificate. Empty: it is in the same file."""
     max_body_bytes: int = 64 << 20
     """The maximum request body size, in bytes. Larger requests get status 413. JSON bodies are limited to
-    4 MiB.
+    4 MiB, except those for compatible APIs.
     """
     compat_apis: tuple[str, ...] = ()
     """The compatible APIs to serve, for clients of other code execution services: ``sandboxfusion``,
     ``piston``, ``judge0`` and ``mcp``. ``accord up --compat`` enables all of them.
+    """
+    compat_environments: tuple[str, ...] = ()
+    """The environment or image in which a compatible API runs programs, as ``API=NAME``, such as
+    ``sandboxfusion=benchmarks``. Each user of that API needs an environment of this name.
     """
     origins: tuple[str, ...] = ()
     """The origins whose pages may call the API with a token (CORS), such as
@@ -291,6 +295,11 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def uses_https(self) -> bool:
         """True if the website is served over HTTPS."""
         return self.tls or bool(self.certificate)
+
+    def compat_environment(self, api_name: str) -> str | None:
+        """Return the name of a compatible API's environment, if it has one."""
+        pairs = (entry.partition("=") for entry in self.compat_environments)
+        return next((name for api, _, name in pairs if api == api_name), None)
 
     @property
     def uses_proxy(self) -> bool:
@@ -470,6 +479,13 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     if unknown := set(settings.gateway.compat_apis) - set(COMPAT_APIS):
         choices = ", ".join(COMPAT_APIS)
         raise config_error(f"gateway.compat_apis: {min(unknown)!r} must be one of {choices}.")
+    for entry in settings.gateway.compat_environments:
+        api, _, name = entry.partition("=")
+        if api not in COMPAT_APIS or not name or settings.gateway.compat_environment(api) != name:
+            raise config_error(
+                f"gateway.compat_environments: {entry!r} must be API=NAME, once for each API. The APIs "
+                f"are {', '.join(COMPAT_APIS)}."
+            )
     if any(
         "@" in prefix.partition("://")[2].split("/")[0] for prefix in settings.judicator.webhooks
     ):

@@ -5,12 +5,12 @@ from __future__ import annotations
 import importlib
 import os
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from flask import Response
+from flask import Response, request
 from flask_bootstrap import Bootstrap5
 from flask_openapi3.models.info import Info
 from flask_openapi3.models.tag import Tag
@@ -21,7 +21,7 @@ from werkzeug.routing import PathConverter
 
 from accord import __version__
 from accord.config import Settings, config_error
-from accord.core.model.errors import AccordError
+from accord.core.model.errors import AccordError, NotFound
 from accord.gateway import web
 from accord.gateway.api import (
     attestations,
@@ -136,9 +136,20 @@ def make_app(
     for name in settings.gateway.compat_apis:
         if name not in compat_apis:
             raise config_error(f"gateway.compat_apis: no installed app provides {name!r}.")
-        app.register_blueprint(compat_apis[name])
+    for api in compat_apis.values():
+        app.register_blueprint(api)
+    disabled = compat_apis.keys() - settings.gateway.compat_apis
+    app.before_request(partial(_reject_disabled_api, disabled))
     app.register_blueprint(metrics.blueprint)
     return app
+
+
+def _reject_disabled_api(disabled: Container[str]) -> None:
+    if (name := (request.blueprint or "").partition(".")[0]) in disabled:
+        raise NotFound(
+            f"The compatible API {name} is not enabled. Start the server with 'accord up --compat', or "
+            f"add {name} to the setting gateway.compat_apis."
+        )
 
 
 def make_api(
@@ -188,7 +199,11 @@ def make_api(
         for api in extension.apis:
             app.register_api(api)
     app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # as Flask documents
-        app.wsgi_app, uwsgi_chunk_reader(), settings.gateway.max_body_bytes, clock
+        app.wsgi_app,
+        uwsgi_chunk_reader(),
+        settings.gateway.max_body_bytes,
+        clock,
+        {path for extension in extensions for path in extension.large_body_paths},
     )
     return app
 

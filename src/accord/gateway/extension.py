@@ -33,6 +33,8 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Served by the gateway and its debug service, and described in the OpenAPI document."""
     compat_apis: Sequence[Blueprint] = ()
     """Compatible APIs. Each is served only if the setting ``gateway.compat_apis`` lists its name."""
+    large_body_paths: Sequence[str] = ()
+    """Paths whose clients cannot upload blobs, so a JSON body may have ``gateway.max_body_bytes``."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
     """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
     pages: Sequence[Blueprint] = ()

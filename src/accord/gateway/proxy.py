@@ -6,6 +6,9 @@ so that no command needs the certificate. Remote plain HTTP requests are redirec
 The proxy also outlives gateway restarts. Some clients count any failure as a wrong program, so it buffers
 their requests (``retried_paths``) and retries them until there is a result. It does so only for a client that
 the gateway has authenticated and that is still connected, and it shares its capacity between users.
+
+Each such request gets an idempotency key, so that its retries join one task. A new request gets a new key
+and runs again, unless it repeats one whose client left before the response.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from gevent.pool import Pool
 from gevent.server import StreamServer
 
 from accord import logs
-from accord.clock import SystemClock
+from accord.clock import SystemIds
 from accord.config import Settings, is_loopback
 from accord.gateway.fair_slots import FairSlots
 from accord.tls.credentials import (
@@ -54,8 +57,7 @@ _MAX_RETRY_DELAY_SECONDS = 2.0
 _TLS_HANDSHAKE_BYTE = b"\x16"
 _HOST_PATTERN = re.compile(rb"\r\nHost: *([\w.:\[\]-]+)", re.IGNORECASE)
 _CONTENT_LENGTH_PATTERN = re.compile(rb"\r\nContent-Length: *(\d{1,18})\b", re.IGNORECASE)
-_MAX_BUFFERED_BODY_BYTES = 4 << 20
-"""The same as the gateway's limit for a JSON body."""
+_MIN_UPLOAD_BYTES_PER_SECOND = 256 << 10
 
 _MAX_TOTAL_BUFFERED_BYTES = 1 << 30
 """Further requests are passed on unread to the gateway, and are not retried."""
@@ -74,21 +76,19 @@ _BAD_REQUEST_RESPONSE = (
 _SEND_TIMEOUT_SECONDS = 60.0
 """For a client to read its response."""
 
-# Reward clients (RL training) give up 10 seconds after the sum of both timeouts. They retry only on 504, and
-# make three attempts in total.
+# Reward clients (RL training) give up after a silence of 10 seconds more than the sum of both timeouts.
 _TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
 _DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
 _DEADLINE_MARGIN_SECONDS = 2.0
-_CLIENT_ATTEMPTS = 3
-_FINAL_ATTEMPT_TIMEOUT_SECONDS = 3600.0
+_MAX_SILENCE_SECONDS = 50.0
+"""Also for clients whose timeout is not in their request."""
 _KEEPALIVE_INTERVAL_SECONDS = 4.0
-"""Between "100 Continue" responses during a client's final attempt."""
 _CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_TIMEOUT_BODY = b'{"detail": "The program is not done yet. Ask again to get its result."}'
-_TIMEOUT_RESPONSE = (
-    b"HTTP/1.1 504 Gateway Timeout\r\nContent-Type: application/json\r\nConnection: close\r\n"
-    b"Content-Length: %d\r\n\r\n%s" % (len(_TIMEOUT_BODY), _TIMEOUT_BODY)
+_KEEPALIVE_CLIENT_PATTERN = re.compile(
+    rb"[^\r]* HTTP/1\.1(?:\r\n[^\r]+)*?\r\nUser-Agent: *python", re.IGNORECASE
 )
+"""Python's HTTP clients skip any number of "100 Continue" responses. Those of Node.js and Go fail."""
+_IDEMPOTENCY_KEY_PATTERN = re.compile(rb"\r\nIdempotency-Key:", re.IGNORECASE)
 _RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
 """These describe the state of the server, never the outcome of the program."""
 _MAX_TRACKED_REQUESTS = 100_000
@@ -96,7 +96,7 @@ _REQUESTS_PER_WINDOW, _RATE_WINDOW_SECONDS = 10, 0.05
 """The rate limit per gateway process: about as many requests as it can handle."""
 
 _log = logs.get_logger("gateway")
-_clock = SystemClock()
+_ids = SystemIds()
 _connection_numbers = itertools.count()
 
 
@@ -110,7 +110,7 @@ def client_timeout(body: bytes | bytearray) -> float:
     step_timeouts = (
         timeouts.get(name, _DEFAULT_STEP_TIMEOUT_SECONDS) for name in (b"compile", b"run")
     )
-    return min(sum(step_timeouts), _FINAL_ATTEMPT_TIMEOUT_SECONDS) + 10.0 - _DEADLINE_MARGIN_SECONDS
+    return min(sum(step_timeouts) + 10.0 - _DEADLINE_MARGIN_SECONDS, _MAX_SILENCE_SECONDS)
 
 
 class SlowClientBudget:
@@ -179,8 +179,8 @@ class Proxy:
         self._users: dict[bytes, str] = {}
         """The authenticated user, by the SHA-256 of a request's headers."""
         self._probe_locks: WeakValueDictionary[bytes, BoundedSemaphore] = WeakValueDictionary()
-        self._timeout_counts: Counter[bytes] = Counter()
-        """How many times each request got a 504, by its SHA-256."""
+        self._unanswered: dict[bytes, str] = {}
+        """The idempotency key of each request whose client left without a response, by its SHA-256."""
 
     def serve(self, hosts: Sequence[str]) -> None:
         """Serve forever. Raises OSError if the TLS certificate cannot be loaded."""
@@ -257,7 +257,7 @@ class Proxy:
         """
         head = received.partition(b"\r\n\r\n")[0]
         length = _CONTENT_LENGTH_PATTERN.search(head)
-        if length is None or int(length[1]) > _MAX_BUFFERED_BODY_BYTES:
+        if length is None or int(length[1]) > self._settings.max_body_bytes:
             return received
         size = len(head) + 4 + int(length[1])
         user = None
@@ -270,9 +270,8 @@ class Proxy:
             return received
         with self._charge_buffer(user, size):
             request = bytearray(received)  # appending does not copy
-            with self._slow_clients.wait_for_client(
-                host, _SETUP_TIMEOUT_SECONDS, 0 if user else size
-            ):
+            seconds = _SETUP_TIMEOUT_SECONDS + size / _MIN_UPLOAD_BYTES_PER_SECOND
+            with self._slow_clients.wait_for_client(host, seconds, 0 if user else size):
                 while len(request) < size:
                     if not (chunk := client.recv(_CHUNK_BYTES)):
                         return b""
@@ -331,35 +330,32 @@ class Proxy:
     def fetch_response(
         self, request: bytes | bytearray, timeout: float, client: socket.socket, host: str
     ) -> bytes:
-        """Return the gateway's response, or a 504 shortly before the client would time out.
+        """Return the gateway's response, however long it takes.
 
-        A client does not retry after its final attempt, so that one is kept alive with "100 Continue"
-        instead. Raises ConnectionError as soon as the client disconnects.
+        After ``timeout`` seconds, the client is kept waiting with "100 Continue". Raises ConnectionError
+        as soon as it disconnects.
         """
         digest = hashlib.sha256(request).digest()
-        is_final = self._timeout_counts[digest] >= _CLIENT_ATTEMPTS - 1
-        deadline = _clock.monotonic() + (_FINAL_ATTEMPT_TIMEOUT_SECONDS if is_final else timeout)
-        retrier = gevent.spawn(self._retry_until_result, request, host)
+        key = self._unanswered.pop(digest, None) or _ids.random_string()
+        silence = timeout if _KEEPALIVE_CLIENT_PATTERN.match(request) else None
+        retrier = gevent.spawn(self._retry_until_result, request, key, host)
         watcher = gevent.spawn(_wait_for_disconnect, client)
         try:
-            while not retrier.ready() and (remaining := deadline - _clock.monotonic()) > 0:
-                seconds = min(remaining, _KEEPALIVE_INTERVAL_SECONDS) if is_final else remaining
-                gevent.wait([retrier, watcher], seconds, count=1)
-                if isinstance(retrier.value, bytes):  # not if the slow-client budget killed it
-                    self._timeout_counts.pop(digest, None)
-                    return retrier.value
-                if watcher.ready():
-                    raise ConnectionError("The client has disconnected.")
-                if is_final:
-                    client.sendall(_CONTINUE_RESPONSE)
+            while not gevent.wait([retrier, watcher], silence, count=1):
+                client.sendall(_CONTINUE_RESPONSE)
+                silence = _KEEPALIVE_INTERVAL_SECONDS
+            if isinstance(retrier.value, bytes):  # not if the slow-client budget killed it
+                return retrier.value
+            raise ConnectionError("The client has disconnected.")  # as sendall would
+        except OSError:
+            if len(self._unanswered) >= _MAX_TRACKED_REQUESTS:
+                self._unanswered.clear()
+            self._unanswered[digest] = key
+            raise
         finally:
             gevent.killall([retrier, watcher])
-        if len(self._timeout_counts) >= _MAX_TRACKED_REQUESTS:
-            self._timeout_counts.clear()
-        self._timeout_counts[digest] += 1
-        return _TIMEOUT_RESPONSE
 
-    def _retry_until_result(self, request: bytes, host: str) -> bytes:
+    def _retry_until_result(self, request: bytes, key: str, host: str) -> bytes:
         head = request[: request.index(b"\r\n\r\n")]
         user = self._users.get(hashlib.sha256(_probe_for(head)).digest())
         if user is None:  # it arrived during an outage
@@ -367,6 +363,8 @@ class Proxy:
                 user = self._identify(head, host)
         if not user:
             return _exchange(request, host) or _BAD_REQUEST_RESPONSE
+        if not _IDEMPOTENCY_KEY_PATTERN.search(head):
+            request = request.replace(b"\r\n", f"\r\nIdempotency-Key: {key}\r\n".encode(), 1)
         self._in_flight.acquire(user)
         try:
             self._throttle(user)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,8 +18,9 @@ from accord.gateway import proxy
 from accord.gateway.fair_slots import FairSlots
 from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
-REQUEST = b"POST /run_code HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}"
+REQUEST = b"POST /run_code HTTP/1.1\r\nUser-Agent: python-requests\r\nContent-Length: 2\r\n\r\n{}"
 AUTHENTICATED = b"HTTP/1.1 200 OK\r\nAccord-User: ann\r\nContent-Length: 0\r\n\r\n"
+KEY_PATTERN = re.compile(rb"\r\nIdempotency-Key: \w+")
 Ends = tuple[socket.socket, socket.socket]
 
 
@@ -47,7 +49,8 @@ class Gateway:
             connection, _ = self._listener.accept()
             with connection:
                 self.requests.append(connection.recv(1000))
-                connection.sendall(self.responses.get())
+                if response := self.responses.get():
+                    connection.sendall(response)
 
     def close(self) -> None:
         self._server.kill()
@@ -85,7 +88,8 @@ def test_proxy_retries_until_it_gets_a_complete_result(
     result = make_response(200, b'{"status": "Success"}')
     gateway.respond_with(b"", make_response(503), make_response(429), result[:-5], result)
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == result
-    assert gateway.requests[1:] == [REQUEST] * 5
+    assert gateway.requests[1:] == [gateway.requests[1]] * 5
+    assert KEY_PATTERN.sub(b"", gateway.requests[1]) == REQUEST
 
 
 def test_client_error_is_returned_without_retry(
@@ -95,18 +99,34 @@ def test_client_error_is_returned_without_retry(
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == make_response(422)
 
 
-def test_last_client_attempt_is_held_until_it_succeeds(
-    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
+def test_waiting_client_is_kept_alive_until_there_is_a_result(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
-    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
-    for _ in range(2):
-        assert compat_proxy.fetch_response(REQUEST, 0.01, ends[0], "lab").startswith(
-            b"HTTP/1.1 504 "
-        )
-    last = gevent.spawn(compat_proxy.fetch_response, REQUEST, 0.01, ends[0], "lab")
+    waiting = gevent.spawn(compat_proxy.fetch_response, REQUEST, 0.01, ends[0], "lab")
     assert ends[1].recv(1000).startswith(b"HTTP/1.1 100 Continue\r\n\r\n")
     gateway.respond_with(make_response(200))
-    assert last.get(timeout=30) == make_response(200)
+    assert waiting.get(timeout=30) == make_response(200)
+
+
+def test_only_the_retry_of_an_unanswered_request_has_its_key(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+) -> None:
+    def hang_up() -> None:
+        while len(gateway.requests) < 2:
+            gevent.idle()
+        theirs.close()
+
+    gateway.respond_with()
+    ours, theirs = socket.socketpair()
+    gevent.spawn(hang_up)
+    with ours, pytest.raises(ConnectionError):
+        compat_proxy.fetch_response(REQUEST, 60.0, ours, "lab")
+    for response in (b"", make_response(200), make_response(200)):
+        gateway.responses.put(response)
+    for _ in range(2):
+        compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab")
+    unanswered, retried, new = (KEY_PATTERN.findall(sent) for sent in gateway.requests[1:])
+    assert unanswered == retried != new
 
 
 @pytest.mark.parametrize(
@@ -140,7 +160,7 @@ def test_client_that_disconnects_frees_its_slot(
         return compat_proxy._add_load_header(b"\r\n").split(b": ")[1].split()[0]
 
     def hang_up() -> bytes:
-        while REQUEST not in gateway.requests:
+        while len(gateway.requests) < 2:
             gevent.idle()
         held = load()
         ends[1].close()

@@ -1,26 +1,31 @@
-"""Helpers for the compatible APIs: submit deduplicated tasks, wait for them, and read their outputs."""
+"""Helpers for the compatible APIs: submit tasks, wait for them, and read their outputs."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
+import msgspec
 from flask import g, request
 from werkzeug.exceptions import GatewayTimeout
 
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
-from accord.core.model.errors import TooLarge
-from accord.core.model.limits import Limits
-from accord.core.model.result import Content, StepResult
+from accord.core.model.errors import Invalid, TooLarge
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import MIB, MIN_LIMITS
+from accord.core.model.result import Content, Verdict
 from accord.core.model.task import Task
 from accord.core.model.user import Role
-from accord.gateway.api.files import iter_chunks
-from accord.gateway.api.responses import read_content
-from accord.gateway.api.tasks import (
-    explain_task,
-    submit_deduplicated,
-    submit_task,
+from accord.core.scheduling.executor import (
+    ExecutorInfo,
+    extract_version,
+    own_executors,
+    toolchain_language,
 )
+from accord.gateway.api.intake.uploads import idempotency_key
+from accord.gateway.api.responses import read_content
+from accord.gateway.api.tasks import explain_task, submit_deduplicated, submit_task
 from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
@@ -30,9 +35,15 @@ from accord.gateway.http.auth import (
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.judicator import TaskView
 
-_MAX_RESPONSE_OUTPUT_BYTES = 16 << 20
-_DISCONNECT_POLL_SECONDS = 10.0
+MAX_OUTPUT_BYTES = 32 * MIB
+"""The output limit of a program. A response can always hold this much."""
+_MAX_RESPONSE_OUTPUT_BYTES = 2 * MAX_OUTPUT_BYTES
+_MAX_WAITING_BODY_BYTES = 512 * MIB
+"""Per process. Further requests keep their upload slots while they wait, which holds back the next ones."""
+_POLL_SECONDS = 10.0
 TASK_TTL_SECONDS = 3600.0
+
+_waiting_body_sizes: list[int] = []
 
 
 def require_authentication() -> None:
@@ -40,41 +51,82 @@ def require_authentication() -> None:
     current_caller()
 
 
-def submit_compat_task(
-    api_name: str, document: Mapping[str, Any], *, deduplicate: bool = True, key: str | None = None
-) -> Task:
-    """Submit a task as the caller.
+def submit_compat_task(api_name: str, document: Mapping[str, Any], key: str | None = None) -> Task:
+    """Submit a task as the caller, in the API's environment. ``key`` is the idempotency key."""
+    return submit_task(current_caller(), _complete_submission(api_name, document), key)
 
-    With ``deduplicate``, reuse the user's identical task if it is unfinished or has a result. Otherwise
-    reuse only a task with the same idempotency ``key``.
+
+def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str, Any]:
+    current_caller().require_role(Role.SUBMITTER)
+    return {
+        "ttl": TASK_TTL_SECONDS,
+        "environment": current_services().settings.gateway.compat_environment(api_name),
+        **document,
+        "labels": {"compat_api": api_name, **document.get("labels", {})},
+    }
+
+
+def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
+    """Submit a task and return it once it is done. Raises the errors of ``wait_for_result``.
+
+    A request with the Idempotency-Key of an earlier one joins that one's tasks. If the document has no
+    memory limit, as is the originals' default, a program that exceeds Accord's default runs again with all
+    that an executor has. Reserving that much for every program would leave most slots idle.
     """
-    who = current_caller()
-    who.require_role(Role.SUBMITTER)
-    submission = {"labels": {"compat_api": api_name}, "ttl": TASK_TTL_SECONDS, **document}
-    task = (
-        submit_deduplicated(who, submission) if deduplicate else submit_task(who, submission, key)
-    )
-    release_upload_slot()
-    return _retry(task) if deduplicate and status_of(task) is Status.CANCELLED else task
+    task = _submit_and_wait(api_name, document)
+    result = result_of(task)
+    if result is None or "memory" in document["limits"]:
+        return task
+    if Verdict.MEMORY_LIMIT not in (result.verdict, *(case.verdict for case in result.cases)):
+        return task
+    available = max((info.memory for info in executor_infos()), default=1)
+    # The scheduler rounds a limit up to a power of two.
+    memory = min(current_services().settings.caps.memory, 1 << max(0, available.bit_length() - 1))
+    if memory <= task.spec.execute.limits.memory:
+        return task
+    limits = {**document["limits"], "memory": memory}
+    return _submit_and_wait(api_name, {**document, "limits": limits})
 
 
-def wait_for_result(task: Task, timeout: float) -> Task:
-    """Return the finished task, retrying it after infrastructure failures.
+def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
+    if (key := idempotency_key(request)) is None:
+        return wait_for_result(submit_compat_task(api_name, document))
+    submission = _complete_submission(api_name, document)
+    return wait_for_result(submit_deduplicated(current_caller(), submission, key))
 
-    Raises GatewayTimeout after ``timeout`` seconds, or once the client has disconnected.
+
+def wait_for_result(task: Task) -> Task:
+    """Return the finished task, however long it takes. It is retried after infrastructure failures.
+
+    Raises Invalid if there are executors but none has its language, and GatewayTimeout once the client has
+    disconnected.
     """
-    services = current_services()
+    judicator = current_services().judicator
     is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
-    deadline = services.clock.monotonic() + timeout
-    while (remaining := deadline - services.clock.monotonic()) > 0:
-        view = services.judicator.get(task.id, min(remaining, _DISCONNECT_POLL_SECONDS))
-        if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
-            task = _retry(view.task)
-        elif view.status.done:
-            return view.task
-        if is_disconnected():
-            break
-    raise GatewayTimeout("The program is not done yet. Ask again to get its result.")
+    with _waiting():
+        while True:
+            view = judicator.get(task.id, _POLL_SECONDS)
+            if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
+                task = _retry(view.task)
+            elif view.status.done:
+                return view.task
+            elif view.status is Status.PENDING:
+                _cancel_if_language_is_missing(task)
+            if is_disconnected():
+                raise GatewayTimeout("The client disconnected before the program was done.")
+
+
+@contextmanager
+def _waiting() -> Iterator[None]:
+    """Release the request's upload slot, unless the bodies of waiting requests take too much memory."""
+    size = len(request.get_data())
+    _waiting_body_sizes.append(size)
+    if sum(_waiting_body_sizes) <= _MAX_WAITING_BODY_BYTES:
+        release_upload_slot()
+    try:
+        yield
+    finally:
+        _waiting_body_sizes.remove(size)
 
 
 def _retry(task: Task) -> Task:
@@ -85,25 +137,56 @@ def _retry(task: Task) -> Task:
     return judicator.retry_task(task.id)
 
 
-def clamp_to_caps(**limits: float | None) -> dict[str, float]:
-    """Return the limits that are set, each clamped to the server's cap."""
-    caps: Limits = current_services().settings.caps
-    return {name: min(value, getattr(caps, name)) for name, value in limits.items() if value}
+def _cancel_if_language_is_missing(task: Task) -> None:
+    services, language = current_services(), task.spec.language
+    executors = own_executors(services.overview("").executors)
+    installed = {toolchain_language(name) for e in executors for name in e.info.languages}
+    if language is None or task.spec.environment or not executors or language in installed:
+        return
+    services.judicator.cancel(task.id, current_caller().user)
+    preset = PRESETS[language]
+    raise Invalid(
+        f"No executor has {preset.title}. On Debian: apt-get install {preset.package}",
+        field="language",
+    )
 
 
-def build_limits(seconds: float, memory: float | None = None) -> dict[str, float]:
-    """Return task limits for a run time in seconds and, if positive, a memory limit in bytes."""
-    max_memory = current_services().settings.caps.memory
-    size = int(min(memory, max_memory)) if memory and memory > 0 else None
-    return clamp_to_caps(cpu=seconds, wall=seconds, memory=size)
+def executor_infos() -> list[ExecutorInfo]:
+    """Return the descriptions of the cluster's own executors."""
+    return [executor.info for executor in own_executors(current_services().judicator.executors())]
 
 
-def read_output(output: Content) -> bytes:
-    """Return the bytes of an output. Raises NotFound if it was deleted.
+def installed_versions(api_name: str) -> dict[str, list[str]]:  # noqa: ARG001
+    """Return the version numbers of each language that an API can run, the default first."""
+    toolchains = [item for info in executor_infos() for item in info.languages.items()]
+    versions: dict[str, list[str]] = {}
+    for name, probe_output in sorted(toolchains, key=lambda item: "@" in item[0]):
+        known = versions.setdefault(toolchain_language(name), [])
+        if (version := extract_version(probe_output) or "0") not in known:
+            known.append(version)
+    return versions
 
-    Raises TooLarge if one request reads too much, since all its outputs are in memory at once.
+
+def build_limits(**limits: float | None) -> dict[str, float]:
+    """Return the limits that are positive, each clamped to what the server allows."""
+    lowest = msgspec.structs.asdict(MIN_LIMITS)
+    highest = msgspec.structs.asdict(current_services().settings.caps)
+    return {
+        name: type(lowest[name])(max(lowest[name], min(value, highest[name])))
+        for name, value in limits.items()
+        if value is not None and value > 0
+    }
+
+
+def read_output(
+    output: Content, start: int = 0, end: int | None = None, *, is_returned: bool = True
+) -> bytes:
+    """Return the bytes of an output, or a range of them. Raises NotFound if it was deleted.
+
+    Raises TooLarge if too much ``is_returned`` in one response, since that is all in memory at once.
     """
-    g.read = g.get("read", 0) + output.size
+    end = output.size if end is None else end
+    g.read = g.get("read", 0) + (end - start) * is_returned
     if g.read > _MAX_RESPONSE_OUTPUT_BYTES:
         raise TooLarge(
             f"The outputs exceed {_MAX_RESPONSE_OUTPUT_BYTES >> 20} MiB in total. Download them "
@@ -112,17 +195,15 @@ def read_output(output: Content) -> bytes:
     if output.inline is None:
         acquire_upload_slot()
     judicator = current_services().judicator
-    return b"".join(iter_chunks(lambda start, size: read_content(judicator, output, start, size)))
+    return b"".join(
+        read_content(judicator, output, offset, min(MIB, end - offset))
+        for offset in range(start, end, MIB)
+    )
 
 
 def read_output_text(output: Content) -> str:
     """Return an output as a string, replacing invalid UTF-8."""
     return read_output(output).decode("utf-8", "replace")
-
-
-def shell_exit_code(step: StepResult) -> int:
-    """Return the exit code, or 128 plus the signal number as a shell reports it."""
-    return step.exit_code if step.exit_code is not None else 128 + (step.signal or 0)
 
 
 def explain_missing_result(task: Task) -> str:

@@ -237,7 +237,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         ]
     else:
         document["outputs"] = ["**"]
-    task = submit_compat_task("mcp", document, deduplicate=False, key=idempotency_key(request))
+    task = submit_compat_task("mcp", document, idempotency_key(request))
     release_upload_slot()
     return wait_until_done(TaskView(task=task, status=status_of(task)), wait)
 

@@ -1,38 +1,100 @@
-"""The Piston-compatible API, under ``/api/v2`` and, like Piston's public server, ``/api/v2/piston``."""
+"""The Piston-compatible API, under ``/api/v2`` and, like Piston's public server, ``/api/v2/piston``.
+
+Its rules are those of github.com/engineer-man/piston: ``api/src/job.js``, and each package's scripts.
+"""
 
 from __future__ import annotations
 
+import base64
 import re
+import shlex
 import signal
-from typing import Any
+from typing import Any, NamedTuple
 
+import msgspec
 from flask import Blueprint, Response, request
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, ValidationError
 
 from accord.apps.compat.common import (
+    MAX_OUTPUT_BYTES,
     build_limits,
     explain_missing_result,
+    installed_versions,
     read_output_text,
     require_authentication,
-    submit_compat_task,
-    wait_for_result,
+    run_compat_task,
 )
+from accord.apps.compat.runner import CSHARP_PROJECT, NODE_ENV, Runner
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import PRESETS, get_preset
-from accord.core.model.result import StepResult, Verdict
-from accord.core.scheduling.executor import own_executors
+from accord.core.model.languages import PRESETS
+from accord.core.model.result import Result, StepResult
 from accord.gateway.api.responses import plain_json_response
-from accord.gateway.http.auth import current_services
 
-_WAIT_TIMEOUT_SECONDS = 300.0
+_API_NAME = "piston"
+EXECUTE_PATHS = ("/api/v2/execute", "/api/v2/piston/execute")
 _SIGNAL_NAMES = {sig.value: sig.name for sig in signal.Signals}
-_VERSION_PATTERN = re.compile(r"\d+(\.\d+)*")
-_VERSION_RANGE_PATTERN = re.compile(r"(\d+(?:\.\d+)*)?(?:\.?[x*])*")
-"""A version or a version prefix, such as 3.11.2, 3.x or ``*``."""
+_VERSION_PATTERN = re.compile(r"[v=]?(\d{1,9}(?:\.\d{1,9}){0,2})(?:\.[x*])*(?:-[\w.]+)?")
+"""A version or a version prefix, such as 3.11.2 or 3.x."""
+_VERSION_RANGE_PATTERN = re.compile(r"[\dx*<>=~^|. -]+")
+_DEFAULT_COMPILE_MILLISECONDS, _DEFAULT_RUN_MILLISECONDS = 10_000, 3_000
+_SQL_SCRIPT = r"""q="'"; { echo 'create table argv (arg text);'
+for arg; do echo "insert into argv values ('${arg//$q/$q$q}');"; done; cat MAIN; } | sqlite3"""
 
-blueprint = Blueprint("piston", __name__, url_prefix="/api/v2")
+blueprint = Blueprint(_API_NAME, __name__, url_prefix="/api/v2")
 blueprint.before_request(require_authentication)
+
+
+class _Runtime(NamedTuple):
+    """One of Piston's languages. In the commands, MAIN is the first file and FILES are all source files."""
+
+    preset: str
+    aliases: str
+    run: str
+    compile: str = ""
+    suffix: str = ""
+    """Piston appends it to the names of source files."""
+
+
+_RUNTIMES = {
+    "bash": _Runtime("bash", "sh", "bash MAIN"),
+    "c": _Runtime("c", "gcc", "./a.out", "gcc -std=c11 FILES -lm", ".c"),
+    "c++": _Runtime("cpp", "cpp g++", "./a.out", "g++ -std=c++17 FILES", ".cpp"),
+    "csharp": _Runtime(
+        "csharp", "mono mono-csharp mono-c# mono-cs c# cs", "mono out", "mcs -out:out FILES", ".cs"
+    ),
+    "csharp.net": _Runtime(
+        "csharp",
+        "c#.net cs.net c#-dotnet cs-dotnet csharp-dotnet dotnet-c# dotnet-cs dotnet-csharp",
+        run="",  # see CSHARP_PROJECT
+        suffix=".cs",
+    ),
+    "dash": _Runtime("bash", "", "dash MAIN"),
+    "go": _Runtime("go", "golang", "./out", "go build -o out FILES", ".go"),
+    "java": _Runtime("java", "", "java -XX:+UseSerialGC MAIN", suffix=".java"),
+    "javascript": _Runtime("javascript", "node-javascript node-js js node deno-js", "node MAIN"),
+    "kotlin": _Runtime(
+        "kotlin", "kt", "java -jar code.jar", "kotlinc FILES -include-runtime -d code.jar", ".kt"
+    ),
+    "lua": _Runtime("lua", "", "lua MAIN"),
+    "perl": _Runtime("perl", "pl", "perl MAIN"),
+    "php": _Runtime("php", "php8 html", "php MAIN"),
+    "python": _Runtime("python", "py py3 python3 python3.10 python3.11 python3.12", "python3 MAIN"),
+    "rscript": _Runtime("r", "r", "Rscript MAIN"),
+    "ruby": _Runtime("ruby", "ruby3 rb", "ruby MAIN"),
+    "rust": _Runtime("rust", "rs", "./binary", "rustc --crate-name main -o binary MAIN"),
+    "sqlite3": _Runtime("sql", "sqlite sql", _SQL_SCRIPT),
+    "typescript": _Runtime(
+        "typescript",
+        "ts node-ts tsc typescript5 ts5 deno deno-ts",
+        "node MAIN",
+        "tsc --skipLibCheck FILES",
+        ".ts",
+    ),
+}
+_LANGUAGE_BY_NAME = {
+    alias: name for name, runtime in _RUNTIMES.items() for alias in (name, *runtime.aliases.split())
+}
 
 
 @blueprint.errorhandler(Invalid)
@@ -40,50 +102,65 @@ def _handle_invalid(error: Invalid) -> Response:
     return plain_json_response({"message": error.message}, 400)
 
 
+@blueprint.errorhandler(ValidationError)
+def _handle_validation_error(error: ValidationError) -> Response:
+    first = error.errors(include_input=False)[0]
+    field = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in first["loc"])[
+        1:
+    ]
+    if first["type"] in ("missing", "string_type", "list_type"):
+        is_array = field in ("files", "args")
+        message = f"{field} is required as {'an array' if is_array else 'a string'}"
+    else:
+        message = f"{field or 'body'}: {first['msg']}"
+    return plain_json_response({"message": message}, 400)
+
+
 class SourceFile(BaseModel):
-    """A file of the program. The first one is run."""
+    """A file of the program. The first one in UTF-8 is run."""
 
     name: str | None = None
     content: str
-    encoding: str = "utf8"
+    encoding: str | None = None
+
+    @property
+    def is_code(self) -> bool:
+        """False for a data file."""
+        return self.encoding not in ("base64", "hex")
 
 
-class ExecuteRequest(BaseModel):
-    """A request to run a program. Times are in milliseconds; a memory limit of -1 means the default."""
+class ExecuteRequest(BaseModel, coerce_numbers_to_str=True):
+    """A request to run a program. Times are in milliseconds; a memory limit of -1 means none."""
 
     language: str
     version: str = Field(default="*", max_length=100)
     files: list[SourceFile] = Field(max_length=256)
-    stdin: str = ""
-    args: list[str] = Field(default=[], fail_fast=True)
-    compile_timeout: float = 10_000
-    run_timeout: float = 3_000
-    compile_memory_limit: int = -1
-    run_memory_limit: int = -1
+    stdin: str | None = None
+    args: list[str] | None = Field(default=None, max_length=10_000)
+    compile_timeout: float | None = Field(default=None, ge=0)
+    run_timeout: float | None = Field(default=None, ge=0)
+    compile_cpu_time: float | None = Field(default=None, ge=0)
+    run_cpu_time: float | None = Field(default=None, ge=0)
+    compile_memory_limit: float | None = None
+    run_memory_limit: float | None = None
 
 
 @blueprint.get("/runtimes")
 @blueprint.get("/piston/runtimes")
 def runtimes() -> Response:
     """List the languages that some executor has, each with its versions."""
+    installed = installed_versions(_API_NAME)
     return plain_json_response(
         [
-            {"language": name, "version": version, "aliases": list(PRESETS[name].aliases)}
-            for name, version in _available_runtimes()
+            {"language": name, "version": _to_semver(version), "aliases": runtime.aliases.split()}
+            for name, runtime in _RUNTIMES.items()
+            for version in installed.get(runtime.preset, ())
         ]
     )
 
 
-def _available_runtimes() -> list[tuple[str, str]]:
-    """Return (language, version) pairs, with each executor's default versions first."""
-    entries = set()
-    for executor in own_executors(current_services().judicator.executors()):
-        for name, reported in executor.info.languages.items():
-            version = _VERSION_PATTERN.search(reported)
-            entries.add(("@" in name, name.partition("@")[0], version[0] if version else "0"))
-    return list(
-        dict.fromkeys((name, version) for _, name, version in sorted(entries) if name in PRESETS)
-    )
+def _to_semver(version: str) -> str:
+    return ".".join([*version.split("."), "0", "0"][:3])
 
 
 @blueprint.post("/execute")
@@ -91,76 +168,147 @@ def _available_runtimes() -> list[tuple[str, str]]:
 def execute() -> Response:
     """Run a program and respond with its output."""
     body = ExecuteRequest.model_validate(request.get_json(force=True))
-    language = get_preset(body.language)
-    range_match = _VERSION_RANGE_PATTERN.fullmatch(body.version)
-    prefix = (range_match[1] or "") if range_match else body.version
-    versions = [version for name, version in _available_runtimes() if name == language.name]
-    version = next((v for v in versions if f"{v}.".startswith(prefix and f"{prefix}.")), "")
-    if not range_match or not version:
-        choices = ", ".join(versions) or "none"
-        raise Invalid(
-            f"There is no version {body.version[:50]} of {language.name}. There are: {choices}.",
-            field="version",
-        )
-    if not body.files:
-        raise Invalid("files must have at least one file.", field="files")
-    document: dict[str, Any] = {
-        "language": language.name,
-        "requires": {"language_version": prefix} if prefix else {},
-        "source": {"files": _source_files(body.files, language.file)},
-        "stdin": body.stdin,
+    language = _LANGUAGE_BY_NAME.get(body.language.lower(), "")
+    runtime = _RUNTIMES.get(language)
+    versions = installed_versions(_API_NAME).get(runtime.preset, []) if runtime else []
+    version = _choose_version(language, body.version, versions)
+    if runtime is None or version is None:
+        raise Invalid(f"{body.language[:50]}-{body.version} runtime is unknown")
+    files, sources = _name_files(body.files, runtime)
+    runner = _build_runner(language, sources)
+    limits = _stage_limits(
+        body.run_timeout, body.run_cpu_time, body.run_memory_limit, _DEFAULT_RUN_MILLISECONDS
+    )
+    compile_limits = _stage_limits(
+        body.compile_timeout,
+        body.compile_cpu_time,
+        body.compile_memory_limit,
+        _DEFAULT_COMPILE_MILLISECONDS,
+    )
+    stdin = body.stdin or ""
+    document = {
+        **runner.task_fields(files, limits | build_limits(output=MAX_OUTPUT_BYTES), compile_limits),
+        "requires": {"language_version": version} if len(versions) > 1 else {},
+        "stdin": stdin if stdin.endswith("\n") else f"{stdin}\n",
         "args": body.args,
-        "limits": build_limits(body.run_timeout / 1000, body.run_memory_limit),
     }
-    if language.compile:
-        limits = build_limits(body.compile_timeout / 1000, body.compile_memory_limit)
-        document["compile"] = {"limits": limits}
-    task = wait_for_result(submit_compat_task("piston", document), _WAIT_TIMEOUT_SECONDS)
-    result = result_of(task)
-    if result is None:
+    task = run_compat_task(_API_NAME, document)
+    if (result := result_of(task)) is None:
         return plain_json_response({"message": explain_missing_result(task)}, 500)
-    response: dict[str, Any] = {"language": language.name, "version": version}
-    if result.compile:
-        response["compile"] = _stage_result(result.compile, result.verdict)
     return plain_json_response(
-        {**response, "run": _stage_result(result.execute or StepResult(), result.verdict)}
+        {**_stage_results(runner, result), "language": language, "version": _to_semver(version)}
     )
 
 
-def _source_files(files: list[SourceFile], main_file: str) -> dict[str, Any]:
-    """Return the files by name. The first is renamed to the language's main file."""
-    by_name: dict[str, Any] = {}
+def _choose_version(language: str, requested: str, versions: list[str]) -> str | None:
+    """Return the installed version that shares the longest prefix with the request, else the default.
+
+    Clients pin the versions of Piston's packages, which no other machine has. But Python 3 is no
+    substitute for Python 2.
+    """
+    match = _VERSION_PATTERN.fullmatch(requested)
+    if match is None and not _VERSION_RANGE_PATTERN.fullmatch(requested):
+        return None
+    parts = match[1].split(".") if match else []
+    for length in range(len(parts), 0, -1):
+        for version in versions:
+            if version.split(".")[:length] == parts[:length]:
+                return version
+    return versions[0] if versions and not (language == "python" and parts) else None
+
+
+def _stage_limits(
+    timeout: float | None, cpu_time: float | None, memory: float | None, default: float
+) -> dict[str, float]:
+    wall = timeout or max(default, cpu_time or 0)
+    return build_limits(wall=wall / 1000, cpu=(cpu_time or wall) / 1000, memory=memory)
+
+
+def _name_files(files: list[SourceFile], runtime: _Runtime) -> tuple[dict[str, Any], list[str]]:
+    """Return the contents by name, and the names of the source files. The first of those is run."""
+    contents: dict[str, Any] = {}
+    sources: list[str] = []
+    default_name = PRESETS[runtime.preset].file
+    is_default_free = all(file.name != default_name for file in files)
     for index, file in enumerate(files):
-        name = file.name if index and file.name else f"file{index}" if index else main_file
-        if name in by_name:
-            raise Invalid(f"Two files are called {name}. Rename one.", field="files")
-        by_name[name] = _file_content(file)
-    return by_name
+        name = file.name or (default_name if is_default_free and not index else f"file{index}.code")
+        is_header_or_data = "." in name and not name.endswith((".code", runtime.suffix))
+        if file.is_code and not (sources and is_header_or_data):
+            has_suffix = name.endswith(runtime.suffix) and not name.endswith("_test.go")
+            name += "" if has_suffix else runtime.suffix
+            sources.append(f"./{name}" if name.startswith(("-", "@")) else name)
+        if name in contents:
+            raise Invalid(f"Two files are called {name[:100]}. Rename one.")
+        contents[name] = _file_content(file)
+    if not sources:
+        raise Invalid("files must include at least one utf8 encoded file")
+    return contents, sources
 
 
 def _file_content(file: SourceFile) -> str | dict[str, str]:
-    if file.encoding == "base64":
-        return {"base64": file.content}
     if file.encoding == "hex":
         try:
-            return bytes.fromhex(file.content).decode()
+            return {"base64": base64.b64encode(bytes.fromhex(file.content)).decode()}
         except ValueError as error:
-            raise Invalid(
-                "A file in hex must be text. Send it in base64.", field="files"
-            ) from error
-    return file.content
+            raise Invalid("A file is not in hex. Correct it, or its encoding.") from error
+    return file.content if file.is_code else {"base64": file.content}
 
 
-def _stage_result(step: StepResult, verdict: Verdict) -> dict[str, Any]:
+def _build_runner(language: str, sources: list[str]) -> Runner:
+    runtime, main = _RUNTIMES[language], sources[0]
+
+    def expand(command: str, first: str) -> tuple[str, ...]:
+        words = {"MAIN": [first], "FILES": sources}
+        return tuple(name for word in command.split() for name in words.get(word, [word]))
+
+    if language == "csharp.net":
+        return CSHARP_PROJECT
+    script = f"{main.removesuffix('.ts')}.js" if language == "typescript" else main
+    runner = Runner(
+        language=runtime.preset,
+        file=main,
+        compile=expand(runtime.compile, main),
+        run=expand(runtime.run, script),
+        hides_compile=language in ("go", "java"),
+        env=NODE_ENV if runtime.run.startswith("node") else {},
+    )
+    if language == "sqlite3":
+        return msgspec.structs.replace(runner, run=runtime.run.replace("MAIN", shlex.quote(main)))
+    return runner
+
+
+def _stage_results(runner: Runner, result: Result) -> dict[str, Any]:
+    """If the program did not compile, Piston repeats that stage as the run."""
+    stages = {"run": _stage_result(result.execute or result.compile or StepResult())}
+    if result.compile and not runner.hides_compile:
+        stages["compile"] = _stage_result(result.compile)
+    return stages
+
+
+def _stage_result(step: StepResult) -> dict[str, Any]:
     stdout, stderr = read_output_text(step.stdout), read_output_text(step.stderr)
-    timed_out = verdict is Verdict.TIME_LIMIT and step.limit is not None
-    signal_number = signal.SIGKILL.value if timed_out else step.signal
+    number: int | None = signal.SIGKILL.value
+    status: str | None
+    if step.limit in ("wall", "cpu"):
+        status, message = "TO", "Time limit exceeded" + " (wall clock)" * (step.limit == "wall")
+    elif step.limit == "output":
+        is_stderr = step.stderr.size > step.stdout.size
+        status = "EL" if is_stderr else "OL"
+        message = f"{'stderr' if is_stderr else 'stdout'} length exceeded"
+    elif number := step.signal or (number if step.limit == "memory" else None):
+        status, message = "SG", f"Caught fatal signal {number}"
+    else:
+        status = "RE" if step.exit_code else None
+        message = f"Exited with error status {step.exit_code}"
     return {
         "stdout": stdout,
         "stderr": stderr,
         "output": stdout + stderr,
-        "code": None if signal_number else step.exit_code,
-        "signal": _SIGNAL_NAMES.get(signal_number, f"SIG{signal_number}")
-        if signal_number
-        else None,
+        "code": None if number else step.exit_code,
+        "signal": _SIGNAL_NAMES.get(number, f"SIG{number}") if number else None,
+        "status": status,
+        "message": message if status else None,
+        "memory": step.peak_memory,
+        "cpu_time": round(step.cpu_time * 1000),
+        "wall_time": round(step.wall_time * 1000),
     }

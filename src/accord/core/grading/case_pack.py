@@ -198,7 +198,7 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     For a problem, the submitter's own checks are discarded: their checker could leak hidden test cases.
     """
     if spec.case_pack and spec.case_pack.problem:
-        spec = replace(spec, check=(), expected=None, interactor=None)
+        spec = replace(spec, check=(), expected=None, interactor=None, total_timeout=None)
     source, expected = spec.source, tests.expected or spec.expected
     if tests.files:
         source = source or Source()

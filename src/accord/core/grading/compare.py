@@ -22,6 +22,8 @@ NOT_JSON = object()
 _SHORT_NUMBER_CHARS = 100
 _TOLERANCE_DIGITS = 17
 """A tolerance is a double, which has no more significant digits than this."""
+_LENIENT_TOLERANCE = 1e-5
+_INTEGER_PATTERN = re.compile(rb"[-+]?[0-9]+")
 
 
 def same_lines(left: bytes, right: bytes) -> bool:
@@ -126,6 +128,34 @@ def iter_lines(text: bytes) -> Iterator[bytes]:
     for match in re.finditer(rb"[^\n]*\n?", text[:end]):
         if match.group():
             yield match.group().rstrip()
+
+
+def iter_folded_lines(text: bytes) -> Iterator[bytes]:
+    r"""Yield the lines in lower case, without Unicode whitespace around them or around the whole.
+
+    >>> list(iter_folded_lines("\n YES\xa0\n\n1\n".encode()))
+    [b'yes', b'', b'1']
+    """
+    folded = text.decode("utf-8", "surrogateescape").strip().lower()
+    for match in re.finditer(r"[^\n]*\n|[^\n]+", folded):
+        yield match.group().strip().encode("utf-8", "surrogateescape")
+
+
+def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
+    """Compare as ScaleBox does, except that two integers must be equal however large they are.
+
+    >>> lenient_lines_match(b"0.25", b".2500001"), lenient_lines_match(b"1000000", b"1000001")
+    (True, False)
+    """
+    if expected == actual:
+        return True
+    if _INTEGER_PATTERN.fullmatch(expected) and _INTEGER_PATTERN.fullmatch(actual):
+        return Decimal(expected.decode()) == Decimal(actual.decode())
+    try:
+        wanted, found = float(expected), float(actual)
+    except ValueError:
+        return False
+    return abs(found - wanted) / max(abs(wanted), 1e-10) < _LENIENT_TOLERANCE
 
 
 def iter_tokens(text: bytes) -> Iterator[bytes]:

@@ -169,6 +169,11 @@ def _diff_lines(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
     return _first_mismatch(pairs, "line", lambda a, b: a == b)
 
 
+def _diff_lenient(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    pairs = zip_longest(compare.iter_folded_lines(expected), compare.iter_folded_lines(actual))
+    return _first_mismatch(pairs, "line", compare.lenient_lines_match)
+
+
 def _diff_tokens(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
     pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
     return _first_mismatch(pairs, "word", lambda a, b: a == b)
@@ -269,6 +274,7 @@ DIFF_FUNCTIONS: Mapping[str, DiffFunction] = {
     "lines": _diff_lines,
     "tokens": _diff_tokens,
     "numbers": _diff_numbers,
+    "lenient": _diff_lenient,
     "json": _diff_json,
 }
 """Keyed by the ``type`` of an expected output."""

@@ -167,6 +167,8 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     cases_fit = len(spec.cases) <= MAX_INLINE_CASES
     _require(cases_fit, "cases", f"takes at most {MAX_INLINE_CASES} here. Put more into a blob")
     check_cases(spec.cases, caps)
+    has_cases = bool(spec.cases or spec.case_pack)
+    _require(has_cases or not spec.total_timeout, "total_timeout", "needs cases. Use limits.wall")
     check_retry(spec.retry, caps)
     for field, item in contents_in(spec):
         _check_content(field, item)

@@ -257,6 +257,12 @@ class ExpectedNumbers(_ExpectedText, frozen=True, kw_only=True, tag="numbers"):
     """The tolerance relative to the larger number. Meeting either tolerance is enough."""
 
 
+class ExpectedLenient(_ExpectedOutput, frozen=True, kw_only=True, tag="lenient"):
+    """The output has the expected lines, ignoring case and the whitespace around each line and around the
+    whole. A line that is a decimal number may differ by 0.001% of the expected one.
+    """
+
+
 class ExpectedJson(_ExpectedOutput, frozen=True, kw_only=True, tag="json"):
     """The output is the expected JSON value."""
 
@@ -269,7 +275,13 @@ class CustomChecker(CheckerProgram, frozen=True, kw_only=True, tag="program"):
 
 
 ExpectedOutput = (
-    ExpectedBytes | ExpectedLines | ExpectedTokens | ExpectedNumbers | ExpectedJson | CustomChecker
+    ExpectedBytes
+    | ExpectedLines
+    | ExpectedTokens
+    | ExpectedNumbers
+    | ExpectedLenient
+    | ExpectedJson
+    | CustomChecker
 )
 """The expected output, and how it is compared."""
 
@@ -505,6 +517,12 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """Test cases that are stored in a blob. Set by Accord."""
     stop_at_failure: bool = False
     """Skip the remaining test cases after the first failure."""
+    total_timeout: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=YEAR_SECONDS)] = (
+        None
+    )
+    """Once the wall times of the test cases add up to more than this many seconds, the next one gets the
+    verdict time_limit and the rest are skipped.
+    """
 
     @functools.cached_property
     def contents(self) -> tuple[Content, ...]:

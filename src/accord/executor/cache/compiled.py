@@ -40,6 +40,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "cases",
         "case_pack",  # their files are part of the source by then
         "stop_at_failure",
+        "total_timeout",
         "check",
         "expected",
         "interactor",

@@ -25,7 +25,15 @@ from accord.core.grading.cases import (
 from accord.core.grading.exposure import starts_confidential
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
-from accord.core.model.result import CaseResult, Content, Failure, Result, StepResult, Verdict
+from accord.core.model.result import (
+    CaseResult,
+    Content,
+    Failure,
+    Feedback,
+    Result,
+    StepResult,
+    Verdict,
+)
 from accord.core.model.spec import MAX_INLINE_CASES, Spec
 from accord.executor.cache.disk import CHUNK_BYTES
 from accord.executor.run.case import (
@@ -124,7 +132,12 @@ def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
             for index in filter(run.control.needs_case, chunk.indexes):
                 report = _try_case(run, workspace, plan, index)
                 outcomes += report.outcomes
-                if not report.outcomes or _ends_task(plan.spec, outcomes[-1].result.verdict):
+                seconds = sum(map(_wall_seconds, outcomes))
+                if (
+                    not report.outcomes
+                    or _ends_task(plan.spec, outcomes[-1].result.verdict)
+                    or _exceeds_total_timeout(plan.spec, seconds)
+                ):
                     return replace(report, outcomes=tuple(outcomes))
     except Exception as error:  # noqa: BLE001 - every error becomes the chunk's outcome
         if run.control.needs_case(chunk.indexes[0]):
@@ -147,6 +160,14 @@ def _try_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> Chu
 
 def _ends_task(spec: Spec, verdict: Verdict) -> bool:
     return spec.stop_at_failure and verdict is not Verdict.OK
+
+
+def _wall_seconds(outcome: CaseOutcome) -> float:
+    return (outcome.result.execute or StepResult()).wall_time
+
+
+def _exceeds_total_timeout(spec: Spec, seconds: float) -> bool:
+    return spec.total_timeout is not None and seconds > spec.total_timeout
 
 
 def _needs_snapshot(plan: CasePlan) -> bool:
@@ -237,6 +258,8 @@ class CaseQueue:
                 self._merger.add(outcome)
             except OSError as error:
                 failure = failure or failure_from(self._run, error)
+        if (cutoff := self._merger.timeout_index) is not None:
+            self._cancel_from(cutoff)
         if failure is not None:
             self.failure = self.failure or failure
             self._cancel_from(0)
@@ -264,19 +287,38 @@ class CaseMerger:
         self._steps: list[StepResult] = []
         self._output_files: dict[str, Content] = {}
         self._dropped_paths: list[str] = []
+        self._wall_seconds = 0.0
+        self.timeout_index: int | None = None
+        """The first test case for which the task's ``total_timeout`` left no time."""
 
     def add(self, outcome: CaseOutcome) -> None:
         """Merge a test case once all earlier ones are merged. Raises OSError."""
         with self._lock:
             self._unmerged[outcome.index] = outcome
             results = self._results
-            while len(results) in self._unmerged and not (
-                results and _ends_task(self._plan.spec, results[-1].verdict)
-            ):
+            while self._needs_next_case() and len(results) in self._unmerged:
                 self._merge(self._unmerged.pop(len(results)))
+                is_late = _exceeds_total_timeout(self._plan.spec, self._wall_seconds)
+                if is_late and self._needs_next_case():
+                    self._merge_timeout()
+
+    def _needs_next_case(self) -> bool:
+        spec, results = self._plan.spec, self._results
+        has_failed = results and _ends_task(spec, results[-1].verdict)
+        return len(results) < len(spec.cases) and self.timeout_index is None and not has_failed
+
+    def _merge_timeout(self) -> None:
+        index = self.timeout_index = len(self._results)
+        message = f"The earlier test cases used up the {self._plan.spec.total_timeout:g} s of total_timeout."
+        result = Result(
+            verdict=Verdict.TIME_LIMIT,
+            execute=StepResult(limit="wall"),
+            feedback=Feedback(check="total_timeout", message=message),
+        )
+        self._merge(CaseOutcome(index=index, result=result, share=0.0))
 
     def discard_unmerged(self) -> None:
-        """Delete the files of the test cases that follow the first failed one."""
+        """Delete the files of the test cases that were not needed after all."""
         for outcome in self._unmerged.values():
             self._discard_files(outcome)
 
@@ -311,6 +353,7 @@ class CaseMerger:
             make_case_result(outcome.result, outcome.share, **ranges, runs=outcome.runs)
         )
         self._steps.append(step)
+        self._wall_seconds += step.wall_time
         self._discard_files(outcome)
 
     def _merge_output_files(self, outcome: CaseOutcome) -> None:

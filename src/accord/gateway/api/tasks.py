@@ -198,11 +198,11 @@ def submit_task(
     return _store_task(parser, parser.parse(document, key, lax=lax))
 
 
-def submit_deduplicated(caller: Caller, document: object) -> Task:
-    """Submit a task, or return the caller's existing task with the same content."""
+def submit_deduplicated(caller: Caller, document: object, scope: str) -> Task:
+    """Submit a task, or return the caller's existing task with the same content and ``scope``."""
     parser = _task_parser(caller.user)
     new_task = parser.parse(document)
-    key = hashlib.sha256(encode(new_task)).hexdigest()
+    key = hashlib.sha256(encode((scope, new_task))).hexdigest()
     return _store_task(parser, msgspec.structs.replace(new_task, key=key))
 
 

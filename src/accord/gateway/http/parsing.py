@@ -10,7 +10,7 @@ import io
 import json
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from tempfile import SpooledTemporaryFile
@@ -39,6 +39,8 @@ ParsedForm = tuple[IO[bytes], MultiDict[str, str], MultiDict[str, FileStorage]]
 
 _CHUNKED_KEY = "accord.chunked"
 """The WSGI environ key that marks a chunked body as "readable" or "unreadable"."""
+_LARGE_BODY_KEY = "accord.large_body"
+"""The WSGI environ key that is true if the path takes more than ``MAX_DOCUMENT_BYTES`` of JSON."""
 NDJSON_TYPE = "application/x-ndjson"
 """Bodies of this type are streamed, and have no size limit."""
 BLOBS_PATH = "/api/v1/blobs/"
@@ -57,6 +59,8 @@ _SMALL_BODY_BYTES = 64 * 1024
 """Any body of this size parses within a few milliseconds."""
 _MAX_JSON_VALUES = 250_000
 """Each value takes up to a microsecond to parse."""
+MAX_LARGE_JSON_VALUES = 2_000_000
+"""For the paths that take large bodies."""
 _MAX_OBJECT_KEYS = 10_000
 """Each unknown key produces its own validation error."""
 _MAX_FORM_FIELDS = 1000
@@ -84,23 +88,24 @@ def unwrap_proxy(proxy: T) -> T:
     return proxy._get_current_object()  # type: ignore[attr-defined,no-any-return]  # documented
 
 
-def parse_json(body: bytes) -> object:
+def parse_json(body: bytes, max_values: int = _MAX_JSON_VALUES) -> object:
     """Parse JSON strictly. Raises BadRequest if it is invalid, ambiguous or has too many values.
 
     >>> parse_json(b'{"a": 1}')
     {'a': 1}
     """
     return (
-        run_in_thread(partial(_parse_json_blocking, body))
+        run_in_thread(partial(parse_json_blocking, body, max_values))
         if len(body) > _SMALL_BODY_BYTES
-        else _parse_json_blocking(body)
+        else parse_json_blocking(body, max_values)
     )
 
 
-def _parse_json_blocking(body: bytes) -> object:
-    if len(body) > _MAX_JSON_VALUES and _has_too_many_values(body):
+def parse_json_blocking(body: bytes, max_values: int) -> object:
+    """Like ``parse_json``, for callers that are already in a worker thread."""
+    if len(body) > max_values and _has_too_many_values(body, max_values):
         raise BadRequest(
-            f"The JSON has more than {_MAX_JSON_VALUES:,} values. Send many tasks as NDJSON, one "
+            f"The JSON has more than {max_values:,} values. Send many tasks as NDJSON, one "
             "task per line."
         )
     try:
@@ -117,15 +122,15 @@ def _parse_json_blocking(body: bytes) -> object:
     return value
 
 
-def _has_too_many_values(body: bytes) -> bool:
+def _has_too_many_values(body: bytes, max_values: int) -> bool:
     """Estimate the number of values without parsing. Punctuation inside strings does not count."""
-    if _count_separators(body) <= _MAX_JSON_VALUES:
+    if _count_separators(body) <= max_values:
         return False
     without_escapes = body.replace(rb"\\", b"").replace(rb"\"", b"")
     string_count = without_escapes.count(b'"') // 2
     return (
-        string_count > _MAX_JSON_VALUES
-        or _count_separators(b"".join(without_escapes.split(b'"')[::2])) > _MAX_JSON_VALUES
+        string_count > max_values
+        or _count_separators(b"".join(without_escapes.split(b'"')[::2])) > max_values
     )
 
 
@@ -277,7 +282,9 @@ class Request(flask.Request):
         """Return the parsed body. Raises BadRequest or UnsupportedMediaType, even if ``silent`` is true."""
         if not (self.is_json or force):
             raise UnsupportedMediaType("Send the body as application/json.")
-        return parse_json(self.get_data(cache=cache))
+        is_large = self.environ.get(_LARGE_BODY_KEY)
+        max_values = MAX_LARGE_JSON_VALUES if is_large else _MAX_JSON_VALUES
+        return parse_json(self.get_data(cache=cache), max_values)
 
 
 def check_query(request: flask.Request) -> None:
@@ -367,7 +374,7 @@ def _max_body_bytes(environ: Environ, configured_max: float) -> float:
         return math.inf
     return (
         configured_max
-        if media_type == "multipart/form-data"
+        if media_type == "multipart/form-data" or environ.get(_LARGE_BODY_KEY)
         else min(configured_max, MAX_DOCUMENT_BYTES)
     )
 
@@ -384,14 +391,17 @@ class RequestMiddleware:
         read_chunk: Callable[[], bytes] | None,
         max_body_bytes: int,
         clock: Clock,
+        large_body_paths: Container[str] = (),
     ) -> None:
         self._app = app
+        self._large_body_paths = large_body_paths
         self._read_chunk = read_chunk
         self._max_body_bytes = max_body_bytes
         self._clock = clock
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         restore_query(environ)
+        environ[_LARGE_BODY_KEY] = environ.get("PATH_INFO") in self._large_body_paths
         chunked = "chunked" in environ.get("HTTP_TRANSFER_ENCODING", "").lower()
         body = self._wrap_chunked_body(environ) if chunked else _wrap_sized_body(environ)
         response = self._app(

@@ -9,7 +9,6 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Literal
@@ -18,19 +17,8 @@ import httpx
 import pytest
 
 from tests.support.missing_dependency import skip_missing_dependency
-from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
-    """A server with all compatible APIs enabled."""
-    directory: Path = tmp_path_factory.mktemp("compat")
-    running = RunningServer(directory / "data", ["--compat"])
-    running.start()
-    yield running
-    running.stop()
 
 
 def test_thousands_of_idle_connections_do_not_block_others(server):
@@ -88,57 +76,6 @@ def test_verl_rewards_programs_by_what_they_print(server):
     assert score(url, None, 256, completion, others, timeout=10)[0] == 0.0
 
 
-PROGRAM = """```python
-class Solution:
-    def add(self, a, b):
-        print("debug")
-        return pow(a + b, 1, 100)
-```"""
-
-
-@pytest.mark.parametrize(
-    ("completion", "tests", "passed"),
-    [
-        (
-            "```python\nprint(int(input()) * 2)\n```",
-            {"type": "stdin_stdout", "input": ["1", "2"], "output": ["2", "5"]},
-            [True, False],
-        ),
-        (
-            "```python\nprint(input() + input())\n```\nIt prints:\n```\nab\n```",
-            {"type": "stdin_stdout", "input": [["a", "b"]], "output": [["ab"]]},
-            [True],
-        ),
-        (
-            PROGRAM,
-            {
-                "type": "function_call",
-                "fn_name": "add",
-                "input": [[1, 2], [3, 4]],
-                "output": [3, 8],
-            },
-            [True, False],
-        ),
-        (
-            "```python\ndef one():\n    return 1\n```",
-            {"type": "assert", "test": "def check(f):\n    assert f() == 1", "entry_point": "one"},
-            [True],
-        ),
-        ("exit()", {"type": "assert", "test": "assert one() == 1"}, [False]),
-    ],
-)
-def test_all_tests_of_a_problem_go_in_one_request(server, completion, tests, passed):
-    config = {"language": "python", "run_timeout": 10, "provided_data": {"test_cases": tests}}
-    response = httpx.post(
-        f"{server.url}/common_evaluate_batch",
-        json={"completion": completion, "config": config},
-        timeout=60,
-    )
-    result = response.json()
-    assert [item["passed"] for item in result["tests"]] == passed, result
-    assert result["accepted"] is all(passed)
-
-
 # -- Piston ----------------------------------------------------------------------------------
 
 
@@ -191,6 +128,16 @@ def test_the_client_of_judge0_runs_programs(server):
     assert "error" in broken.compile_output
 
 
+def test_the_client_of_judge0_finds_its_default_language(server, monkeypatch):
+    import judge0
+
+    for flavor, path in (("CE", ""), ("EXTRA_CE", "/extra")):
+        monkeypatch.setenv(f"JUDGE0_{flavor}_ENDPOINT", f"{server.url}{path}")
+        monkeypatch.setenv(f"JUDGE0_{flavor}_AUTH_HEADERS", "{}")
+        monkeypatch.setattr(judge0, f"JUDGE0_IMPLICIT_{flavor}_CLIENT", None)
+    assert judge0.run(source_code="print(42)").stdout == "42\n"
+
+
 def test_the_other_client_of_judge0_runs_programs_of_several_files(server):
     from judge0_client import Judge0Client, MultiFileSubmission, SubmissionStatusId
 
@@ -205,7 +152,7 @@ def test_the_other_client_of_judge0_runs_programs_of_several_files(server):
 
     result = asyncio.run(run())
     assert result.status.id == SubmissionStatusId.RUNTIME_ERROR_NZEC
-    assert (result.stdout, result.message) == ("made", "runtime error")
+    assert (result.stdout, result.message) == ("made", "Exited with error status 2")
 
 
 # -- MCP -------------------------------------------------------------------------------------

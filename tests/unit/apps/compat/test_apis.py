@@ -1,8 +1,9 @@
-"""Compatible APIs deduplicate by content, and never blame a program for a server failure."""
+"""Compatible APIs run each request once, and never blame a program for a server failure."""
 
 from __future__ import annotations
 
 import base64
+import hashlib
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,10 +11,12 @@ from typing import Any
 
 import pytest
 
-from accord.apps.compat import common, mcp, sandboxfusion
+from accord.apps.compat import common, mcp
+from accord.apps.compat.scalebox import suites
 from accord.config import COMPAT_APIS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.reports import Assignment
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
@@ -31,27 +34,74 @@ def opened(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
-def test_compatible_apis_are_disabled_by_default(shared_site: Site) -> None:
-    assert shared_site.post("/run_code", json=CODE).status_code == 404
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """The options for a request whose client disconnects while it waits."""
+    monkeypatch.setattr(common, "_POLL_SECONDS", 0.01)
+    return {"environ_overrides": {IS_DISCONNECTED_KEY: lambda: True}}
 
 
-def test_identical_request_reuses_the_result(opened: Site) -> None:
+@pytest.mark.parametrize(
+    "path", ["/run_code", "/common_evaluate", "/api/v2/execute", "/extra/submissions", "/mcp"]
+)
+def test_disabled_api_says_how_to_enable_it(shared_site: Site, path: str) -> None:
+    response = shared_site.post(path, json=CODE)
+    assert response.status_code == 404
+    assert "accord up --compat" in response.text
+
+
+def test_identical_request_runs_again(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
-    first, _ = call_with_executor(
-        opened, lambda: opened.post("/run_code", json=CODE, token=token), make_result(b"42\n")
+    for output in ("1", "2"):
+        response, _ = call_with_executor(
+            opened,
+            lambda: opened.post("/run_code", json=CODE, token=token),
+            make_result(output.encode()),
+        )
+        assert (response.json or {})["run_result"]["stdout"] == output
+
+
+def test_retry_with_the_same_key_joins_the_task(opened: Site, impatient: dict[str, Any]) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    for key in "aab":
+        opened.post(
+            "/run_code", json=CODE, token=token, headers={"Idempotency-Key": key}, **impatient
+        )
+    assert len((opened.get("/api/v1/tasks", token=token).json or {})["items"]) == 2
+
+
+def test_language_that_no_executor_has_is_an_error(opened: Site, impatient: dict[str, Any]) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    opened.submit(token)
+    opened.executor.finish(opened.executor.take(), make_result())
+    response = opened.post("/run_code", json={**CODE, "language": "ruby"}, token=token, **impatient)
+    assert "apt-get install ruby" in (response.json or {})["detail"][0]["msg"]
+
+
+def test_missing_test_framework_is_not_the_programs_fault(opened: Site) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    step = make_step_result(stderr=b"pytest is not installed", exit_code=127)
+    response, _ = call_with_executor(
+        opened,
+        lambda: opened.post("/run_code", json={**CODE, "language": "pytest"}, token=token),
+        make_result(verdict=Verdict.COMPILE_ERROR, compile=step, execute=None),
     )
-    again = opened.post("/run_code", json=CODE, token=token)
-    assert first.json == again.json
-    assert (again.json or {})["run_result"]["stdout"] == "42\n"
+    assert (response.json or {})["status"] == "SandboxError"
 
 
-def test_program_not_done_in_time_is_504(opened: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sandboxfusion, "client_timeout", lambda _: 0.01)
-    token = opened.token("ann", Role.SUBMITTER)
-    for _ in range(2):
-        assert opened.post("/run_code", json=CODE, token=token).status_code == 504
-    tasks = (opened.get("/api/v1/tasks", token=token).json or {})["items"]
-    assert [task["status"] for task in tasks] == ["pending"]
+def test_api_runs_programs_in_its_environment(tmp_path: Path) -> None:
+    settings: dict[str, Any] = {
+        "compat_apis": COMPAT_APIS,
+        "compat_environments": ("sandboxfusion=bench",),
+    }
+    with open_site(tmp_path, **settings) as site:
+        assert "accord env create" in site.post("/run_code", json=CODE).text
+        digest = hashlib.sha256(b"tar").hexdigest()
+        site.call("PUT", f"/api/v1/blobs/{digest}", data=b"tar")
+        site.call("PUT", "/api/v1/environments/bench", json={"sha256": digest})
+        _, job = call_with_executor(site, lambda: site.post("/run_code", json=CODE), make_result())
+    assert job.task.spec.environment
+    assert job.task.spec.environment.name == "bench"
 
 
 def test_internal_failure_is_retried(opened: Site) -> None:
@@ -94,14 +144,11 @@ def test_oversized_output_is_413(opened: Site, monkeypatch: pytest.MonkeyPatch) 
     assert response.status_code == 413
 
 
-def test_infinite_limit_is_clamped_to_the_maximum(
-    opened: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_infinite_limit_is_clamped_to_the_maximum(opened: Site, impatient: dict[str, Any]) -> None:
     """Clients would retry a gateway error forever."""
-    monkeypatch.setattr(sandboxfusion, "client_timeout", lambda _: 0.01)
     token = opened.token("ann", Role.SUBMITTER)
     body = '{"code": "1", "language": "python", "memory_limit_MB": 1e999, "run_timeout": 1e999}'
-    assert opened.post("/run_code", data=body, token=token).status_code == 504
+    assert opened.post("/run_code", data=body, token=token, **impatient).status_code == 504
 
 
 @pytest.mark.parametrize("line", ["a" * 20_000, "'"])
@@ -110,7 +157,7 @@ def test_overlong_or_malformed_command_line_is_rejected(opened: Site, line: str)
     program = {"language_id": 71, "source_code": "1", "command_line_arguments": line}
     response = opened.post("/submissions", json=program, token=token)
     assert response.status_code == 422
-    assert (response.json or {})["field"] == "command_line_arguments"
+    assert list(response.json or {}) == ["command_line_arguments"]
 
 
 def test_anonymous_clients_get_401(opened: Site) -> None:
@@ -121,20 +168,24 @@ def test_anonymous_clients_get_401(opened: Site) -> None:
 def test_repeated_compiler_output_is_truncated(
     opened: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sandboxfusion, "_MAX_REPEATED_OUTPUT_CHARS", 50)
-    compile_step = make_step_result(stderr=b"error" * 100, exit_code=1)
+    monkeypatch.setattr(suites, "_MAX_REPORTED_BYTES", 50)
+    compile_step = make_step_result(stderr=b"error" * 1000, exit_code=1)
     result = make_result(
         verdict=Verdict.COMPILE_ERROR, compile=compile_step, execute=None, points=0
     )
     tests = {"type": "stdin_stdout", "input": ["1"] * 10, "output": ["1"] * 10}
-    config = {"language": "cpp", "provided_data": {"test_cases": tests}}
+    config = {
+        "language": "cpp",
+        "provided_data": {"test_cases": tests},
+        "extra": {"run_all_cases": True},
+    }
     body = {"completion": "x", "config": config}
     token = opened.token("ann", Role.SUBMITTER)
     response, _ = call_with_executor(
         opened, lambda: opened.post("/common_evaluate_batch", json=body, token=token), result
     )
-    results = (response.json or {})["tests"]
-    assert [item["exec_info"]["compile_result"]["stderr"] for item in results] == ["error"] * 10
+    results, shortened = (response.json or {})["tests"], "...".join(["error" * 100] * 2)
+    assert [item["exec_info"]["compile_result"]["stderr"] for item in results] == [shortened] * 10
 
 
 def test_compatible_api_cannot_delete_an_attempt_at_a_problem(opened: Site) -> None:
@@ -161,12 +212,10 @@ def test_other_content_types_do_not_bypass_the_document_size_limit(opened: Site)
 
 def test_long_lists_are_refused_before_each_item_takes_time(opened: Site) -> None:
     token, wrong = opened.token("ann", Role.SUBMITTER), [1] * 300
-    for path, fields in (
-        ("/api/v2/execute", {"version": "1." * 300, "files": wrong, "args": wrong}),
-        ("/run_code", {"fetch_files": wrong}),
-    ):
-        error = opened.post(path, json={**CODE, **fields}, token=token).json or {}
-        assert len(error["errors"]) == len(fields)
+    error = opened.post("/run_code", json={**CODE, "fetch_files": wrong}, token=token).json or {}
+    assert [item["loc"] for item in error["detail"]] == [["body", "fetch_files"]]
+    error = opened.post("/api/v2/execute", json={**CODE, "files": wrong}, token=token).json or {}
+    assert "at most 256" in error["message"]
 
 
 @pytest.mark.parametrize(
@@ -174,6 +223,8 @@ def test_long_lists_are_refused_before_each_item_takes_time(opened: Site) -> Non
     [
         {"type": "assert", "input": ["assert False"], "output": [None]},
         {"type": "stdin_stdout", "input": ["1", "2"], "output": ["1"]},
+        {"type": "stdin_stdout", "input": [], "output": []},
+        {"type": "function_call", "input": [[1]], "output": [[1]]},
     ],
 )
 def test_unsupported_or_incomplete_test_cases_are_rejected(opened: Site, tests: object) -> None:
@@ -183,16 +234,42 @@ def test_unsupported_or_incomplete_test_cases_are_rejected(opened: Site, tests: 
     assert opened.post("/common_evaluate_batch", json=body, token=token).status_code == 422
 
 
-def test_piston_reports_the_default_version_if_none_is_requested(opened: Site) -> None:
+@pytest.mark.parametrize(
+    ("requested", "used"),
+    [("*", "3.11.2"), ("3.10.0", "3.11.2"), ("3.13.9", "3.13.0"), (">=3", "3.11.2")],
+)
+def test_piston_runs_the_closest_version_and_reports_it(
+    opened: Site, requested: str, used: str
+) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     opened.executor.languages["python@new"] = "Python 3.13.0"
     opened.submit(token)
     opened.executor.finish(opened.executor.take(), make_result())
-    body = {"language": "python", "files": [{"content": "1"}]}
-    response, _ = call_with_executor(
+    body = {"language": "py3", "version": requested, "files": [{"content": "1"}]}
+    response, job = call_with_executor(
         opened, lambda: opened.post("/api/v2/execute", json=body, token=token), make_result()
     )
-    assert (response.json or {})["version"] == "3.11.2"
+    assert (response.json or {})["version"] == job.task.spec.requires.language_version == used
+
+
+def test_judge0_reports_errors_for_each_item_of_a_batch(opened: Site) -> None:
+    token, good = opened.token("ann", Role.SUBMITTER), {"language_id": 92, "source_code": "1"}
+    items = [
+        {"language_id": 9999},
+        good,
+        {**good, "callback_url": "http://a", "cpu_time_limit": 1e9},
+    ]
+    response = opened.post("/submissions/batch", json={"submissions": items}, token=token)
+    unknown, accepted, excessive = response.get_json()
+    assert unknown == {
+        "language_id": ["language with id 9999 doesn't exist"],
+        "source_code": ["can't be blank"],
+    }
+    assert excessive.keys() == {"callback_url", "cpu_time_limit"}
+    path = f"/submissions/batch?tokens=nothing,{accepted['token']}&fields="
+    found = opened.get(f"{path}language_id,source_code,status_id", token=token).get_json()
+    assert found["submissions"] == [None, {**good, "status_id": 1}]
+    assert opened.get(f"{path}color", token=token).json == {"error": "invalid fields: [color]"}
 
 
 def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:

@@ -215,6 +215,15 @@ def test_the_first_failure_stops_the_cases_after_it_and_no_other(slots: Slots) -
     assert run_result.execute.stdout.inline == b"1?"
 
 
+def test_the_total_timeout_ends_the_cases_with_a_time_limit(slots: Slots) -> None:
+    acts = {name: ScriptedProgram(echo_stdin=True, wall_time=1.0) for name in (b"1", b"2", b"3")}
+    acts |= {name: ScriptedProgram(until=threading.Event()) for name in (b"4", b"5")}
+    slots.cases(acts, total_timeout=1.5)
+    run_result = result(slots.end())
+    assert [case.verdict for case in run_result.cases] == ["ok", "ok", "time_limit"]
+    assert run_result.verdict == "time_limit"
+
+
 def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:
     never = threading.Event()
     slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})

@@ -1,0 +1,83 @@
+"""How another service compiles and runs a language, and the task that does the same."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from importlib import resources
+from typing import Any
+
+import msgspec
+
+from accord.core.model.languages import HELPER_DIR, PRESETS, CommandLine
+from accord.core.model.limits import Limits
+from accord.executor.toolchains import add_runtime_flags
+
+MISSING_TOOL_EXIT_CODE = 127
+"""Of a compile step that lacks a tool or framework, which is not the program's fault."""
+NODE_ENV = {"NODE_PATH": "/usr/local/lib/node_modules:/usr/lib/node_modules:/usr/share/nodejs"}
+"""Where npm and Debian install libraries."""
+
+
+class Runner(msgspec.Struct, frozen=True, kw_only=True):
+    """The commands for one language, with the flags of the original service."""
+
+    language: str | None
+    """The preset that an executor must have."""
+    file: str
+    """The name of the program's file."""
+    run: CommandLine
+    compile: CommandLine = ()
+    hides_compile: bool = False
+    """True if the original compiles as part of the run, so a compile error is reported as the run's."""
+    scripts: tuple[str, ...] = ()
+    """The files of ``scripts/`` that the commands need in ``HELPER_DIR``."""
+    env: Mapping[str, str] = {}
+
+    def task_fields(
+        self,
+        files: Mapping[str, Any],
+        limits: Mapping[str, float],
+        compile_limits: Mapping[str, float],
+    ) -> dict[str, Any]:
+        """Return the fields of a task that runs these files."""
+        scripts = {f"{HELPER_DIR}/{name}": read_script(name) for name in self.scripts}
+        fields: dict[str, Any] = {
+            "language": self.language,
+            "source": {"files": {**files, **scripts}},
+            "execute": {"command": self.run, "env": self.env},
+            "limits": limits,
+        }
+        # Without a command of its own, the task would get the preset's.
+        if self.compile or (self.language and PRESETS[self.language].compile):
+            command = self.compile or ("true",)
+            fields["compile"] = {"command": command, "env": self.env, "limits": compile_limits}
+        return fields
+
+    def wrap(self, script: str, limits: Mapping[str, float]) -> Runner:
+        """Return a runner whose run command is a bash script, which gets the present one as ``"$@"``."""
+        command = ("bash", "-c", self.run, "accord") if isinstance(self.run, str) else self.run
+        # The executor adds these flags only to the outermost command.
+        command = add_runtime_flags(command, msgspec.convert(limits, Limits))
+        return msgspec.structs.replace(self, run=("bash", "-c", script, "accord", *command))
+
+
+@functools.cache
+def read_script(name: str) -> str:
+    """Return the text of a file in ``scripts/``."""
+    return (resources.files(__package__) / "scripts" / name).read_text(encoding="utf-8")
+
+
+CSHARP_PROJECT = Runner(
+    language="csharp",
+    file="Program.cs",
+    compile=("bash", f"{HELPER_DIR}/csharp.sh"),
+    run=("bash", f"{HELPER_DIR}/run.sh"),
+    scripts=("csharp.sh",),
+    env={
+        "DOTNET_SYSTEM_GLOBALIZATION_INVARIANT": "1",
+        "DOTNET_EnableDiagnostics": "0",
+        "DOTNET_EnableWriteXorExecute": "0",  # it maps a file far above the file size limit
+    },
+)
+"""Like ``dotnet run`` in a new console project."""

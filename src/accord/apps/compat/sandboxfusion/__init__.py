@@ -1,0 +1,1 @@
+"""The SandboxFusion-compatible API. Its rules are those of github.com/bytedance/SandboxFusion."""

@@ -1,0 +1,135 @@
+"""``POST /run_code``.
+
+Training jobs give a reward of 0 for any response that is not a result. So a request waits for its result,
+and ``gateway.proxy`` holds it while the server is unavailable.
+"""
+
+from __future__ import annotations
+
+import base64
+import glob
+import posixpath
+import shlex
+from collections.abc import Collection
+from typing import Any
+
+from flask import Blueprint, Response, request
+from pydantic import BaseModel, Field, ValidationError
+
+from accord.apps.compat.common import (
+    explain_missing_result,
+    read_output,
+    read_output_text,
+    run_compat_task,
+)
+from accord.apps.compat.runner import Runner
+from accord.apps.compat.sandboxfusion.responses import (
+    Json,
+    command_result,
+    error_response,
+    run_response,
+)
+from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
+from accord.core.lifecycle.status import result_of
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import HELPER_DIR
+from accord.core.model.result import Result, StepResult, Verdict
+from accord.gateway.api.responses import plain_json_response
+
+API_NAME = "sandboxfusion"
+_MAX_REPORTED_ERRORS = 20
+_OUTSIDE_DIR = f"{HELPER_DIR}/outside"
+"""Holds copies of the files with absolute paths, since a task's files are all in its work directory."""
+
+blueprint = Blueprint(API_NAME, __name__)
+
+
+@blueprint.errorhandler(ValidationError)
+def _handle_validation_error(error: ValidationError) -> Response:
+    """Respond as FastAPI does."""
+    problems = [
+        {"type": item["type"], "loc": ["body", *item["loc"]], "msg": item["msg"]}
+        for item in error.errors(include_url=False, include_input=False)[:_MAX_REPORTED_ERRORS]
+    ]
+    return plain_json_response({"detail": problems}, 422)
+
+
+@blueprint.errorhandler(Invalid)
+def _handle_invalid(error: Invalid) -> Response:
+    location = ["body", *filter(None, str(error.fields.get("field", "")).split("."))]
+    problem = {"type": "value_error", "loc": location, "msg": error.message}
+    return plain_json_response({"detail": [problem]}, 422)
+
+
+class RunCodeRequest(BaseModel):
+    """A request to run one program."""
+
+    code: str
+    language: str
+    stdin: str | None = None
+    compile_timeout: float = Field(default=10, gt=0)
+    run_timeout: float = Field(default=10, gt=0)
+    memory: float | None = Field(default=None, alias="memory_limit_MB")
+    files: dict[str, str | None] = {}
+    fetch_files: list[str] = Field(default=[], max_length=100)
+
+
+@blueprint.get("/v1/ping")
+def ping() -> Response:
+    """Answer the health check of SandboxFusion's deployment scripts."""
+    return plain_json_response("pong")
+
+
+@blueprint.post("/run_code")
+def run_code() -> Response:
+    """Run a program and respond with its output."""
+    body = RunCodeRequest.model_validate(request.get_json(force=True))
+    files = {
+        path: {"base64": data}
+        for path, data in body.files.items()
+        if data is not None and "IGNORE_THIS_FILE" not in path
+    }
+    runner, fields = build_program(
+        check_language(body.language),
+        body.code,
+        Resources(body.compile_timeout, body.run_timeout, body.memory or -1),
+        {_task_path(path): content for path, content in files.items()},
+        _copy_script(files, body.fetch_files),
+    )
+    outputs = [glob.escape(_task_path(path)) for path in body.fetch_files]
+    task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
+    if (result := result_of(task)) is None:
+        return plain_json_response(error_response(explain_missing_result(task)))
+    fetched = {
+        path: base64.b64encode(read_output(content)).decode()
+        for path in body.fetch_files
+        if (content := result.output_files.get(_task_path(path)))
+    }
+    return plain_json_response({**_result_response(runner, result), "files": fetched})
+
+
+def _task_path(path: str) -> str:
+    """Return where a file of the request is in the task's work directory."""
+    path = posixpath.normpath(path)
+    return f"{_OUTSIDE_DIR}/{path.lstrip('/')}" if path.startswith("/") else path
+
+
+def _copy_script(given: Collection[str], fetched: Collection[str]) -> str:
+    """Return the wrapper that copies files with absolute paths in and out; empty if there are none."""
+
+    def copy(source: str, target: str) -> str:
+        return shlex.join(("install", "-D", source, target))
+
+    before = [f"{copy(_task_path(p), p)} || exit; " for p in given if p.startswith("/")]
+    after = [f"{copy(p, _task_path(p))} 2>/dev/null; " for p in fetched if p.startswith("/")]
+    return "".join((*before, '"$@"; code=$?; ', *after, "exit $code")) if before or after else ""
+
+
+def _result_response(runner: Runner, result: Result) -> Json:
+    def describe(step: StepResult | None, verdict: Verdict) -> dict[str, Any] | None:
+        if step is None:
+            return None
+        return command_result(step, verdict, *map(read_output_text, (step.stdout, step.stderr)))
+
+    compiled = describe(result.compile, Verdict.OK if result.execute else result.verdict)
+    return run_response(runner, result.verdict, compiled, describe(result.execute, result.verdict))

@@ -1,0 +1,209 @@
+"""``POST /common_evaluate`` and ``/common_evaluate_batch``: all tests of a problem in one request."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from flask import Blueprint, Response, request
+from pydantic import BaseModel, Field
+
+from accord.apps.compat.common import explain_missing_result, read_output_text, run_compat_task
+from accord.apps.compat.sandboxfusion.api import API_NAME
+from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
+from accord.apps.compat.scalebox import extraction
+from accord.apps.compat.scalebox.assertions import AssertTests, assert_program
+from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
+from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
+from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
+from accord.core.lifecycle.status import result_of
+from accord.core.model.errors import Invalid
+from accord.core.model.result import Verdict
+from accord.core.model.spec import MAX_CASES, YEAR_SECONDS
+from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.fairness import run_in_thread
+from accord.gateway.http.parsing import parse_json_parameter
+
+_TESTS_FIELD = "config.provided_data.test_cases"
+_EXTRACTION_PROGRAM = Path(extraction.__file__).read_text(encoding="utf-8")
+_MAX_COMPLETION_CHARS = 1 << 20
+_SHORT_COMPLETION_CHARS = 64 << 10
+
+blueprint = Blueprint("scalebox", __name__)
+
+
+class Test(BaseModel):
+    """A test, or for ``/common_evaluate_batch`` all tests, with lists as input and output."""
+
+    type: str | None = None
+    fn_name: str | None = None
+    input: Any
+    output: Any
+    json_input: bool | None = None
+
+
+class ProvidedData(BaseModel):
+    """The problem."""
+
+    test_cases: dict[str, Any] | list[Any] | None = None
+    test: list[Any] | str | None = None
+    """SandboxFusion's form: ``{"input": {"stdin": …}, "output": {"stdout": …}}`` for each test."""
+
+
+class Extra(BaseModel):
+    """Further options."""
+
+    run_all_cases: bool | None = None
+    total_timeout: float | None = Field(default=None, gt=0)
+    special_judge_program: str | None = None
+    special_judge_language: str | None = None
+    return_full_case: bool | None = None
+
+
+class Config(BaseModel):
+    """How to judge. A timeout of 0 means the default."""
+
+    language: str
+    compile_timeout: float | None = Field(default=None, ge=0)
+    run_timeout: float | None = Field(default=None, ge=0, le=YEAR_SECONDS)
+    memory_limit_mb: float | None = None
+    mem_limit: float | None = None
+    """In KiB."""
+    custom_extract_logic: str | None = None
+    provided_data: ProvidedData
+    extra: Extra = Extra()
+
+    def resources(self, compile_seconds: float, run_seconds: float) -> Resources:
+        """Return the limits, with these defaults."""
+        return Resources(
+            self.compile_timeout or compile_seconds,
+            self.run_timeout or run_seconds,
+            self.memory_limit_mb or (self.mem_limit or 0) / 1024,
+        )
+
+
+class EvaluateRequest(BaseModel):
+    """A request to judge a model's completion."""
+
+    id: int | str = 0
+    completion: str = Field(max_length=_MAX_COMPLETION_CHARS)
+    config: Config
+
+
+@blueprint.post("/common_evaluate")
+@blueprint.post("/common_evaluate_batch")
+def evaluate() -> Response:
+    """Judge the code in a completion against the tests in the request."""
+    body = EvaluateRequest.model_validate(request.get_json(force=True))
+    config, tests = body.config, body.config.provided_data.test_cases
+    language = "nodejs" if config.language in ("javascript", "js") else config.language
+    check_language(language, "config.language")
+    if isinstance(tests, dict) and tests.get("type") == "assert":
+        code, full_code, suite = assert_program(
+            language, body.completion, AssertTests.model_validate(tests), config.resources(20, 20)
+        )
+        schedule = Schedule()
+    else:
+        code, full_code = _extract_code(body.completion, language, config), None
+        suite, schedule = _plan(language, code, config)
+    results = run_suite(suite, schedule)
+    return plain_json_response(
+        {
+            "id": body.id,
+            "accepted": all(test["passed"] for test in results),
+            "extracted_code": code,
+            "full_code": full_code,
+            "tests": results,
+            **dict.fromkeys(("test_code", "extracted_type", "extra")),
+        }
+    )
+
+
+def _extract_code(completion: str, language: str, config: Config) -> str:
+    """Return the code to run. Raises Invalid if the request's own logic fails."""
+    if config.custom_extract_logic is None:
+        if len(completion) > _SHORT_COMPLETION_CHARS:
+            return run_in_thread(lambda: extraction.extract_code(completion, language))
+        return extraction.extract_code(completion, language)
+    fields = build_program("python", _EXTRACTION_PROGRAM, Resources()).fields
+    stdin = json.dumps([completion, language, config.custom_extract_logic])
+    task = run_compat_task(API_NAME, {**fields, "stdin": stdin})
+    result = result_of(task)
+    if result is None or result.execute is None:
+        reason = explain_missing_result(task)
+    elif result.verdict is Verdict.OK:
+        return read_output_text(result.execute.stdout)
+    else:
+        reason = read_output_text(result.execute.stderr)[-1000:] or result.verdict
+    raise Invalid(f"The logic failed. Correct it: {reason}", field="config.custom_extract_logic")
+
+
+def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
+    """Return the suite for tests with inputs and outputs, with ScaleBox's default timeouts."""
+    tests, extra = _read_tests(config.provided_data), config.extra
+    kind = tests[0].type or ("function_call" if tests[0].fn_name else "stdin_stdout")
+    is_in_process = language == "python" and isinstance(config.provided_data.test_cases, dict)
+    total_seconds = min(extra.total_timeout or (1000 if is_in_process else 300), YEAR_SECONDS)
+    is_slow = kind == "stdin_stdout" and not is_in_process and language not in ("cpp", "go", "java")
+    resources = config.resources(10, 20 if is_slow else 10)
+    if is_in_process:  # whole seconds; a test that outlasts the deadline need not run much longer
+        seconds = min(max(1, int(resources.run_seconds)), total_seconds + 0.1)
+        resources = resources._replace(run_seconds=seconds)
+    if kind == "function_call":
+        suite = function_suite(language, code, list(map(_function_test, tests)), resources)
+    elif kind == "stdin_stdout":
+        judge = None
+        if extra.special_judge_program is not None:
+            name = extra.special_judge_language or "python"
+            check_language(name, "config.extra.special_judge_language")
+            judge = build_special_judge(extra.special_judge_program, name)
+        suite = stdio_suite(
+            build_program(language, code, resources),
+            [
+                (_read_text(test.input, "stdin"), _read_text(test.output, "stdout"))
+                for test in tests
+            ],
+            judge,
+            full_info=bool(extra.return_full_case),
+        )
+    else:
+        raise Invalid(
+            "type must be stdin_stdout, function_call or assert.", field=f"{_TESTS_FIELD}.type"
+        )
+    return suite, Schedule(bool(extra.run_all_cases), total_seconds, is_in_process)
+
+
+def _read_tests(data: ProvidedData) -> list[Test]:
+    """Return the tests of any form of request, at least one. Raises Invalid."""
+    items: Any = data.test if data.test_cases is None else data.test_cases
+    if isinstance(items, str):
+        items = parse_json_parameter(items, "config.provided_data.test")
+    elif isinstance(items, dict):
+        inputs, outputs = items.get("input"), items.get("output")
+        if not (isinstance(inputs, list) and isinstance(outputs, list)) or len(inputs) > len(
+            outputs
+        ):
+            raise Invalid("Give a list of inputs, and an output for each.", field=_TESTS_FIELD)
+        shared = {name: items.get(name) for name in ("type", "fn_name", "json_input")}
+        pairs = zip(inputs[: MAX_CASES + 1], outputs, strict=False)
+        items = [{**shared, "input": given, "output": expected} for given, expected in pairs]
+    if not isinstance(items, list) or not 1 <= len(items) <= MAX_CASES:
+        raise Invalid(f"Give 1 to {MAX_CASES} tests.", field=_TESTS_FIELD)
+    return [Test.model_validate(item) for item in items]
+
+
+def _function_test(test: Test) -> FunctionTest:
+    if not test.fn_name:
+        raise Invalid("Give the name of the function to call.", field=f"{_TESTS_FIELD}.fn_name")
+    is_json = bool(test.json_input) and isinstance(test.input, str)
+    return FunctionTest(test.fn_name, test.input, test.output, is_json)
+
+
+def _read_text(value: object, stream: str) -> str:
+    """Return an input or output as text. Some data sets have it as a list of lines."""
+    if isinstance(value, dict) and stream in value:
+        value = value[stream]
+    if value is None or isinstance(value, dict):
+        raise Invalid(f"Give the {stream} of each test as a string.", field=_TESTS_FIELD)
+    return "\n".join(map(str, value)) if isinstance(value, list) else str(value)

@@ -1,0 +1,148 @@
+"""Tests of the type ``assert``: code that is appended to the program, as in HumanEval and MultiPL-E.
+
+The rules are those of ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for free-form completions.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from pydantic import BaseModel, Field
+
+from accord.apps.compat.sandboxfusion.runners import Resources, build_program
+from accord.apps.compat.scalebox.extraction import extract_code, extract_first_block
+from accord.apps.compat.scalebox.suites import Suite
+from accord.core.model.errors import Invalid
+
+_FIELD = "config.provided_data.test_cases"
+_TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust")
+"""Their tests close the last function, so the code is cut at its stop tokens."""
+_WHOLE_LANGUAGES = ("go", "lua", "nodejs", "perl", "php", "R", "ruby", "typescript")
+
+_PYTHON_PRELUDE = """\
+import math, re, sys, copy, datetime, itertools, collections, heapq, statistics, functools, hashlib, string
+from typing import *
+from collections import *
+"""
+_CPP_HEADERS = (
+    "optional cassert stdlib.h algorithm cmath math.h numeric stdio.h vector set map queue stack list deque "
+    "string climits cstring iostream sstream fstream"
+)
+_JAVA_PACKAGES = "util lang.reflect security math io util.stream"
+_CSHARP_NAMESPACES = "Numerics Diagnostics Collections.Generic Linq Text Security.Cryptography"
+_PRELUDES = {
+    "cpp": "".join(f"#include <{name}>\n" for name in _CPP_HEADERS.split())
+    + "#if __has_include(<boost/any.hpp>)\n#include <boost/any.hpp>\n#endif\nusing namespace std;\n",
+    "csharp": "using System;\n"
+    + "".join(f"using System.{name};\n" for name in _CSHARP_NAMESPACES.split()),
+    "go": 'import ("fmt")\n',
+    "java": "".join(f"import java.{name}.*;\n" for name in _JAVA_PACKAGES.split()),
+}
+# These libraries are imported only if they are named, so that other programs work without them.
+_NUMPY_PATTERN = re.compile(r"\b(?:np|numpy)\.")
+_JAVA_TUPLE_PATTERN = re.compile(
+    r"\b(?:Unit|Pair|Triplet|Quartet|Quintet|Sextet|Septet|Octet|Ennead|Decade|KeyValue|LabelValue|Tuple)\b"
+)
+_GO_PACKAGE_PATTERN = re.compile(r"package\s+(\w+)")
+_GO_IMPORT_PATTERN = re.compile(r'import\s+(?:("\w+")|\(([^)]*)\)?)')
+
+
+class AssertTests(BaseModel):
+    """A problem's assertions."""
+
+    test: str | None = None
+    tests: str | None = None
+    """MultiPL-E's name for ``test``."""
+    entry_point: str | None = None
+    stop_tokens: list[str] | None = Field(default=None, max_length=20)
+
+    @property
+    def code(self) -> str:
+        """The code with the assertions."""
+        return self.tests or self.test or ""
+
+
+class AssertProgram(NamedTuple):
+    """What is judged for a completion."""
+
+    extracted_code: str
+    full_code: str
+    suite: Suite
+
+
+def assert_program(
+    language: str, completion: str, tests: AssertTests, resources: Resources
+) -> AssertProgram:
+    """Return the program that runs the assertions on a completion. Raises Invalid."""
+    if not tests.code:
+        raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
+    if language == "python":
+        code = extract_code(completion, language)
+        check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
+        prelude = python_prelude(code + tests.code)
+        suite = python_suite(prelude, code, tests.code + check, resources)
+        return AssertProgram(code, f"{prelude}{code}\n{tests.code}{check}", suite)
+    code = _extract_function(language, completion, tests)
+    full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
+    if language == "java":
+        tuples = "import org.javatuples.*;\n" if _JAVA_TUPLE_PATTERN.search(full_code) else ""
+        full_code = tuples + full_code.replace("class Problem", "class Main")
+    if language == "go":
+        language, full_code = "go_test", _merge_go_headers(full_code)
+    program = build_program(language, full_code, resources)
+    return AssertProgram(code, full_code, Suite(program=program, cases=[{}], is_asserted=True))
+
+
+def python_prelude(text: str) -> str:
+    """Return the imports that ScaleBox puts before this code and its tests."""
+    numpy = "import numpy, numpy as np\n" if _NUMPY_PATTERN.search(text) else ""
+    return numpy + _PYTHON_PRELUDE
+
+
+def python_suite(prelude: str, code: str, test: str, resources: Resources) -> Suite:
+    """Return the suite that runs ``test`` after the code. Both see the names of the prelude."""
+    load = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))'
+    main = f'{prelude}with __import__("contextlib").suppress(SystemExit):\n    {load}\n{test}\n'
+    program = build_program("python", main, resources, {"solution.py": code})
+    return Suite(program=program, cases=[{}], is_asserted=True)
+
+
+def _extract_function(language: str, completion: str, tests: AssertTests) -> str:
+    if language in _WHOLE_LANGUAGES:
+        # ScaleBox looks for these two under names that no block has.
+        return extract_code(completion, "none" if language in ("nodejs", "R") else language)
+    if language not in _TRUNCATED_LANGUAGES:
+        supported = ", ".join(sorted(("python", *_TRUNCATED_LANGUAGES, *_WHOLE_LANGUAGES)))
+        raise Invalid(
+            f"Tests of the type assert need one of: {supported}.", field="config.language"
+        )
+    code = extract_first_block(completion, language)
+    if language == "cpp":
+        code = _cut_at(code, "int main()")
+    if language == "java" and "public class Main {\n" in code:
+        code = code.replace("public class Main {\n", "class Solution {\n")
+        code = code.replace("public static void main(String[] args)", "")
+    code = _cut_at(code, "# Example usage")
+    for token in tests.stop_tokens or ():
+        if token.startswith("re:"):
+            raise Invalid(
+                "Stop tokens cannot be regular expressions. Give plain text.",
+                field=f"{_FIELD}.stop_tokens",
+            )
+        code = code.partition(token)[0] if token not in ("", "\n\n") else code
+    return code.partition("public static void Main")[0] if language == "csharp" else code
+
+
+def _cut_at(code: str, token: str) -> str:
+    return code.partition(token)[0].strip() if token in code else code
+
+
+def _merge_go_headers(code: str) -> str:
+    """Move the package clauses and imports of the code and its tests to the top, each once."""
+    packages = sorted(set(_GO_PACKAGE_PATTERN.findall(code)))
+    code = _GO_PACKAGE_PATTERN.sub("", code)
+    groups = (single or group for single, group in _GO_IMPORT_PATTERN.findall(code))
+    imports = sorted({line.strip() for group in groups for line in group.split("\n")} - {""})
+    header = [*(f"package {name}" for name in packages), *(f"import {name}" for name in imports)]
+    return "\n".join((*header, _GO_IMPORT_PATTERN.sub("", code)))

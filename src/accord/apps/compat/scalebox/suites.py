@@ -1,0 +1,185 @@
+"""Runs a request's tests, and reports each as ScaleBox's ``EvalTestCase``."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from accord.apps.compat.common import explain_missing_result, read_output, run_compat_task
+from accord.apps.compat.sandboxfusion.api import API_NAME
+from accord.apps.compat.sandboxfusion.responses import (
+    Json,
+    command_result,
+    error_response,
+    run_response,
+)
+from accord.apps.compat.sandboxfusion.runners import Program
+from accord.core.lifecycle.status import result_of
+from accord.core.model.limits import MIB
+from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
+from accord.core.model.spec import YEAR_SECONDS
+from accord.gateway.api.cases import case_results
+from accord.gateway.http.fairness import yield_to_others
+
+_WORKERS, _PYTHON_TESTS_PER_WORKER = 32, 6
+"""ScaleBox's default ``max_runner_concurrency`` and ``cases_per_subworker``."""
+_MAX_REPORTED_BYTES = 4 * MIB
+"""Of each stream, shared equally by the tests."""
+_TESTS_PER_YIELD = 100
+
+
+class CaseRun(msgspec.Struct, frozen=True):
+    """A test that has run."""
+
+    index: int
+    result: CaseResult
+    stdout: Content
+    """That of its whole task; ``result.stdout`` is its range."""
+
+
+class Suite(msgspec.Struct, frozen=True, kw_only=True):
+    """A program and its tests."""
+
+    program: Program
+    cases: Sequence[Mapping[str, Any]]
+    """The task's test cases, one for each test."""
+    infos: Sequence[Json | None] = (None,)
+    """The ``test_info`` of each test."""
+    is_asserted: bool = False
+    """True if ScaleBox checks the result inside the program, so a wrong one is a failed run."""
+    pass_marker: str = ""
+    """What the program prints last if it has reached the end of a test."""
+    malformed: Mapping[int, str] = {}
+    """Why no program can pass a test, by its index."""
+    review: Callable[[Sequence[CaseRun]], set[int]] | None = None
+    """Returns the indexes of those wrong answers that are right after all."""
+
+
+class Schedule(NamedTuple):
+    """How a request wants its tests run."""
+
+    run_all_cases: bool = False
+    total_seconds: float = YEAR_SECONDS
+    is_in_process: bool = False
+    """True for Python in a batch: ScaleBox runs several tests per worker, and kills them at the deadline."""
+
+
+def run_suite(suite: Suite, schedule: Schedule) -> list[Json]:
+    """Return the tests in order; up to the first failure, unless all are requested."""
+    tests: list[Json] = []
+    for test in _iter_tests(suite, schedule):
+        tests.append({**test, "test_info": suite.infos[len(tests)]})
+        if not test["passed"] and not schedule.run_all_cases:
+            break
+        if not len(tests) % _TESTS_PER_YIELD:
+            yield_to_others()
+    return tests
+
+
+def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
+    """Yield each test's outcome.
+
+    ScaleBox applies ``total_timeout`` to tests that run in parallel. To reach the same verdict on any number
+    of busy slots, the measured times are replayed on its workers. A task runs tests for ``total_timeout``
+    in all, and the next one starts only if the deadline has not passed in that replay.
+    """
+    count, done, workers = len(suite.cases), 0, [0.0] * (_WORKERS - 1)
+    tests_per_worker = _PYTHON_TESTS_PER_WORKER if schedule.is_in_process else 1
+    now, rest = 0.0, error_response("Total Timeout")
+    while done < count and now <= schedule.total_seconds:
+        task = run_compat_task(API_NAME, _task_document(suite, schedule, done))
+        result = result_of(task)
+        if result is None:
+            rest = error_response(explain_missing_result(task))
+            break
+        report = _Report(suite, result)
+        if result.execute is None:
+            rest = report.describe_compile_failure()
+            break
+        runs = _finished_runs(result, done)
+        wrong = [run for run in runs if run.result.verdict is Verdict.WRONG_ANSWER]
+        accepted = suite.review(wrong) if suite.review and wrong else set()
+        for run in runs:
+            if done and not done % tests_per_worker:
+                now = heapq.heappushpop(workers, now)  # go on with the worker that is free first
+            now += run.result.wall_time
+            is_late = now > schedule.total_seconds
+            if is_late and schedule.is_in_process:
+                break
+            yield report.describe(run, is_accepted=run.index in accepted)
+            done += 1
+            if is_late:
+                break
+    yield from ({"passed": False, "exec_info": rest} for _ in range(done, count))
+
+
+def _task_document(suite: Suite, schedule: Schedule, first: int) -> dict[str, Any]:
+    return {
+        **suite.program.fields,
+        "cases": list(suite.cases[first:]),
+        "stop_at_failure": not schedule.run_all_cases and suite.review is None,
+        "total_timeout": schedule.total_seconds,
+    }
+
+
+def _finished_runs(result: Result, first: int) -> list[CaseRun]:
+    """Return the test cases that ran, without the one that only reports the task's total timeout."""
+    stdout = (result.execute or StepResult()).stdout
+    return [
+        CaseRun(index, case, stdout)
+        for index, case in enumerate(case_results(result), first)
+        if index == first or case.wall_time or case.verdict is not Verdict.TIME_LIMIT
+    ]
+
+
+class _Report:
+    """Describes the tests of one task."""
+
+    def __init__(self, suite: Suite, result: Result) -> None:
+        self._suite = suite
+        self._result = result
+        self._max_bytes = max(1000, _MAX_REPORTED_BYTES // len(suite.cases))
+        self._streams: dict[Content, bytes] = {}
+        self._compiled = None
+        if step := result.compile:
+            texts = (self._read(stream, (0, stream.size)) for stream in (step.stdout, step.stderr))
+            verdict = Verdict.OK if result.execute else result.verdict
+            self._compiled = command_result(step, verdict, *texts)
+
+    def describe_compile_failure(self) -> Json:
+        return run_response(self._suite.program.runner, self._result.verdict, self._compiled, None)
+
+    def describe(self, run: CaseRun, *, is_accepted: bool) -> Json:
+        suite, case, step = self._suite, run.result, self._result.execute or StepResult()
+        stdout, stderr = self._read(step.stdout, case.stdout), self._read(step.stderr, case.stderr)
+        verdict = Verdict.OK if is_accepted else case.verdict
+        reason = case.feedback.message if case.feedback and not is_accepted else ""
+        if run.index in suite.malformed:
+            verdict, reason = Verdict.WRONG_ANSWER, suite.malformed[run.index]
+        elif verdict is Verdict.OK and not stdout.endswith(suite.pass_marker):
+            verdict, reason = Verdict.WRONG_ANSWER, "The program exited before the end of the test."
+        passed, message = verdict is Verdict.OK, reason
+        if suite.is_asserted and verdict is Verdict.WRONG_ANSWER:
+            verdict, message, stderr = Verdict.RUNTIME_ERROR, "Wrong Answer", f"{stderr}{reason}"
+        elif verdict is Verdict.TIME_LIMIT:
+            message = "Case Timeout"
+        ran = command_result(case, verdict, stdout.removesuffix(suite.pass_marker), stderr)
+        info = run_response(suite.program.runner, verdict, self._compiled, ran)
+        return {"passed": passed, "exec_info": {**info, "message": message or info["message"]}}
+
+    def _read(self, stream: Content, span: tuple[int, int]) -> str:
+        """Return a range of a stream as text. Of a long one, both ends are kept."""
+        start, end = span
+        half = self._max_bytes // 2
+        is_long = end - start > self._max_bytes
+        spans = ((start, start + half), (end - half, end)) if is_long else (span,)
+        if stream.size > _MAX_REPORTED_BYTES:
+            parts = [read_output(stream, *part, is_returned=False) for part in spans]
+        else:  # one read is faster than one for each test
+            if stream not in self._streams:
+                self._streams[stream] = read_output(stream, is_returned=False)
+            parts = [self._streams[stream][slice(*part)] for part in spans]
+        return b"...".join(parts).decode("utf-8", "replace")
