@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import resource
 import socket
+import struct
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -149,6 +150,21 @@ def test_slow_clients_do_not_block_others(
             silent.sendall(b"GET / HTTP/1.1\r\n")
         assert httpx.get(f"{server.url}/api/v1/tasks", timeout=15).status_code == 200
     resource.setrlimit(resource.RLIMIT_NOFILE, files)
+
+
+def test_url_of_a_client_that_disconnects_is_not_logged(server: RunningServer) -> None:
+    log = server.data / "logs" / "gateway.log"
+    host, port = server.url.removeprefix("http://").split(":")
+    task = server.submit(execute={"command": "true"}, requires={"tags": ["nowhere"]})
+    path = f"/api/v1/tasks/{task}"
+    with socket.create_connection((host, int(port))) as client:
+        client.sendall(f"GET {path}/events HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode())
+        assert client.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 200"
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # a reset
+    httpx.delete(server.url + path, timeout=60).raise_for_status()  # the stream must now write
+    last = server.wait_done(server.submit(execute={"command": "true"}))["id"]
+    poll_until(lambda: f'"task": "{last}"' in log.read_text(), description="the log is written")
+    assert f"{path}/events" not in log.read_text()
 
 
 @pytest.mark.parametrize("size", [20_000, 40_000, 48 * 1024])

@@ -23,8 +23,15 @@ from accord.logs import format_log_time
 from accord.ports.clock import Clock
 
 MAX_LINE_BYTES = 64 * 1024
-_UWSGI_OVERFLOW_PATTERN = re.compile(rb"(unable to add [A-Z0-9_]+)=")
-"""uWSGI logs request variables that overflow its buffer. They may contain source code or a token."""
+_UWSGI_REQUEST_PATTERN = re.compile(
+    rb"unable to add [^ =]+(?==)"
+    rb"| line \d+\](?= during )"
+    rb"|client disconnected\)(?= on request )"
+    rb'| managing(?= "| request )'
+)
+"""Ends where uWSGI quotes a request, which may contain source code or a token: in a buffer overflow, after
+a network error, and when it stops a busy worker.
+"""
 
 
 class RotatingLog:
@@ -88,15 +95,19 @@ def _is_json_object(line: bytes) -> bool:
 
 
 def redact_line(line: bytes) -> bytes:
-    """Remove user data from a uWSGI overflow warning. Other lines are returned unchanged.
+    """Remove user data from a message of uWSGI. Other lines are returned unchanged.
 
     >>> redact_line(b"[WARNING] unable to add QUERY_STRING=code=print(1) to uwsgi packet")
     b'[WARNING] unable to add QUERY_STRING'
+    >>> redact_line(b"write(): Broken pipe [core/writer.c line 306] during GET /execute?code=1 (::1)")
+    b'write(): Broken pipe [core/writer.c line 306]'
+    >>> redact_line(b'worker 1 (pid: 7) core 0 is managing "GET /execute?code=1" for ::1')
+    b'worker 1 (pid: 7) core 0 is managing'
     >>> redact_line(b"ready")
     b'ready'
     """
-    match = _UWSGI_OVERFLOW_PATTERN.search(line)
-    return line[: match.end(1)] if match and not line.startswith(b"{") else line
+    match = None if line.startswith(b"{") else _UWSGI_REQUEST_PATTERN.search(line)
+    return line[: match.end()] if match else line
 
 
 def copy_output(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock) -> None:

@@ -6,6 +6,7 @@ Reasons for the less obvious options:
 - uWSGI applies the gevent patch after loading the application, so the application patches itself.
 - ``need-app`` makes uWSGI exit if the application fails to load.
 - The default buffer size silently drops long URLs.
+- By default, it logs two lines for each client that disconnects early, with the whole URL.
 """
 
 from __future__ import annotations
@@ -103,6 +104,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         "buffer-size = 65535",
         f"chunked-input-limit = {settings.max_body_bytes + _CHUNK_HEADROOM_BYTES}",
         "disable-logging = true",
+        *("ignore-sigpipe = true", "ignore-write-errors = true", "disable-write-exception = true"),
         "add-header = Connection: close",
         "worker-reload-mercy = 5",
         f"touch-chain-reload = {RELOAD_FILE_NAME}",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import logging
 import os
 from pathlib import Path
 from typing import NamedTuple
@@ -97,7 +98,7 @@ def _after_request(response: Response) -> Response:
     _add_cors_headers(current_request, response, services.settings.gateway)
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]
-    _log_request(current_request, response, user, seconds)
+    _log_request(current_request, response, user or request_state.get("login_user"), seconds)
     if "metrics" in unwrap_proxy(current_app).blueprints:
         _record_metrics(current_request, status, seconds)
     return response
@@ -138,11 +139,14 @@ def _add_cors_headers(request: Request, response: Response, settings: GatewaySet
 def _log_request(request: Request, response: Response, user: str | None, seconds: float) -> None:
     rule, status = request.url_rule, response.status_code
     forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
-    _log.info(
+    # Boot's health check asks for a static file every few seconds.
+    is_routine = request.method == "GET" and (request.endpoint or "").endswith("static")
+    _log.log(
+        logging.DEBUG if is_routine else logging.INFO,
         "Request completed",
         extra={
             "action": "request",
-            "method": request.method,
+            "method": _method_label(request),
             "route": rule.rule if rule else None,
             "task": (request.view_args or {}).get("task_id") if status < 400 else None,
             "object": _changed_object(request, response),
@@ -154,6 +158,11 @@ def _log_request(request: Request, response: Response, user: str | None, seconds
             "ms": round(seconds * 1000, 1),
         },
     )
+
+
+def _method_label(request: Request) -> str:
+    """A client can send 64 KiB of anything as the method."""
+    return request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
 
 
 def _changed_object(request: Request, response: Response) -> str | None:
@@ -225,8 +234,7 @@ def _preallocate_metrics_files(directory: Path) -> bool:
 
 def _record_metrics(request: Request, status: int, seconds: float) -> None:
     metrics = request_metrics()
-    method = request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
-    metrics.requests.labels(method, str(status)).inc()
+    metrics.requests.labels(_method_label(request), str(status)).inc()
     # Long polls would distort the latency histogram.
     if request.url_rule is not None and not request.args.get("wait"):
         metrics.seconds.labels(request.url_rule.rule).observe(seconds)

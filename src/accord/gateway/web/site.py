@@ -14,6 +14,7 @@ import msgspec
 from flask import (
     Blueprint,
     Response,
+    g,
     make_response,
     redirect,
     render_template,
@@ -426,6 +427,7 @@ def submit_sign_in() -> PageResponse:
         message = "This token is not valid. It may have expired. Ask whoever gave it to you for a new one."
         return render_template("sign_in.html", next=next_url, error=message), 401
     _end_login()
+    _note_for_access_log(secret)
     response = redirect(next_url, 303)
     secure = request.is_secure or services.settings.gateway.uses_https
     response.set_cookie(
@@ -437,10 +439,18 @@ def submit_sign_in() -> PageResponse:
 @blueprint.post("/sign-out")
 def sign_out() -> PageResponse:
     """End the login, so that a copy of its cookie stops working too."""
+    _note_for_access_log(request.cookies.get(TOKEN_COOKIE, ""))
     _end_login()
     response: Response = make_response(redirect(url_for("web.sign_in"), 303))
     _delete_cookie(response)
     return response
+
+
+def _note_for_access_log(secret: str) -> None:
+    """Name the user and token of a login. The default would be the redirect, which the client chooses."""
+    token = current_services().lookup_token(hash_token(secret)) if secret else None
+    g.login_user = token.user if token else None
+    g.changed_object = f"/users/tokens/{token.id}" if token else request.path
 
 
 def _end_login() -> None:

@@ -629,6 +629,28 @@ def test_access_log_has_the_client_and_the_changed_object(
     assert entries[-1]["client"] == "127.0.0.9"
 
 
+def test_access_log_says_who_signed_in_and_out(
+    auth_site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    form = {"token": auth_site.token("alice", Role.SUBMITTER), "next": "/api/v1/tasks/forged"}
+    for path in ("/sign-in", "/sign-out"):
+        assert auth_site.post(path, data=form, headers={"Origin": BASE_URL}).status_code == 303
+    entries = [vars(record) for record in caplog.records if record.msg == "Request completed"]
+    logged = [(entry["user"], entry["object"]) for entry in entries]
+    assert logged == [("alice", "/users/tokens/alice-submitter")] * 2
+
+
+def test_client_cannot_choose_the_length_of_an_access_log_entry(
+    auth_site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    long = "X" * 20_000
+    auth_site.call(long, f"/{long}?{long}", headers={"X-Forwarded-For": long})
+    (entry,) = (vars(record) for record in caplog.records if record.msg == "Request completed")
+    assert len(str(entry)) < 2000
+
+
 def test_health_shows_the_load_of_the_proxy(auth_site: Site) -> None:
     load = {"Accord-Proxy-Load": "1024 7 1024"}
     anonymous = auth_site.get("/api/v1/health", headers=load)
