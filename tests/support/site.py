@@ -47,6 +47,7 @@ class Executor:
         self.name = ExecutorName(name)
         self.registration = RegistrationId(f"registration-of-{name}")
         self.languages = {"python": "Python 3.11.2", "cpp": "g++ 12.2.0"}
+        self.isolation = "bwrap+cgv2"
         self._sequence = 0
         self._held: dict[tuple[TaskId, int], HeldReplica] = {}
 
@@ -72,8 +73,11 @@ class Executor:
             cores=2,
             memory=8 << 30,
             slots=2,
-            isolation=Isolation(level="bwrap+cgv2", checks={"read_shadow": "blocked"}),
+            isolation=Isolation(level=self.isolation, checks={"read_shadow": "blocked"}),
         )
+
+    def register(self) -> None:
+        self._report(poll=True)
 
     def take(self, wait: float = 20.0) -> Assignment:
         """The next replica to run."""

@@ -29,6 +29,8 @@ from accord.sandbox.launch.bwrap import APPARMOR_REMEDY, find_bwrap, find_interp
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
 from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
 
+_PAGE_CACHE_RISK = "a submission can leak hidden test cases through the page cache"
+
 
 class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one check."""
@@ -127,6 +129,7 @@ def _describe_accounting(accounting: Accounting, machine: HostFacts) -> Diagnosi
         topic="accounting",
         ok=True,
         detail=f"memory and CPU time are {precision}"
+        + (f", and {_PAGE_CACHE_RISK}" if sampled else "")
         + (f" ({accounting.fallback_reason})" if accounting.fallback_reason else ""),
         remedy=accounting_advice(machine) if sampled else "",
     )
@@ -223,7 +226,10 @@ def explain_weak_isolation(isolation: Isolation, min_isolation: str, machine: Ho
     if ISOLATION_LEVELS.index(level) >= ISOLATION_LEVELS.index(min_isolation):
         if level != ProcAccounting.level:
             return ""
-        summary = "Note: memory and CPU limits are approximate, because cgroups are not used."
+        summary = (
+            "Note: cgroups are not used, so memory and CPU limits are approximate, and "
+            f"{_PAGE_CACHE_RISK}."
+        )
         return "\n".join((summary, cause, f"  Fix: {accounting_advice(machine)}"))
     if level == ProcAccounting.level:
         fixes = [accounting_advice(machine)]

@@ -364,7 +364,7 @@ def test_accounting_advice_includes_the_command(machine, command):
         (DOCKER, "landlock", "bwrap+poll", ["pending", "docker run --security-opt"]),
         (UBUNTU, "bwrap+poll", "bwrap+cgv2", ["pending", "Delegate=yes"]),
         (UBUNTU, "bwrap+cgv1", "bwrap+cgv2", ["pending", "unified_cgroup_hierarchy"]),
-        (UBUNTU, "bwrap+poll", "bwrap+poll", ["approximate", "Delegate=yes"]),
+        (UBUNTU, "bwrap+poll", "bwrap+poll", ["approximate", "page cache", "Delegate=yes"]),
         (UBUNTU, "landlock", "landlock", []),
         (UBUNTU, "bwrap+cgv1", "bwrap+poll", []),
     ],

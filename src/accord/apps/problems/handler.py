@@ -40,6 +40,7 @@ from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder, encode
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.task import Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
@@ -52,6 +53,8 @@ ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
 RESERVATION_PREFIX = "problem-reservation/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
+_MIN_EXAM_ISOLATION = "bwrap+cgv1"
+"""Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
 
 _read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
 replace = msgspec.structs.replace
@@ -79,6 +82,7 @@ class ProblemHandler(ProblemCalls):
         self._store = context.store
         self._blobs = context.blobs
         self._storage = context.storage
+        self._min_isolation = context.settings.min_isolation
         self._score_cache: dict[ScoresQuery, tuple[object, list[Score]]] = {}
         """Scores by single-problem query, with the attempt marker and entry they were computed from."""
 
@@ -86,6 +90,8 @@ class ProblemHandler(ProblemCalls):
         ids.validate_name(new.name)
         users = self._courses.resolve_names(new.owner, new.audience.users, "audience")
         new = replace(new, audience=replace(new.audience, users=tuple(users.values())))
+        if new.exam and not new.requires.isolation:
+            new = replace(new, requires=replace(new.requires, isolation=self._exam_isolation()))
         size = len(encode(new))
         self._validate(new, size)
         self._courses.check_audience(new.owner, new.audience.courses)
@@ -105,6 +111,23 @@ class ProblemHandler(ProblemCalls):
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
         self._courses.add_problem(new.name, new.owner, new.audience.courses)
         return version
+
+    def _exam_isolation(self) -> str:
+        """Return an exam's default isolation level. Raises Invalid if there are only weaker executors.
+
+        The teacher must learn that now, and not from pending submissions during the exam.
+        """
+        rank = ISOLATION_LEVELS.index
+        levels = [e.info.isolation.level for e in self._store.executors() if not e.info.public]
+        best = max(levels, key=rank, default=_MIN_EXAM_ISOLATION)
+        if rank(best) < rank(_MIN_EXAM_ISOLATION):
+            raise Invalid(
+                "No executor uses cgroups, so a submission could leave hidden test cases in the page "
+                "cache for a later run to print. Ask the administrator to enable cgroups (accord doctor "
+                f'says how). To accept the risk, add "requires": {{"isolation": "{best}"}}.',
+                field="exam",
+            )
+        return max(_MIN_EXAM_ISOLATION, self._min_isolation, key=rank)
 
     def _validate(self, new: ProblemVersion, size: int) -> None:
         """Validate names and size, and renew the blobs' grace period. Raises NotFound or Invalid."""

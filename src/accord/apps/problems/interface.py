@@ -59,7 +59,7 @@ class ProblemCalls(Protocol):
         """Durably store a new problem or version, make it active, and return it with its version number.
 
         Raises NameTaken if another owner has or had the name, NotFound for a blob that the owner cannot
-        access, and StorageFull.
+        access, Invalid for an exam that no executor can protect, and StorageFull.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

@@ -96,7 +96,8 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The submission whose score counts."""
     exam: bool = False
     """Never run hidden test cases while another student's program with visible output runs on the same
-    machine. This keeps students from leaking them to each other, and costs throughput.
+    machine. This keeps students from leaking them to each other, and costs throughput. An exam runs only
+    on executors with cgroups, unless ``requires.isolation`` is set.
     """
     stop_at_failure: bool = False
     """Skip the remaining test cases after the first failure."""

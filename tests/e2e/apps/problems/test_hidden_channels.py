@@ -92,6 +92,7 @@ def put_problem(server: RunningServer, name: str, *, sample: bool, exam: bool = 
     document = {
         "audience": {"everyone": True},
         "exam": exam,
+        "requires": {"isolation": "bwrap+poll"},  # an ordinary user may have no cgroup
         "groups": [*samples, {"cases": [{"stdin": SECRET, "expected": "x"}]}],
     }
     httpx.put(f"{server.url}/api/v1/problems/{name}", json=document, timeout=60).raise_for_status()

@@ -15,6 +15,7 @@ from tests.support.site import Site
 from tests.unit.apps.problems.test_api import (
     PROBLEMS,
     PROGRAM,
+    SUM,
     finish_with_points,
     put_problem,
     submit,
@@ -128,3 +129,21 @@ def test_only_teachers_read_other_versions(auth_site: Site, tina: str, sam: str)
     for token, expected in ((sam, [200, 404, 200, 404]), (tina, [200] * 4)):
         paths = (f"{PROBLEMS}/sum?version={number}" for number in range(4))
         assert [auth_site.get(path, token=token).status_code for path in paths] == expected
+
+
+def test_exam_runs_only_with_cgroups_unless_its_teacher_accepts_the_risk(
+    auth_site: Site, tina: str, sam: str
+) -> None:
+    def required_isolation() -> str:
+        task_id = submit(auth_site, sam)["id"]
+        return auth_site.judicator.get(task_id).task.spec.requires.isolation
+
+    put_problem(auth_site, tina, exam=True)
+    assert required_isolation() == "bwrap+cgv1"
+    auth_site.executor.isolation = "bwrap+poll"
+    auth_site.executor.register()
+    refused = auth_site.call("PUT", f"{PROBLEMS}/sum", json=SUM | {"exam": True}, token=tina)
+    assert refused.status_code == 422
+    assert "page cache" in refused.text
+    put_problem(auth_site, tina, exam=True, requires={"isolation": "bwrap+poll"})
+    assert required_isolation() == "bwrap+poll"
