@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from urllib.parse import urlsplit
 
 import psutil
@@ -17,6 +17,7 @@ from accord.cli.user.in_process import can_run
 from accord.client.api import DEFAULT_URL
 from tests.support.command_line import accord, start_accord
 from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.other_user import needs_root
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
 
@@ -207,3 +208,19 @@ def is_alive(process):
         return process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
+
+
+@needs_root
+def test_simultaneous_runs_of_root_have_different_uids(directory):
+    uids = set()
+    with ExitStack() as stack:
+        for _ in range(2):
+            arguments = ("run", str(directory / "sleep.sh"), "--stdin", os.devnull)
+            process = stack.enter_context(start_accord(None, *arguments))
+            stack.callback(process.send_signal, signal.SIGINT)
+            assert process.stdout
+            assert process.stdout.readline() == b"before\n"
+            for descendant in psutil.Process(process.pid).children(recursive=True):
+                with suppress(psutil.NoSuchProcess):
+                    uids.add(descendant.uids().real)
+    assert len(uids - {0}) == 2

@@ -15,6 +15,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from accord import logs
 from accord.boot import decommission, privileges, services, uwsgi
 from accord.boot.data_dir import DataLayout
@@ -335,6 +337,8 @@ def temporary_server(
     start, when its logs are needed.
     """
     from accord.cli.admin.users import create_token
+    from accord.executor.host_info import slot_count
+    from accord.sandbox.uids import reserve_uids
     from accord.stores.factory import open_store
 
     directory = Path(tempfile.mkdtemp(prefix="accord-"))
@@ -345,9 +349,15 @@ def temporary_server(
         # If this process is killed, no client is waiting for the running tasks.
         "executor": {"drain": 1.0, **overrides.get("executor", {})},
     }
-    launcher = Launcher(load_settings(None, directory / "data", merged_overrides))
+    settings = load_settings(None, directory / "data", merged_overrides)
     try:
-        with launcher.log_to_data_dir():
+        with ExitStack() as stack:
+            # One more for the unprivileged services, which have the uid below the first slot's.
+            uid_count = slot_count(settings.executor) + 1
+            uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
+            executor = replace(settings.executor, first_uid=uid + 1)
+            launcher = Launcher(replace(settings, executor=executor))
+            stack.enter_context(launcher.log_to_data_dir())
             with closing(open_store(launcher.settings)) as store:
                 _, secret = create_token(store, LOCAL_USER, Role.ADMIN)
             try:

@@ -49,6 +49,7 @@ from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
 from accord.gateway.api.intake.task import TaskParser
 from accord.ports.reports import Assignment
 from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.uids import reserve_uids
 
 SUPPORTED_FIELDS = frozenset(
     {
@@ -117,11 +118,16 @@ def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[F
     machine lacks what the task needs or the task's checker or files are unusable. On any exception, such as
     Ctrl-C, the program is killed first.
     """
-    with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
+    with (
+        tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name,
+        contextlib.ExitStack() as reservation,
+    ):
         directory = Path(name, "executor")
         directory.mkdir()
         settings, blobs = merge_settings(None, Path(name), {}), _MemoryBlobs()
         task = _admit(fields, settings, blobs)
+        uid = reservation.enter_context(reserve_uids(settings.executor.first_uid, 1))
+        settings = replace(settings, executor=replace(settings.executor, first_uid=uid))
         provider = create_sandbox_provider(settings, reuse_self_test=True)
         try:
             toolchains = _probe_languages(task, settings, provider)

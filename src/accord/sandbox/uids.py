@@ -1,0 +1,46 @@
+"""Host uids for the sandboxes of short-lived commands, such as ``accord run`` without a server."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from accord.core.model.errors import SandboxError
+from accord.core.scheduling.executor import MAX_SLOTS
+
+
+@contextmanager
+def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
+    """Yield the first of ``count`` consecutive uids that no other command has during the block.
+
+    The kernel counts processes and pipes by uid. The uids are those of an executor's last slots, which
+    only the largest machines use. Without root, sandboxes have the caller's uid and nothing is reserved.
+    Raises SandboxError if too few are free.
+    """
+    if os.geteuid() != 0 or first_uid <= 0 or count >= MAX_SLOTS - 1:
+        yield first_uid
+        return
+    # Not the very last slot: its checker has the uid of the next server's unprivileged services.
+    for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
+        with ExitStack() as held:
+            if all(_try_lock(uid, held) for uid in range(first, first + count)):
+                yield first
+                return
+    raise SandboxError(
+        "Too many programs run at the same time without a server. Start one with: accord up"
+    )
+
+
+def _try_lock(uid: int, held: ExitStack) -> bool:
+    """An abstract socket needs no directory, and the kernel frees its name when the process dies."""
+    lock = held.enter_context(socket.socket(socket.AF_UNIX))
+    try:
+        lock.bind(f"\0accord-uid/{uid}")
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return False
+    return True
