@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from accord.config import Settings
+    from accord.ports.judicator import Judicator
 
 CONFIG_ENV_VAR = "ACCORD_CONFIG"
 """Holds the path of the settings file."""
 _MAX_IDLE_CONNECTIONS = 64
 """Per judicator. Each waiting request holds a connection, and many often finish at once."""
+_ANNOUNCE_RETRY_SECONDS = 5.0
 _GIL_SWITCH_INTERVAL_SECONDS = 0.001
 """Short, because request handling waits this long for the GIL whenever a worker thread holds it."""
 
@@ -50,13 +52,10 @@ def application() -> Any:
     sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
     settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
     logs.configure("gateway", settings.log_level)
-    app: Any = make_app(
-        connect(settings, max_idle=_MAX_IDLE_CONNECTIONS),
-        settings,
-        SystemClock(),
-        SystemIds(),
-        APPS,
-    )
+    judicator = connect(settings, max_idle=_MAX_IDLE_CONNECTIONS)
+    app: Any = make_app(judicator, settings, SystemClock(), SystemIds(), APPS)
+    if settings.node.role:
+        threading.Thread(target=_announce, args=(judicator,), daemon=True).start()
     debug = debug_service_settings(settings.gateway)
     if debug:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
@@ -93,6 +92,23 @@ def application() -> Any:
         return app(environ | connection, start_response)
 
     return handle_request
+
+
+def _announce(judicator: Judicator) -> None:
+    """Make a first call without waiting for a request. The client then polls the judicators, which would
+    otherwise log an idle gateway as down.
+    """
+    import threading
+    from contextlib import suppress
+
+    from accord.clock import SystemClock
+    from accord.core.model.errors import AccordError
+
+    while True:
+        with suppress(AccordError):  # the health check reports it
+            judicator.registered_judicators()
+            return
+        SystemClock().wait_event(threading.Event(), _ANNOUNCE_RETRY_SECONDS)
 
 
 def _patch_standard_library() -> None:

@@ -26,6 +26,7 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.cluster import PeerCaller
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
+from accord.judicator.state.gateway_log import GatewayLog
 from accord.judicator.state.peer_log import PeerLog
 from accord.metrics.counters import TimedChannel, time_store_calls
 from accord.metrics.endpoint import serve_metrics
@@ -33,7 +34,7 @@ from accord.ports.blobs import BlobStore
 from accord.ports.judicator import Judicator, ServerStatus
 from accord.ports.nodes import NodeCalls
 from accord.ports.registry import Registry
-from accord.ports.store import Store
+from accord.ports.store import ExpiringMap, Store
 from accord.rpc.discovery import connect_to
 from accord.rpc.server import MAX_CONNECTIONS, RpcServer, ServerTls
 from accord.stores.factory import (
@@ -48,7 +49,7 @@ from accord.tls.credentials import Credentials, credentials_of, node_directory
 
 if TYPE_CHECKING:
     from accord.stores.mongodb.client import Client
-    from accord.stores.nodes import ExpiringMap, RevocationWatcher
+    from accord.stores.nodes import RevocationWatcher
 
 APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     problems.extend,
@@ -72,6 +73,7 @@ class _TlsComponents(NamedTuple):
     credentials: Credentials
     revocations: RevocationWatcher
     loop: BackgroundLoop
+    gateways: GatewayLog
 
 
 class _Backends(NamedTuple):
@@ -130,7 +132,12 @@ def run(settings: Settings, stop: threading.Event) -> None:
         served = served._replace(channel=TimedChannel(served.channel, call_metrics, clock))
     security = None
     if tls is not None:
-        permissions = Authorizer(served.channel, backends.store, lambda: tls.revocations.revoked)
+        permissions = Authorizer(
+            served.channel,
+            backends.store,
+            lambda: tls.revocations.revoked,
+            tls.gateways.record_call,
+        )
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
     servers = []
     if not settings.node.role:  # local services connect through the Unix socket
@@ -150,6 +157,8 @@ def run(settings: Settings, stop: threading.Event) -> None:
         judicator.start()
         if settings.node.role:
             peer_log.loop.start()
+            if tls:
+                tls.gateways.loop.start()
         for server in servers:
             server.start()
         threading.Thread(
@@ -173,6 +182,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
             server.stop()
         if tls:
             tls.loop.stop()
+            tls.gateways.loop.stop()
         backends.store.close()
 
 
@@ -293,4 +303,4 @@ def _start_tls(
     loop = BackgroundLoop("certificates", revocations.poll, clock)
     loop.start()
     nodes = CertificateIssuer(authority, records, clock, settings.node.certificate_days, members)
-    return _TlsComponents(nodes, credentials, revocations, loop)
+    return _TlsComponents(nodes, credentials, revocations, loop, GatewayLog(entries, clock))

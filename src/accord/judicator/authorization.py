@@ -75,12 +75,18 @@ def authorize_call(peer: Peer | None, call: RemoteCall) -> None:
 class Authorizer:
     """Gives each node a channel that authorizes its calls before forwarding them to ``inner``.
 
-    ``get_revoked_serials`` returns the serial numbers of revoked certificates.
+    ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives the
+    node of each authorized call.
     """
 
     def __init__(
-        self, inner: Channel, store: Store, get_revoked_serials: Callable[[], Collection[str]]
+        self,
+        inner: Channel,
+        store: Store,
+        get_revoked_serials: Callable[[], Collection[str]],
+        on_call: Callable[[Peer], None] = lambda _: None,
     ) -> None:
+        self._on_call = on_call
         self._inner = inner
         self._judicator = JudicatorStub(inner)
         self._get_revoked_serials = get_revoked_serials
@@ -91,7 +97,9 @@ class Authorizer:
         guards: list[object] = [_CertificateGuard(self._judicator, peer)]
         if peer is not None and (peer.role == EXECUTOR or peer.owner):
             guards.append(_ExecutorGuard(self._judicator, self._access, peer))
-        return _AuthorizedChannel(self._inner, peer, self._get_revoked_serials, guards)
+        return _AuthorizedChannel(
+            self._inner, peer, self._get_revoked_serials, guards, self._on_call
+        )
 
 
 class _AuthorizedChannel(Channel):
@@ -103,7 +111,9 @@ class _AuthorizedChannel(Channel):
         peer: Peer | None,
         get_revoked_serials: Callable[[], Collection[str]],
         guards: Iterable[object],
+        on_call: Callable[[Peer], None],
     ) -> None:
+        self._on_call = on_call
         self._inner = inner
         self._peer = peer
         self._get_revoked_serials = get_revoked_serials
@@ -112,6 +122,8 @@ class _AuthorizedChannel(Channel):
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         self._check_not_revoked()
         authorize_call(self._peer, call)
+        if self._peer is not None:
+            self._on_call(self._peer)
         guard = self._guards.get(call)
         result = guard(*arguments) if guard else self._inner.send(call, arguments)
         self._check_not_revoked()  # a long poll may have blocked for a minute

@@ -433,3 +433,24 @@ class Store(
 
     def close(self) -> None:
         """Finish accepted writes and release files. Idempotent."""
+
+
+class ExpiringMap(Protocol):
+    """A key-value map whose entries expire at a Unix time. Every method may raise Unavailable."""
+
+    def get(self, key: str) -> bytes | None:
+        """Return the value, or None if it is absent or expired."""
+
+    def list(self, prefix: str) -> Mapping[str, bytes]:
+        """Return all entries whose keys start with ``prefix``."""
+
+    def put(self, key: str, value: bytes, expires_at: float) -> None:
+        """Set a value unconditionally."""
+
+    def compare_and_swap(
+        self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
+    ) -> bool:
+        """Set the value if the current one is ``expected`` (None: absent), and return whether it was set.
+
+        A ``value`` of None deletes the entry.
+        """

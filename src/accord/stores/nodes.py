@@ -6,7 +6,6 @@ A cluster stores them in etcd, a single machine in its store's key-value table.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Protocol
 
 import msgspec
 
@@ -16,7 +15,7 @@ from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, PUBLIC_ROLE, 
 from accord.core.model.errors import Forbidden, NameTaken, NotFound
 from accord.ports.clock import Clock
 from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials, RenewalRequest
-from accord.ports.store import KeyValueStore
+from accord.ports.store import ExpiringMap, KeyValueStore
 from accord.tls.authority import (
     CertificateAuthority,
     ca_fingerprint,
@@ -65,27 +64,6 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _decoder = msgspec.json.Decoder(CertifiedNode)
-
-
-class ExpiringMap(Protocol):
-    """A key-value map whose entries expire at a Unix time. Every method may raise Unavailable."""
-
-    def get(self, key: str) -> bytes | None:
-        """Return the value, or None if it is absent or expired."""
-
-    def list(self, prefix: str) -> Mapping[str, bytes]:
-        """Return all entries whose keys start with ``prefix``."""
-
-    def put(self, key: str, value: bytes, expires_at: float) -> None:
-        """Set a value unconditionally."""
-
-    def compare_and_swap(
-        self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
-    ) -> bool:
-        """Set the value if the current one is ``expected`` (None: absent), and return whether it was set.
-
-        A ``value`` of None deletes the entry.
-        """
 
 
 class StoreExpiringMap:

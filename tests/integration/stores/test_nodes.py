@@ -32,6 +32,7 @@ from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import CertificateRequest
 from accord.ports.registry import RegisteredJudicator
+from accord.ports.store import ExpiringMap
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.pool import tls_dialer
 from accord.rpc.server import RpcServer, ServerTls
@@ -39,7 +40,6 @@ from accord.stores.etcd.client import EtcdClient, EtcdExpiringMap, voting_member
 from accord.stores.nodes import (
     MAX_CERTIFICATES_PER_NODE,
     CertificateIssuer,
-    ExpiringMap,
     NodeRecords,
     RevocationWatcher,
     StoreExpiringMap,

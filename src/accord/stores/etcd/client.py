@@ -329,7 +329,7 @@ def _parse_entry(kv: Mapping[str, Any]) -> EtcdEntry:
 
 
 class EtcdExpiringMap:
-    """An ``ExpiringMap`` (see ``stores.nodes``) in etcd, with one lease per entry."""
+    """An ``ExpiringMap`` (see ``ports.store``) in etcd, with one lease per entry."""
 
     def __init__(self, etcd: EtcdClient, clock: Clock) -> None:
         self.get = etcd.get
