@@ -55,6 +55,13 @@ def test_programs_run_behind_every_published_port(engine, cluster, token, port):
     assert (response.status_code, response.text.strip()) == (200, "42")
 
 
+def test_image_serves_the_web_editor(engine, cluster):
+    response = requests.get(f"http://{engine.host}:7000/static/editor.js", timeout=70)
+    assert response.status_code == 200
+    assert "javascript" in response.headers["Content-Type"]
+    assert b"CodeMirror" in response.content
+
+
 def test_image_compiles_and_sandboxes_use_namespaces(cluster):
     assert cluster.run(CPLUSPLUS, language="cpp").stdout == "42"
     assert {member.isolation for member in cluster.executors()} == {"bwrap+poll"}

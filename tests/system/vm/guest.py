@@ -262,6 +262,19 @@ def a_server_in_a_login_runs_a_task() -> None:
         assert (task.status, task.stdout) == ("success", "42\n"), task
 
 
+@case
+def a_run_without_a_server_has_a_cgroup_and_its_limits() -> None:
+    session = log_in()
+    program = Path.home() / "grow.sh"
+    program.write_text(f"cat /proc/self/cgroup; {_ALLOCATE.format(200)}")
+    env = {**os.environ, "ACCORD_JUDICATOR_MIN_ISOLATION": "bwrap+cgv2"}
+    argv = ["accord", "run", str(program), "--memory", "32M", "--stdin", os.devnull]
+    result = subprocess.run(argv, env=env, capture_output=True, text=True)
+    assert (result.returncode, result.stdout[:3]) == (137, "0::"), result
+    assert "memory" in result.stderr.lower(), result
+    assert read_cgroup() == session
+
+
 def run_in_fork(check: Callable[[], None]) -> str:
     """Return the traceback of the check's failure, or an empty string."""
     reader, writer = socket.socketpair()
