@@ -204,6 +204,7 @@ class EtcdLogForwarder(ServerLogForwarder):
 
     name = "etcd"
     _routine_warnings = (
+        "Running http and grpc server on single port",
         # These concern etcd's authorization, which is not used.
         "ignoring common name in gRPC-gateway proxy request",
         "simple token is not cryptographically signed",

@@ -323,3 +323,13 @@ def test_executors_may_create_cgroups():
         runs_programs = path.name in {"accord.service", "accord-executor.service"}
         assert ("\nDelegate=yes\n" in text) == runs_programs
         assert not (runs_programs and re.search(r"^(NoNew|Private|Protect)", text, re.M))
+
+
+def test_gateway_unit_shares_no_user_or_directory_with_a_judicator():
+    gateway, judicator = (
+        set(re.findall(r"^(?:User|StateDirectory)=.+", path.read_text(encoding="utf-8"), re.M))
+        for path in (
+            DEPLOY / "systemd" / f"accord-{role}.service" for role in ("gateway", "judicator")
+        )
+    )
+    assert len(gateway - judicator) == 2

@@ -168,5 +168,6 @@ def test_a_key_file_is_read_as_mongod_reads_it(tmp_path):
         file.write_text(bad)
         with pytest.raises(Invalid, match="openssl rand"):
             load_shared_key(None, str(file))  # type: ignore[arg-type]  # see above
-    with pytest.raises(Invalid, match="cannot be read"):
-        load_shared_key(None, str(tmp_path / "absent"))  # type: ignore[arg-type]  # see above
+    with pytest.raises(Invalid, match="cannot be read") as raised:
+        load_shared_key(None, "theKeyItself")  # type: ignore[arg-type]  # see above
+    assert "theKeyItself" not in raised.value.message

@@ -273,6 +273,11 @@ class LocalCluster:
             raise
         for warning in {node.layout.read_isolation_warning() for node in stopped} - {""}:
             self._notify(warning)
+        if os.geteuid() == 0 and any(node.role != "executor" for node in stopped):
+            self._notify(
+                "Warning: all nodes run as root, including gateways. Before others can reach this "
+                "cluster, run each node as its own user: see deploy/systemd"
+            )
 
     def _install_programs(self, nodes: Sequence[LocalNode]) -> None:
         """Install the programs that these nodes need and this machine lacks. Raises Unavailable."""

@@ -173,8 +173,11 @@ def load_shared_key(etcd: EtcdClient, file: str) -> str:
 def _read_key(file: str) -> str:
     try:
         text = "".join(Path(file).read_text(encoding="utf-8").split())
-    except (OSError, UnicodeDecodeError) as error:
-        raise config_error(f"mongodb.key: {file} cannot be read.") from error
+    except (OSError, UnicodeDecodeError):
+        # Neither the setting nor the error is shown: a key may have been given instead of its path.
+        raise config_error(
+            "mongodb.key cannot be read. Set it to the path of a readable text file with the key."
+        ) from None
     if not _KEY_PATTERN.fullmatch(text):
         raise config_error(
             f"mongodb.key: {file} must hold 6 to 1024 letters, digits, + or /. "
