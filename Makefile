@@ -108,7 +108,8 @@ TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr
   /usr/bin/pytest-3:python3-pytest /usr/share/java/junit-platform-console.jar:junit5 \
   /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \
-  /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap
+  /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
+  skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.
 # Installing those packages would pull in hundreds of others.

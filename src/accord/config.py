@@ -149,8 +149,10 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Must match the judicator's lease, in seconds."""
     cache_bytes: int = 1 << 30
     """Bytes on disk for the cache of inputs and compiled programs. 0: no cache."""
-    environment_bytes: int = 4 << 30
-    """Disk space for task environments, in bytes. The least recently used are evicted first."""
+    environment_bytes: int = 20 << 30
+    """Disk space for unpacked images and Python packages, in bytes, and the maximum size of one. The least
+    recently used are evicted first, and sooner if the disk is nearly full.
+    """
     languages: tuple[ToolchainSettings, ...] = ()
     """Additional toolchains; see docs/howto/administration/toolchains.md."""
     benchmark: float = 0.0

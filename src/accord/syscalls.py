@@ -12,13 +12,18 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
+import struct
 
-# From linux/memfd.h, linux/fcntl.h and asm-generic/unistd.h; the same on x86-64 and AArch64.
+# From linux/memfd.h, linux/fcntl.h, linux/mount.h and asm-generic/unistd.h; the same on x86-64 and AArch64.
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
 _IMMUTABLE_SEALS = 0b1111
 """F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
 _SYS_PIDFD_SEND_SIGNAL, _SYS_PIDFD_OPEN = 424, 434
+_SYS_OPEN_TREE, _SYS_MOVE_MOUNT, _SYS_MOUNT_SETATTR = 428, 429, 442
+_AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_OPEN_TREE_CLONE, _MOVE_MOUNT_FROM_FD = 1, 4
+_MOUNT_ATTR_RDONLY, _MOUNT_ATTR_IDMAP = 1, 0x10_0000
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -49,6 +54,27 @@ def pidfd_open(pid: int) -> int:
 def pidfd_send_signal(pidfd: int, signum: int) -> None:
     """Signal the process. Raises ProcessLookupError if it has been reaped."""
     _syscall(_SYS_PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+
+
+def sync_file_system(path: str) -> None:
+    """Write everything on the file system of ``path`` to its disk."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        _check(_libc.syncfs(fd))
+    finally:
+        os.close(fd)
+
+
+def bind_with_owner(source: bytes, target: bytes, userns_fd: int) -> None:
+    """Mount ``source`` read-only at ``target``, with owners translated by a user namespace (Linux 5.12)."""
+    tree = _check(_libc.syscall(_SYS_OPEN_TREE, _AT_FDCWD, source, _OPEN_TREE_CLONE | os.O_CLOEXEC))
+    try:
+        attributes = struct.pack("4Q", _MOUNT_ATTR_RDONLY | _MOUNT_ATTR_IDMAP, 0, 0, userns_fd)
+        size = ctypes.c_size_t(len(attributes))
+        _check(_libc.syscall(_SYS_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, size))
+        _check(_libc.syscall(_SYS_MOVE_MOUNT, tree, b"", _AT_FDCWD, target, _MOVE_MOUNT_FROM_FD))
+    finally:
+        os.close(tree)
 
 
 def _syscall(*arguments: int) -> int:

@@ -17,7 +17,15 @@ import msgspec
 
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.scheduling.executor import Isolation
-from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, OutputSink, ProgramFiles
+from accord.ports.sandbox import (
+    Command,
+    CommandResult,
+    ImageRoot,
+    Mount,
+    OutputFile,
+    OutputSink,
+    ProgramFiles,
+)
 
 SIGKILL = 9
 
@@ -192,6 +200,9 @@ class ScriptedSandboxProvider:
     def isolation(self) -> Isolation:
         return self._isolation
 
+    def check_images(self, directory: str) -> str:
+        return "Scripted sandboxes have no root."
+
     def open(
         self,
         slot: int,
@@ -203,6 +214,7 @@ class ScriptedSandboxProvider:
         snapshot_fd: int | None = None,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> ScriptedSandbox:
         """Create a sandbox. Raises ``open_fails`` if it is set."""
         if self.open_fails is not None:

@@ -65,6 +65,9 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
     own = [running.data, *running.data.rglob("*")]
     # Mounted in sandboxes: only what compilers make of their own files.
     libraries = running.data / "executor" / "libraries"
+    layers = running.data / "executor" / "environments" / "layers"  # mounted too
+    own.remove(layers)
+    assert try_as_other_user("open", layers) == "PermissionError"
     accessible = {path for path in own if path.lstat().st_mode & 0o077 and not path.is_socket()}
     assert {
         path for path in accessible if path != libraries and libraries not in path.parents

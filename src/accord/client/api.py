@@ -292,7 +292,7 @@ class Client(CourseMethods):
     # -- environments ----------------------------------------------------------------------
 
     def environments(self) -> Sequence[Mapping[str, Any]]:
-        """Return your environments, each with ``name``, ``python``, ``size`` and ``sha256``."""
+        """Return your environments, each with ``name``, ``python``, ``size``, ``sha256`` and ``image``."""
         page = self._http.json("GET", _ENVIRONMENTS_PATH, idempotent=True)
         environments: Sequence[Mapping[str, Any]] = page["items"]
         return environments
@@ -312,6 +312,25 @@ class Client(CourseMethods):
         ``.python/bin/python3``.
         """
         document = {**self.upload(archive), "python": python, "interpreter": interpreter}
+        path = f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}"
+        self._http.json("PUT", path, idempotent=True, json=document)
+
+    def put_image(
+        self,
+        name: str,
+        manifest: bytes,
+        *,
+        reference: str = "",
+        commands: Sequence[str] = (),
+        python: str = "",
+    ) -> None:
+        """Store an OCI image as an environment. Its configuration and layers must have been uploaded.
+
+        ``commands`` are the programs on its PATH, and ``python`` is the version of its ``python3``.
+        ``accord.client.images.create_image_environment`` does all of this for an image's reference.
+        """
+        image = {"reference": reference, "commands": list(commands)}
+        document = {**self.upload(io.BytesIO(manifest)), "python": python, "image": image}
         path = f"{_ENVIRONMENTS_PATH}/{quote(name, safe='')}"
         self._http.json("PUT", path, idempotent=True, json=document)
 

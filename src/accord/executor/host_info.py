@@ -18,6 +18,7 @@ from accord.config import ExecutorSettings
 from accord.core.model import ids
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.clock import IdGenerator
 from accord.sandbox.accounting.hierarchy import read_memory_limits
@@ -108,6 +109,7 @@ def executor_info(
     languages: Mapping[str, str],
     isolation: Isolation,
     network: bool = False,
+    no_images_reason: str = "",
 ) -> ExecutorInfo:
     """Return the description that the executor registers with the judicator."""
     return ExecutorInfo(
@@ -126,6 +128,8 @@ def executor_info(
         isolation=isolation,
         version=__version__,
         network=network,
+        image_architecture="" if no_images_reason else IMAGE_ARCHITECTURES[platform.machine()],
+        no_images_reason=no_images_reason,
         benchmark=settings.benchmark or measure_core_speed(),
     )
 

@@ -286,6 +286,7 @@ class ExecutorService:
             languages=self._toolchains.versions,
             isolation=isolation,
             network=self._settings.sandbox.network,
+            no_images_reason=self._sandbox_provider.check_images(str(self._data / "environments")),
         )
         self._jobs.restore(self._spool.restore())
         lease = self._settings.executor.lease
@@ -341,7 +342,12 @@ class ExecutorService:
             calls=calls,
             libraries=LibraryCache(self._data / "libraries", provider, clock),
             environments=EnvironmentCache(
-                self._data / "environments", settings.environment_bytes, provider, inputs, clock
+                self._data / "environments",
+                settings.environment_bytes,
+                provider,
+                inputs,
+                clock,
+                settings.first_uid,
             ),
         )
 

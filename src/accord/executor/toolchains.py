@@ -103,6 +103,11 @@ class Toolchains:
         return self._versions
 
     def for_task(self, spec: Spec) -> Toolchain:
+        if spec.image is not None:
+            preset = PRESETS.get(spec.language or "")
+            preset_env = preset.env.items() if preset else ()
+            portable = {name: value for name, value in preset_env if not value.startswith("~")}
+            return Toolchain(env={**portable, **spec.image.env})
         if not spec.language:
             return self.for_language(None)
         name = toolchain_for(self._versions, spec.language, spec.requires.language_version)

@@ -278,6 +278,7 @@ def format_requirements(requirements: RequirementClass) -> str:
     extra = [
         *requirements.tags,
         *(["network"] if requirements.network else []),
+        *([f"image:{requirements.image_architecture}"] if requirements.image_architecture else []),
         requirements.isolation,
         requirements.platform,
     ]

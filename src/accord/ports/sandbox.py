@@ -29,6 +29,16 @@ class Mount(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     writable: bool = False
 
 
+class ImageRoot(msgspec.Struct, frozen=True, kw_only=True):
+    """Unpacked layers that replace the host's files as the root of a sandbox."""
+
+    directory: str
+    layers: tuple[str, ...]
+    """Names of directories in ``directory``, the lowest layer first. They have one owner, and deletions are
+    overlayfs whiteouts.
+    """
+
+
 class Command(msgspec.Struct, frozen=True, kw_only=True):
     """A command to run in a sandbox."""
 
@@ -86,6 +96,8 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     stderr_truncated: bool = False
     crash_record: bytes = b""
     """Up to 64 KiB of what it wrote to descriptor 3. Untrusted."""
+    modified_image: bool = False
+    """True if the sandbox's image has been written to. Snapshots do not include such changes."""
 
 
 class OutputFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -189,6 +201,12 @@ class SandboxProvider(Protocol):
     def isolation(self) -> Isolation:
         """Return this machine's isolation level and self-test results. Cached."""
 
+    def check_images(self, directory: str) -> str:
+        """Return why images whose layers are under ``directory`` cannot be used; empty if they can.
+
+        Repeats the self-test in an image, and raises SandboxError if an attack succeeds.
+        """
+
     def open(
         self,
         slot: int,
@@ -200,6 +218,7 @@ class SandboxProvider(Protocol):
         snapshot_fd: int | None = None,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> Sandbox:
         """Return a clean sandbox for one task.
 
@@ -216,6 +235,9 @@ class SandboxProvider(Protocol):
         A ``confidential`` sandbox is for hidden test cases. It is never reused as any other kind, and its
         file locks have no effect, because other sandboxes could read them. With a cgroup, closing it
         evicts the pages that it brought into the page cache.
+
+        With an ``image``, programs own its files. Their changes are private, count against ``disk``, and
+        are gone when the sandbox is closed.
 
         Raises SandboxError, and whatever ``Sandbox.restore`` raises.
         """

@@ -37,7 +37,7 @@ enum Outcome {
 /** Why the infrastructure failed a replica. */
 enum ErrorClass {
   NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, CHECKER_FAIL = 6,
-  STARVED = 7
+  STARVED = 7, NO_SPACE = 8
 }
 
 /** A task's status as users see it. */
@@ -285,6 +285,10 @@ struct ExecutorInfo {
   16: optional bool network
   /** Whether it belongs to a volunteer. The judicator sets this and ignores the executor's value. */
   17: optional bool is_public
+  /** The CPU architecture of the images that it can run, as OCI names it. Empty if it can run none. */
+  30: optional string image_architecture
+  /** Why it can run no images. */
+  31: optional string no_images_reason
 }
 
 /** An executor's reputation for one task class. */

@@ -30,6 +30,7 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import (
     Command,
     CommandResult,
+    ImageRoot,
     Mount,
     OutputFile,
     OutputSink,
@@ -56,7 +57,13 @@ from accord.sandbox.launch.backends import (
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
-from accord.sandbox.selftest import NoHold, SelfTest, identify_host
+from accord.sandbox.selftest import (
+    NoHold,
+    SelfTest,
+    check_test_image,
+    create_test_image,
+    identify_host,
+)
 
 _RESPONSE_TIMEOUT_SECONDS = 120.0
 """Enough for the init to write, unpack or list a few hundred megabytes."""
@@ -77,6 +84,7 @@ _BACKEND_CAVEATS = {
     ),
     UNSAFE: ("sandbox.backend is unsafe-none: programs can do everything that their user can do",),
 }
+_IMAGES_NEED_BWRAP = "Images need sandboxes with user namespaces (sandbox.backend bwrap)."
 _SANDBOX_IDS = itertools.count()
 """Shared by all providers in this process, so that cgroup names are unique."""
 
@@ -226,9 +234,33 @@ class LinuxSandboxProvider:
 
     def _run_self_test(self) -> dict[str, str]:
         """Return the outcome of each attack; empty for the backend that does not isolate."""
+        return self._reuse_or_run("self-test", self._attack_sandbox)
+
+    def check_images(self, directory: str) -> str:
+        self.isolation()
+        try:
+            Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
+            name = f"image-self-test-{Path(directory).stat().st_dev}"
+            self._reuse_or_run(name, partial(self._attack_image, directory))
+        except NoHold:
+            raise
+        except SandboxError as error:
+            return error.message
+        except OSError as error:
+            return f"The file system of {directory} cannot hold layers: {error.strerror}."
+        return ""
+
+    def _attack_image(self, directory: str) -> dict[str, str]:
+        launcher = self._backends.launcher
+        if not isinstance(launcher, BwrapLauncher) or self.backend != BWRAP_USERNS:
+            raise SandboxError(_IMAGES_NEED_BWRAP)
+        with create_test_image(directory) as (image, mounts):
+            return self._attack_sandbox((*mounts, *launcher.interpreter_mounts), image)
+
+    def _reuse_or_run(self, name: str, test: Callable[[], dict[str, str]]) -> dict[str, str]:
         launcher = self._backends.launcher
         if not (self._reuse_self_test and isinstance(launcher, BwrapLauncher)):
-            return self._attack_sandbox()
+            return test()
         sandbox = (
             launcher.identify(),
             self._settings,
@@ -236,15 +268,17 @@ class LinuxSandboxProvider:
             self._uid_for_slot(0),
         )
         checks = user_cache.get_or_compute(
-            "self-test",
-            (sandbox, identify_host()),
-            lambda: msgspec.json.encode(self._attack_sandbox()),
+            name, (sandbox, identify_host()), lambda: msgspec.json.encode(test())
         )
         return msgspec.json.decode(checks, type=dict[str, str])
 
-    def _attack_sandbox(self) -> dict[str, str]:
-        sandbox = self._open(0, _SELF_TEST_DISK_BYTES, (), "")
+    def _attack_sandbox(
+        self, mounts: Sequence[Mount] = (), image: ImageRoot | None = None
+    ) -> dict[str, str]:
+        sandbox = self._open(0, _SELF_TEST_DISK_BYTES, mounts, "", image=image)
         try:
+            if image is not None:
+                check_test_image(sandbox, self.python)
             if self._backends.backend == UNSAFE:
                 return {}
             init_pid = sandbox.init_pid if self._backends.backend == LANDLOCK else 1
@@ -266,6 +300,7 @@ class LinuxSandboxProvider:
         snapshot_fd: int | None = None,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> Sandbox:
         self.isolation()
         sandbox = self._open(
@@ -277,6 +312,7 @@ class LinuxSandboxProvider:
             snapshot_fd=snapshot_fd,
             preload_module=preload_module,
             confidential=confidential,
+            image=image,
         )
         if snapshot_fd is not None:
             try:
@@ -297,6 +333,7 @@ class LinuxSandboxProvider:
         snapshot_fd: int | None = None,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> LinuxSandbox:
         mounts = (*self._settings.mounts, *mounts)
         key = pool_key(
@@ -306,6 +343,7 @@ class LinuxSandboxProvider:
             network=network,
             preload_module=preload_module,
             confidential=confidential,
+            image=image,
         )
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
@@ -324,7 +362,13 @@ class LinuxSandboxProvider:
         return self._accounting.counts_all_memory
 
     def _start_sandbox(self, key: PoolKey) -> RunningSandbox:
-        started = self._backends.launcher.start(
+        launcher = self._backends.launcher
+        start = launcher.start
+        if key.image is not None:
+            if not isinstance(launcher, BwrapLauncher) or self.backend != BWRAP_USERNS:
+                raise SandboxError(_IMAGES_NEED_BWRAP)
+            start = partial(launcher.start, image=key.image)
+        started = start(
             self._uid_for_slot(key.slot),
             key.disk,
             key.mounts,
@@ -530,6 +574,8 @@ class LinuxSandbox:
         finally:
             self._cpu_allocator.release(cpus)
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
+        if self._running.has_modified_image:
+            return msgspec.structs.replace(result, modified_image=True)
         return result
 
     # -- files out -----------------------------------------------------------------------

@@ -18,7 +18,7 @@ import msgspec
 from accord import logs, syscalls
 from accord.core.model.errors import SandboxError
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox.accounting.base import Account, Accounting
 from accord.sandbox.accounting.disk import DiskUsage
 from accord.sandbox.guest.frames import ConnectionBroken
@@ -53,6 +53,7 @@ class RunningSandbox:
         self._empty_usage = self._restored_usage = self._disk_usage()
         """The disk usage to expect after a wipe, without and with reused files."""
         self._parent_state = self._read_parent_state()
+        self._image_state = self._read_image_state()
         self.reused_files: ReusedFiles | None = None
         """The files kept from the previous test case for the next one."""
         try:
@@ -93,7 +94,22 @@ class RunningSandbox:
 
         The host verifies the result against the recorded disk usage, rather than trusting the init.
         """
-        return self._wipe_files() and self._read_parent_state() == self._parent_state
+        return (
+            not self.has_modified_image
+            and self._wipe_files()
+            and self._read_parent_state() == self._parent_state
+        )
+
+    @property
+    def has_modified_image(self) -> bool:
+        return self._read_image_state() != self._image_state
+
+    def _read_image_state(self) -> list[tuple[int, ...]]:
+        """Return what any change to the image changes: it first copies a top-level entry up."""
+        return [
+            (upper.st_ctime_ns, upper.st_mode, upper.st_size)
+            for upper in map(os.fstat, self.started.upper_fds)
+        ]
 
     def _read_parent_state(self) -> tuple[int, ...]:
         """Return what changes if a program touches the work directory's parent, which no wipe restores."""
@@ -191,6 +207,7 @@ class RunningSandbox:
             self.started.launcher_pidfd,
             self.started.stderr,
             *self.started.root_fds,
+            *self.started.upper_fds,
         ):
             os.close(fd)
 
@@ -222,6 +239,7 @@ class PoolKey(msgspec.Struct, frozen=True):
     network: bool = False
     preload_module: str = ""
     confidential: bool = False
+    image: ImageRoot | None = None
 
 
 def pool_key(
@@ -232,9 +250,12 @@ def pool_key(
     network: bool,
     preload_module: str = "",
     confidential: bool = False,
+    image: ImageRoot | None = None,
 ) -> PoolKey:
     mount_inodes = tuple(_device_and_inode(mount.source) for mount in mounts)
-    return PoolKey(slot, disk, tuple(mounts), mount_inodes, network, preload_module, confidential)
+    return PoolKey(
+        slot, disk, tuple(mounts), mount_inodes, network, preload_module, confidential, image
+    )
 
 
 def _device_and_inode(path: str) -> tuple[int, int] | None:

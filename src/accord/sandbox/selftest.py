@@ -13,6 +13,7 @@ import select
 import shutil
 import signal
 import socket
+import stat
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Mapping
@@ -23,10 +24,11 @@ import msgspec
 from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.ports.sandbox import Command, Sandbox
+from accord.ports.sandbox import Command, ImageRoot, Mount, Sandbox
 from accord.sandbox.guest.attacks import ATTACKS, KILL_ATTACK, ROOT_ATTACKS, AttackTargets
 from accord.sandbox.launch.bwrap import SpawnedProcess, Spawner
 from accord.sandbox.launch.code_bundle import read_source
+from accord.sandbox.launch.mounts import SYSTEM_DIRS
 
 _TIMEOUT_SECONDS = 10.0
 """For all attacks, or all controls. They normally take 50 ms."""
@@ -138,6 +140,34 @@ VICTIM_SOURCE = (
     "import os, select; os.write(2, b'!'); gone = select.poll(); gone.register(2, 0); gone.poll()"
 )
 """Exits when its stderr pipe is closed, so that it cannot outlive a killed executor."""
+
+
+@contextlib.contextmanager
+def create_test_image(parent: str) -> Iterator[tuple[ImageRoot, list[Mount]]]:
+    """Yield an image under ``parent``, and the mounts with which the attacks can run in it."""
+    with tempfile.TemporaryDirectory(prefix="self-test-", dir=parent) as directory:
+        layer = Path(directory, "layer")
+        (layer / "test").mkdir(parents=True)
+        for path in (layer.parent, layer):
+            path.chmod(0o755)
+        os.mknod(layer / "test" / "whiteout", stat.S_IFCHR, 0)
+        system_dirs = [path for name in ("usr", *SYSTEM_DIRS) if (path := Path("/", name)).exists()]
+        for path in filter(Path.is_symlink, system_dirs):
+            (layer / path.name).symlink_to(path.readlink())
+        mounts = [Mount(source=str(path)) for path in system_dirs if not path.is_symlink()]
+        if Path("/etc/alternatives").exists():
+            mounts.append(Mount(source="/etc/alternatives"))
+        yield ImageRoot(directory=directory, layers=(layer.name,)), mounts
+
+
+def check_test_image(sandbox: Sandbox, interpreter: str) -> None:
+    """Raise SandboxError unless a program can write to the image of ``create_test_image``."""
+    output = bytearray()
+    argv = (interpreter, "-I", "-S", "-c", "open('/test/whiteout', 'x')")
+    command = Command(argv=argv, env={}, limits=_LIMITS)
+    if sandbox.run(command, output.extend, output.extend, threading.Event()).exit_code != 0:
+        reason = output.decode(errors="replace").strip().rpartition("\n")[2]
+        raise SandboxError(f"Programs cannot write to an image on this machine: {reason}")
 
 
 def identify_host() -> tuple[object, ...]:

@@ -19,6 +19,7 @@ from accord.core.model.comparison import RESULTS_DIR
 from accord.core.model.errors import Invalid
 from accord.core.model.failures import FAILURE_CLASSES, FAILURE_CODES
 from accord.core.model.globs import compile_globs
+from accord.core.model.images import languages_in, missing_commands
 from accord.core.model.languages import PRESETS, Preset, get_preset
 from accord.core.model.limits import MIN_LIMITS, Limits
 from accord.core.model.parameters import ListAxis, format_value
@@ -155,6 +156,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     for tag in spec.requires.tags:
         ids.validate_name(tag, "requires.tags")
     _check_language_version(spec)
+    check_image(spec)
     _check_public(spec)
     _check_live_input(spec)
     _check_replica_counts(spec.redundancy)
@@ -220,6 +222,27 @@ def _check_preset_file(runnable: Runnable, field_prefix: str) -> None:
             f"The language {runnable.language} needs the file {missing_file}. Rename your file, or use "
             "your own commands.",
             field=f"{field_prefix}source.files",
+        )
+
+
+def check_image(spec: Spec) -> None:
+    """Raise Invalid if the task's image lacks its language, or the required version of it."""
+    if spec.environment is None or (image := spec.environment.image) is None:
+        return
+    name, preset = spec.environment.name, active_preset(spec)
+    if preset is not None and (missing := missing_commands(image, preset)):
+        raise Invalid(
+            f"The image of the environment {name} has no {' or '.join(missing)} on its PATH, which "
+            f"{preset.name} needs. Its languages: {', '.join(languages_in(image)) or 'none'}. Use one "
+            "of them, or your own commands.",
+            field="language",
+        )
+    version = spec.requires.language_version
+    if version and not (spec.language == "python" and version in ("3", spec.environment.python)):
+        raise Invalid(
+            f"The image of the environment {name} decides the language's version. Remove "
+            "requires.language_version.",
+            field="requires.language_version",
         )
 
 

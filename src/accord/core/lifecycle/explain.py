@@ -42,7 +42,13 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_short
-from accord.core.scheduling.executor import Executor, own_executors, toolchain_language, versions_of
+from accord.core.scheduling.executor import (
+    Executor,
+    ExecutorInfo,
+    own_executors,
+    toolchain_language,
+    versions_of,
+)
 from accord.core.scheduling.matching import (
     RequirementClass,
     accepts_work,
@@ -347,7 +353,7 @@ def _explain_unmet_requirements(
 
 
 def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:
-    """List the available alternatives to an unmet language, tag or isolation requirement."""
+    """List the available alternatives to an unmet language, tag, isolation or image requirement."""
     kind, *rest = requirement.split(" ")
     if kind == "language" and len(rest) > 1:
         available = sorted(
@@ -361,9 +367,18 @@ def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:
         available = sorted({tag for executor in executors for tag in executor.info.tags})
     elif kind == "isolation":
         available = sorted({executor.info.isolation.level for executor in executors})
+    elif kind == "support":
+        return "".join(f" {_explain_image_support(e.info)}" for e in executors[:MAX_LISTED_NAMES])
     else:
         return ""
     return f" Available: {', '.join(available) or 'none'}."
+
+
+def _explain_image_support(info: ExecutorInfo) -> str:
+    if info.image_architecture:
+        return f"{info.name} runs {info.image_architecture} images."
+    reason = "" if info.public else info.no_images_reason  # a volunteer could write anything
+    return f"{info.name} runs none{f': {reason}' if reason else '.'}"
 
 
 def _unsendable_warning(task: Task, cluster: ClusterSnapshot) -> str:

@@ -150,7 +150,8 @@ def delay_bound(task: Task, policy: Policy) -> float:
         count * (limits.wall + check_time)
         for limits, count in count_runs_by_limits(task.spec).items()
     )
-    return compile_time + run_time + policy.grace
+    fetch_time = task.spec.environment.max_fetch_seconds if task.spec.environment else 0.0
+    return fetch_time + compile_time + run_time + policy.grace
 
 
 MAX_DEADLINE_FACTOR = 200

@@ -133,6 +133,10 @@ class Starved(SandboxError):
     """Other programs left the run too little CPU time for a verdict. Accord runs it again."""
 
 
+class NoSpace(SandboxError):
+    """The executor's disk has no room for the task's environment. Accord tries another executor."""
+
+
 class InvalidTransition(AccordError):
     """This event is not allowed in the current state. This is a bug in Accord."""
 

@@ -226,6 +226,12 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "resources",
                 "The machine had no free memory or disk space.",
             ),
+            (
+                "disk",
+                ErrorClass.NO_SPACE,
+                "no_space",
+                "The machine had no disk space for the task's environment.",
+            ),
             ("overload", ErrorClass.STARVED, "starved", "The machine was too busy for a verdict."),
             ("no response", ErrorClass.LOST, "lost", "The executor stopped responding."),
             (

@@ -60,6 +60,8 @@ class ErrorClass(enum.StrEnum):
     """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
     STARVED = "starved"
     """The machine was too busy for a verdict. This is no error of the executor or the task."""
+    NO_SPACE = "no_space"
+    """The task's environment did not fit on the machine's disk. This is no error of the executor."""
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
 

@@ -21,6 +21,8 @@ YEAR_SECONDS = 365 * 86400
 MAX_CASES = 10_000
 MAX_INLINE_CASES = 100
 """With more test cases than this, they and their results are stored in blobs instead of in the task."""
+_MIN_FETCH_SECONDS = 600.0
+_MIN_FETCH_BYTES_PER_SECOND = 1 << 20
 
 
 # -- programs --------------------------------------------------------------------------------
@@ -376,16 +378,49 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """A version prefix (3.11 matches 3.11.2) or a toolchain name (sci for python@sci). If empty, any."""
 
 
-class Environment(msgspec.Struct, frozen=True, kw_only=True):
-    """A set of Python packages that a user has prepared for tasks."""
+class Image(msgspec.Struct, frozen=True, kw_only=True):
+    """An OCI image whose blobs have been uploaded; see ``images.parse_image``."""
+
+    reference: str = ""
+    """Where its user pulled it from. For display only."""
+    manifest: Content
+    architecture: str
+    """As OCI names it, such as amd64."""
+    layers: tuple[Content, ...]
+    """Tar archives, compressed with gzip or not. The lowest comes first."""
+    env: Mapping[str, str] = {}
+    """Its environment variables, always with PATH."""
+    commands: tuple[str, ...] = ()
+    """The programs on its PATH, as far as language presets use them."""
+
+
+class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Files that a user has prepared for tasks: either Python packages or an image."""
 
     name: str
-    archive: Content
-    """A gzip-compressed tar archive."""
+    archive: Content | None = None
+    """The packages, as a gzip-compressed tar archive."""
+    image: Image | None = None
     python: str = ""
-    """The Python version that the packages are built for, such as 3.11."""
+    """The Python version that the packages are built for, or that the image has, such as 3.11."""
     interpreter: bool = False
     """True if the archive includes that Python, as ``.python/bin/python3``."""
+
+    @property
+    def layers(self) -> tuple[Content, ...]:
+        """The archives that an executor unpacks."""
+        return self.image.layers if self.image else tuple(filter(None, [self.archive]))
+
+    @property
+    def contents(self) -> tuple[Content, ...]:
+        """All its blobs. The digest of the first identifies it."""
+        return (self.image.manifest, *self.layers) if self.image else self.layers
+
+    @property
+    def max_fetch_seconds(self) -> float:
+        """How long an executor may take to download and unpack it."""
+        size = sum(layer.size for layer in self.layers)
+        return _MIN_FETCH_SECONDS + size / _MIN_FETCH_BYTES_PER_SECOND
 
 
 class Environments(msgspec.Struct, frozen=True, kw_only=True):
@@ -478,7 +513,7 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     outputs: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """The output files to collect, as globs relative to the working directory."""
     environment: Environment | None = None
-    """The name of an environment. Its packages, as of submission, are available in /env."""
+    """The name of an environment, as of submission: an image to run in, or Python packages in /env."""
     live_input: bool = False
     """Accept input while the program runs, from the task's page or through the API."""
     network: bool = False
@@ -523,6 +558,10 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """Once the wall times of the test cases add up to more than this many seconds, the next one gets the
     verdict time_limit and the rest are skipped.
     """
+
+    @property
+    def image(self) -> Image | None:
+        return self.environment.image if self.environment else None
 
     @functools.cached_property
     def contents(self) -> tuple[Content, ...]:

@@ -64,6 +64,10 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     network: bool = False
     """True if it gives network access to tasks that request it."""
+    image_architecture: str = ""
+    """The CPU architecture of the images that it can run, such as amd64. Empty if it can run none."""
+    no_images_reason: str = ""
+    """Why it can run no images."""
     public: bool = False
     """True if it belongs to a volunteer and gets only public tasks. Taken from its certificate."""
     benchmark: float = 1.0

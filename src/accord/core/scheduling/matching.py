@@ -45,6 +45,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of memory reserved while the task runs, rounded up more finely."""
     isolation: str = ""
     network: bool = False
+    image_architecture: str = ""
+    """That of the task's image. The image has its languages, so ``language`` is then empty."""
     platform: str = ""
     """The platform that the task is committed to; ``os`` or ``os+cpu`` before the first replica (S1)."""
     executors: tuple[ExecutorName, ...] = ()
@@ -149,9 +151,11 @@ def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
     memory = 512 * MIB
     while memory < required_memory:
         memory *= 2
+    image = spec.image
     return RequirementClass(
-        language=spec.language or "",
-        version=spec.requires.language_version,
+        language="" if image else spec.language or "",
+        version="" if image else spec.requires.language_version,
+        image_architecture=image.architecture if image else "",
         tags=tuple(sorted(set(spec.requires.tags))),
         cpus=spec.requires.cpus,
         memory=memory,
@@ -195,6 +199,8 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
         unmet.append(f"{needs.memory // MIB} MiB of memory")
     if needs.network and not info.network:
         unmet.append("network")
+    if needs.image_architecture not in ("", info.image_architecture):
+        unmet.append(f"support for {needs.image_architecture} images")
     if info.public and not needs.public:
         unmet.append("permission for tasks that are not public")
     level = needs.isolation or min_isolation

@@ -1,64 +1,85 @@
-"""Task environments: fetched and unpacked once per host, and mounted read-only in sandboxes.
+"""Task environments on the executor's disk: an LRU cache of unpacked layers that survives restarts.
 
-The archive is untrusted, so it is unpacked in a sandbox and then copied to the executor's directory.
+Python packages are one layer. A layer of an image may link to or delete files of those below it, so it is
+keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base share it.
+
+A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-RANDOM``, so that a crash leaves
+it whole or absent. A name is never reused, because idle sandboxes may still mount an evicted layer.
 """
 
 from __future__ import annotations
 
 import errno
-import itertools
+import hashlib
+import os
+import re
 import shutil
 import tempfile
 import threading
-from collections import Counter, OrderedDict
-from functools import partial
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from accord import logs
-from accord.core.model.errors import Invalid, SandboxError
-from accord.core.model.ids import Digest
-from accord.core.model.limits import MIB, Limits
+from accord import logs, syscalls
+from accord.core.model.errors import Invalid, NoSpace
+from accord.core.model.limits import MIB
+from accord.core.model.result import Content
 from accord.core.model.spec import Environment
+from accord.core.model.units import format_size
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
-from accord.executor.cache.precompiled import export_files, mount_for
-from accord.executor.toolchains import sandbox_env
-from accord.ports.clock import Clock
-from accord.ports.sandbox import Command, Mount, SandboxProvider
-
-_MOUNT_POINT = "/env"
-_MAX_ENVIRONMENT_FILES = 200_000
-_ARCHIVE_ERRNOS = (errno.EINVAL, errno.ENAMETOOLONG, errno.EILSEQ)
-"""Errors that the contents of an archive cause on any machine."""
-_COMPILE_BYTECODE_SCRIPT = (
-    "find . -name '*.pyc' | grep -q . || PATH=$PWD/.python/bin:$PATH "
-    "python3 -IB -m compileall -qq -j 2 --invalidation-mode unchecked-hash ."
+from accord.executor.cache.unpacking import (
+    ARCHIVE_NAME,
+    FILES_NAME,
+    PACKAGES_MOUNT_POINT,
+    DiskNeed,
+    Unpacker,
+    require_mount,
 )
-"""The mount is read-only, so Python would otherwise recompile the packages on every run."""
+from accord.ports.clock import Clock
+from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
+
+_LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+")
+_MAX_DISK_RESERVE_BYTES = 1024 * MIB
+_DISK_RESERVE_DIVISOR = 20
+"""1/N of the disk's bytes, up to the maximum, stays free for the results of other tasks."""
+_RESERVED_INODES = 1000
+_MAX_REMEMBERED_ERRORS = 1000
 
 _log = logs.get_logger("executor.environments")
 
-
-def environment_variables(mount: Mount, path: str) -> dict[str, str]:
-    """Return the variables that point programs to a mounted environment. ``path`` is their usual PATH."""
-    # Without the dot, a sandbox without namespaces would mistake a path under /tmp for its own /tmp.
-    root = mount.target or f"/.{mount.source}"
-    return {"PYTHONPATH": root, "PATH": f"{root}/.python/bin:{path}"}
+UnpackedEnvironment = Mount | ImageRoot
+"""A mount of Python packages, or an image."""
 
 
 class EnvironmentSource(Protocol):
     """Provides environments to runs: an ``EnvironmentCache``, possibly in another process."""
 
-    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:
-        """Return the mount for an environment. Call ``release`` afterwards."""
+    def acquire(
+        self, requested: Environment, slot: int, stop: threading.Event
+    ) -> UnpackedEnvironment:
+        """Return an environment for a sandbox. Call ``release`` afterwards."""
 
-    def release(self, mount: Mount) -> None:
-        """Release a mount returned by ``acquire``."""
+    def release(self, unpacked: UnpackedEnvironment) -> None:
+        """Release what ``acquire`` returned."""
+
+
+@dataclass
+class _Layer:
+    path: Path
+    size: int
+    """In bytes."""
+    users: int = 0
 
 
 class EnvironmentCache:
-    """An LRU cache of unpacked environments, of up to ``max_bytes`` in total. Thread-safe."""
+    """Keeps up to ``max_bytes`` of layers, and more only while they are all in use. Thread-safe.
+
+    ``first_uid`` is the sandbox provider's. Under root it decides who owns the layers.
+    """
 
     def __init__(
         self,
@@ -67,125 +88,216 @@ class EnvironmentCache:
         provider: SandboxProvider,
         inputs: InputFetcher,
         clock: Clock,
+        first_uid: int = 0,
     ) -> None:
-        self._directory = directory
+        self._layers_dir = directory / "layers"
+        self._staging_dir = directory / "staging"
         self._max_bytes = max_bytes
         self._provider = provider
         self._inputs = inputs
+        self._clock = clock
+        self._owner = first_uid if os.geteuid() == 0 else 0
         self._singleflight = SingleFlight(clock)
         self._lock = threading.Lock()
-        self._numbers = itertools.count()
-        self._unpacked: OrderedDict[Digest, tuple[Path, int]] = OrderedDict()
-        """Directory and size in bytes, most recently used last."""
-        self._ref_counts: Counter[str] = Counter()
-        """The number of sandboxes that mount each directory."""
-        # An earlier process may have left partly unpacked environments.
-        shutil.rmtree(directory, ignore_errors=True)
+        self._layers: OrderedDict[str, _Layer] = OrderedDict()
+        """By key, the most recently used last."""
+        self._reservations: list[DiskNeed] = []
+        self._errors: OrderedDict[str, Invalid] = OrderedDict()
+        """By key, so that a batch does not fetch a bad archive once per task."""
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._restore()
 
-    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:
-        """Return the mount for an environment, fetching it if necessary. Call ``release`` afterwards.
+    def _restore(self) -> None:
+        shutil.rmtree(self._staging_dir, ignore_errors=True)
+        self._staging_dir.mkdir(mode=0o700, exist_ok=True)
+        self._layers_dir.mkdir(exist_ok=True)
+        self._layers_dir.chmod(0o755)  # sandboxes mount it
+        for path in sorted(self._layers_dir.iterdir(), key=lambda path: path.stat().st_mtime_ns):
+            if (match := _LAYER_NAME_PATTERN.fullmatch(path.name)) is not None:
+                self._layers[match["key"]] = _Layer(path, int(match["size"]))
+        self._evict_to_limit()
 
-        Raises Invalid if it cannot be unpacked, SandboxError if it cannot be mounted, and the errors of
-        ``InputFetcher.chunks``.
+    def acquire(
+        self, requested: Environment, slot: int, stop: threading.Event
+    ) -> UnpackedEnvironment:
+        """Return an environment for a sandbox, fetching it if necessary. Call ``release`` afterwards.
+
+        Raises Invalid if it cannot be unpacked, NoSpace if the disk is too full, and the errors of
+        ``Unpacker`` and ``InputFetcher.chunks``.
         """
-        mount = mount_for(self._provider, self._directory, _MOUNT_POINT)
-        if mount is None:
-            raise SandboxError(
-                "This executor cannot provide environments, because it cannot mount. Run it as an "
-                "ordinary user, or see 'accord doctor'."
-            )
-        digest = requested.archive.digest
-        while (path := self._acquire_if_cached(digest)) is None:
-            with self._singleflight.join(digest, stop) as call:
-                if call.is_leader:
-                    if digest not in self._unpacked:
-                        self._fetch(requested, slot, stop)
-                    call.has_result = True
-        return Mount(source=path, target=mount.target)
-
-    def release(self, mount: Mount) -> None:
-        """Release a mount returned by ``acquire``."""
-        with self._lock:
-            self._ref_counts[mount.source] -= 1
-
-    def _acquire_if_cached(self, digest: Digest) -> str | None:
-        with self._lock:
-            if digest not in self._unpacked:
-                return None
-            self._unpacked.move_to_end(digest)
-            path = str(self._unpacked[digest][0])
-            self._ref_counts[path] += 1
-            return path
-
-    def _fetch(self, requested: Environment, slot: int, stop: threading.Event) -> None:
-        _log.info(
-            "Fetching an environment",
-            extra={"action": "environment_fetched", "environment": requested.name},
-        )
-        # Never reuse a path: idle sandboxes may still have the deleted directory mounted.
-        directory = self._directory / f"{requested.archive.digest}-{next(self._numbers)}"
+        mount = require_mount(self._provider, self._layers_dir, PACKAGES_MOUNT_POINT)
+        timeout = requested.max_fetch_seconds / 2  # the rest is for the download
+        unpacker = Unpacker(requested.name, self._provider, self._clock, timeout, stop)
+        layers: list[_Layer] = []
+        key = f"{'image' if requested.image else 'packages'} {self._owner}"
         try:
-            size = self._unpack(requested, directory, slot, stop)
-        except BaseException:
-            shutil.rmtree(directory, ignore_errors=True)
-            raise
-        with self._lock:
-            self._unpacked[requested.archive.digest] = (directory, size)
-            self._evict(requested.archive.digest)
-
-    def _unpack(
-        self, requested: Environment, directory: Path, slot: int, stop: threading.Event
-    ) -> int:
-        # No more than a task may request, because the archive's own Python is untrusted code.
-        limits = Limits(
-            wall=300.0, cpu=300.0, memory=1024 * MIB, file=self._max_bytes, disk=self._max_bytes
-        )
-        output = bytearray()
-        self._directory.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(buffering=0, dir=self._directory) as archive:
-            for chunk in self._inputs.chunks(requested.archive, stop):
-                archive.write(chunk)
-            archive.seek(0)
-            command = partial(Command, env=sandbox_env(), limits=limits)
-            unpack = command(argv=("tar", "xz"), stdin=archive.fileno())
-            sandbox = self._provider.open(slot, self._max_bytes)
-            try:
-                result = sandbox.run(unpack, output.extend, output.extend, stop)
-                if result.exit_code != 0:
-                    reason = (
-                        output[-500:].decode(errors="replace").strip() or f"limit {result.limit}"
-                    )
-                    raise Invalid(
-                        f"The environment {requested.name} cannot be unpacked: {reason}",
-                        field="environment",
-                    )
-                # Failures are harmless: uncompiled modules just import more slowly.
-                sandbox.run(
-                    command(argv=("bash", "-c", _COMPILE_BYTECODE_SCRIPT)),
-                    output.extend,
-                    output.extend,
-                    stop,
+            for archive in requested.layers:
+                key = hashlib.sha256(f"{key} {archive.digest}".encode()).hexdigest()
+                layers.append(
+                    self._hold(key) or self._fetch_once(key, requested, layers, unpacker, slot)
                 )
-                return export_files(sandbox, directory, _MAX_ENVIRONMENT_FILES, self._max_bytes)
-            except OSError as error:
-                if error.errno not in _ARCHIVE_ERRNOS:
-                    raise
-                name = str(error.filename).removeprefix(f"{directory}/")[:200]
-                raise Invalid(
-                    f"The environment {requested.name} cannot contain {name!r}: {error.strerror}. Use only "
-                    f"regular files and directories, at most {_MAX_ENVIRONMENT_FILES:,} of them.",
-                    field="environment",
-                ) from error
-            finally:
-                sandbox.close()
+        except BaseException:
+            self._release_layers([layer.path.name for layer in layers])
+            raise
+        if requested.image is None:
+            return Mount(source=str(layers[0].path), target=mount.target)
+        names = tuple(layer.path.name for layer in layers)
+        return ImageRoot(directory=str(self._layers_dir), layers=names)
 
-    def _evict(self, protected: Digest) -> None:
-        """Evict unused environments until the rest fit."""
-        total = sum(size for _, size in self._unpacked.values())
-        for digest, (directory, size) in list(self._unpacked.items()):
-            if total <= self._max_bytes:
-                return
-            if digest != protected and not self._ref_counts[str(directory)]:
-                del self._unpacked[digest]
-                total -= size
-                shutil.rmtree(directory, ignore_errors=True)
+    def release(self, unpacked: UnpackedEnvironment) -> None:
+        """Release what ``acquire`` returned."""
+        self._release_layers(
+            unpacked.layers if isinstance(unpacked, ImageRoot) else [Path(unpacked.source).name]
+        )
+
+    def _hold(self, key: str) -> _Layer | None:
+        with self._lock:
+            if (layer := self._layers.get(key)) is None:
+                return None
+            if not layer.users and not layer.path.exists():  # someone has cleaned up the disk
+                del self._layers[key]
+                return None
+            layer.users += 1
+            return layer
+
+    def _release_layers(self, names: Sequence[str]) -> None:
+        with self._lock:
+            for name in reversed(names):  # a layer is useless without those below it
+                key = name.partition("-")[0]
+                self._layers[key].users -= 1
+                self._layers.move_to_end(key)
+                with suppress(FileNotFoundError):  # see _hold
+                    os.utime(self._layers[key].path)  # keeps the order across restarts
+        self._evict_to_limit()
+
+    # -- fetching ------------------------------------------------------------------------
+
+    def _fetch_once(
+        self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
+    ) -> _Layer:
+        """Hold the layer above ``lower``. Fetches it, unless another run does meanwhile."""
+        with self._singleflight.join(key, unpacker.stop):  # no result is shared, so runs take turns
+            if (layer := self._hold(key)) is not None:
+                return layer
+            if (known := self._errors.get(f"{key} {requested.name}")) is not None:
+                raise Invalid(known.message, field="environment")
+            try:
+                return self._fetch(key, requested, lower, unpacker, slot)
+            except Invalid as error:
+                self._remember_error(f"{key} {requested.name}", error)
+                raise
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                raise NoSpace(
+                    f"The executor's disk has no room for the environment {requested.name}: "
+                    f"{error.strerror}. Free some, or use a smaller environment."
+                ) from error
+
+    def _remember_error(self, key: str, error: Invalid) -> None:
+        with self._lock:
+            self._errors[key] = Invalid(error.message)
+            if len(self._errors) > _MAX_REMEMBERED_ERRORS:
+                self._errors.popitem(last=False)
+
+    def _fetch(
+        self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
+    ) -> _Layer:
+        archive = requested.layers[len(lower)]
+        _log.info(
+            "Fetching a layer of an environment",
+            extra={
+                "action": "environment_fetched",
+                "environment": requested.name,
+                "layer": archive.digest,
+            },
+        )
+        max_bytes = self._max_bytes - sum(layer.size for layer in lower)
+        with self._create_staging() as staging:
+            self._download(archive, staging / ARCHIVE_NAME, unpacker.stop)
+            # Measured first, so that a decompression bomb neither evicts nor writes anything.
+            need = unpacker.measure(staging, max_bytes)
+            self._evict_to_limit(need.size)
+            with self._reserve(need):
+                if requested.image is None:
+                    size = self._unpack_packages(staging, max_bytes, unpacker, slot)
+                else:
+                    lower_dirs = [layer.path for layer in lower]
+                    size = unpacker.unpack_layer(staging, max_bytes, lower_dirs).size
+            (staging / ARCHIVE_NAME).unlink()
+            syscalls.sync_file_system(str(staging))
+            path = self._layers_dir / f"{key}-{size}-{staging.name}"
+            (staging / FILES_NAME).rename(path)
+            with self._lock:
+                layer = self._layers[key] = _Layer(path, size, users=1)
+            return layer
+
+    def _unpack_packages(self, staging: Path, max_bytes: int, unpacker: Unpacker, slot: int) -> int:
+        size = unpacker.unpack_packages(staging, max_bytes).size
+        if unpacker.compile_bytecode(staging, slot):
+            with self._reserve(unpacker.measure(staging, max_bytes - size)):
+                size += unpacker.unpack_packages(staging, max_bytes - size).size
+        return size
+
+    def _download(self, archive: Content, path: Path, stop: threading.Event) -> None:
+        with self._reserve(DiskNeed(archive.size)), path.open("wb") as file:
+            path.chmod(0o644)
+            file.writelines(self._inputs.download(archive, stop))
+
+    @contextmanager
+    def _create_staging(self) -> Iterator[Path]:
+        staging = Path(tempfile.mkdtemp(dir=self._staging_dir))
+        try:
+            staging.chmod(0o777)  # for the sandbox's uid. Others cannot enter the cache's directory
+            yield staging
+        finally:
+            shutil.rmtree(staging, ignore_errors=True)
+
+    # -- making room ---------------------------------------------------------------------
+
+    @contextmanager
+    def _reserve(self, need: DiskNeed) -> Iterator[None]:
+        """Keep room on the disk for files that the block writes. Raises OSError if there is none."""
+        with self._lock:
+            self._reservations.append(need)
+        try:
+            while (lacking := self._measure_lacking_bytes()) > 0:
+                with self._lock:
+                    idle = sum(layer.size for layer in self._layers.values() if not layer.users)
+                if idle < lacking or not self._evict_oldest():
+                    raise OSError(errno.ENOSPC, f"it lacks {format_size(lacking)}")
+            yield
+        finally:
+            with self._lock:
+                self._reservations.remove(need)
+
+    def _measure_lacking_bytes(self) -> int:
+        """Return how much must be freed for the reservations. A missing inode counts as a block."""
+        disk = os.statvfs(self._layers_dir)
+        reserve = min(
+            _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
+        )
+        with self._lock:
+            size, inodes = map(sum, zip(*self._reservations, strict=True))
+        lacking_inodes = inodes + _RESERVED_INODES - disk.f_favail if disk.f_files else 0
+        return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
+
+    def _evict_to_limit(self, incoming_bytes: int = 0) -> None:
+        while self._count_bytes() + incoming_bytes > self._max_bytes and self._evict_oldest():
+            pass
+
+    def _count_bytes(self) -> int:
+        with self._lock:
+            return sum(layer.size for layer in self._layers.values())
+
+    def _evict_oldest(self) -> bool:
+        """Delete the least recently used layer that is not in use. Return False if there is none."""
+        with self._lock:
+            key = next((key for key, layer in self._layers.items() if not layer.users), None)
+            if key is None:
+                return False
+            path = self._layers.pop(key).path
+        with suppress(FileNotFoundError):  # see _hold
+            # Renamed first, so that a crash cannot leave half a layer.
+            shutil.rmtree(path.rename(self._staging_dir / path.name), ignore_errors=True)
+        return True

@@ -90,7 +90,7 @@ class InputFetcher:
             return
         fd = self._open_cached(content, stop)
         if fd is None:
-            yield from self._download(content, stop)
+            yield from self.download(content, stop)
             return
         try:
             for chunk in read_fd_chunks(fd):
@@ -113,12 +113,13 @@ class InputFetcher:
             if not call.is_leader:
                 return self._cache.open(name)
             fd = self._cache.open(name)  # another run may have cached it since the first lookup
-            if fd is None and self._cache.add(name, self._download(content, stop)):
+            if fd is None and self._cache.add(name, self.download(content, stop)):
                 fd = self._cache.open(name)
             call.has_result = fd is not None
             return fd
 
-    def _download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
+    def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
+        """Like ``chunks``, but for a blob that should not enter the cache."""
         digest, offset = hashlib.sha256(), 0
         while offset < content.size:
             chunk = self._download_chunk(content, offset, stop)

@@ -10,6 +10,7 @@ from accord.core.model.errors import (
     CheckerFailed,
     Corrupt,
     Invalid,
+    NoSpace,
     NotFound,
     SandboxError,
     Starved,
@@ -54,6 +55,8 @@ def internal_failure(message: str, *, started: bool = True) -> Failure:
 def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
     if isinstance(error, Invalid):
         return ErrorClass.BAD_INPUT, error.message
+    if isinstance(error, NoSpace):
+        return ErrorClass.NO_SPACE, error.message
     if isinstance(error, MemoryError):
         return ErrorClass.RESOURCE_FAIL, "The executor has too little memory."
     resource_error = next(

@@ -32,23 +32,29 @@ _STDBUF_ENV = {"_STDBUF_O": "L"}
 """Makes libc flush every line, if the ``stdbuf`` library is preloaded."""
 
 
-def build_argv(step: Step, recorder_dir: str, prefix: Sequence[str] = ()) -> tuple[str, ...]:
-    """Return a step's command line. ``prefix`` is a wrapper that runs it."""
+def build_argv(
+    step: Step, recorder_dir: str, prefix: Sequence[str] = (), shell: str = "bash"
+) -> tuple[str, ...]:
+    """Return a step's command line. ``prefix`` is a wrapper that runs it, and ``shell`` replaces bash."""
     argv: tuple[str, ...]
     if isinstance(step.command, str):
-        argv = ("bash", "-c", step.command, "accord", *step.args)
+        argv = (shell, "-c", step.command, "accord", *step.args)
+    elif step.command[0] == "bash":
+        argv = (shell, *step.command[1:], *step.args)
     else:
         argv = add_runtime_flags((*step.command, *step.args), step.limits, recorder_dir)
     argv = (*prefix, *argv)
     if step.umask is None:
         return argv
     mask = step.umask if isinstance(step.umask, str) else f"{step.umask:o}"
-    return ("bash", "-c", 'umask "$0" && exec "$@"', mask, *argv)
+    return (shell, "-c", 'umask "$0" && exec "$@"', mask, *argv)
 
 
 @functools.cache
-def live_output_env() -> dict[str, str]:
+def live_output_env(*, in_image: bool = False) -> dict[str, str]:
     """Return the variables that make programs flush every line, as far as this host supports it."""
+    if in_image:  # it cannot load the host's library
+        return _UNBUFFERED_ENV
     candidates = (f"/usr/{directory}/coreutils/libstdbuf.so" for directory in ("libexec", "lib"))
     library = next((path for path in candidates if Path(path).exists()), None)
     return _UNBUFFERED_ENV | ({"LD_PRELOAD": library, **_STDBUF_ENV} if library else {})

@@ -23,8 +23,9 @@ from accord.core.model.task import quorum_of
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import toolchain_language
 from accord.executor.cache.disk import SharedCall
-from accord.executor.cache.environments import environment_variables
+from accord.executor.cache.environments import UnpackedEnvironment
 from accord.executor.cache.precompiled import read_support_file
+from accord.executor.cache.unpacking import package_variables
 from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
 from accord.executor.run.outputs import COMPILE_PREFIX, ContentReader, Outputs
@@ -39,7 +40,15 @@ from accord.executor.run.step import (
     verdict_of,
 )
 from accord.executor.toolchains import go_memory_env, sandbox_env
-from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, ProgramFiles, Sandbox
+from accord.ports.sandbox import (
+    Command,
+    CommandResult,
+    ImageRoot,
+    Mount,
+    OutputFile,
+    ProgramFiles,
+    Sandbox,
+)
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES, looks_executable, normalize_if_source
 
 MAX_OUTPUT_NAME_BYTES = 128 << 10
@@ -88,16 +97,17 @@ class Workspace:
         step_limits = (step.limits for step in (spec.compile, spec.execute) if step)
         self._disk_bytes = max(limits.disk for limits in (*step_limits, *limits_per_run(spec)))
         self._sandbox: Sandbox | None = None
-        self._environment_mount: Mount | None = None
+        self._environment: UnpackedEnvironment | None = None
+        self._has_modified_image = False
 
     def __enter__(self) -> Workspace:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.clean_up()
-        if self._environment_mount is not None:
-            self._context.environments.release(self._environment_mount)
-            self._environment_mount = None
+        if self._environment is not None:
+            self._context.environments.release(self._environment)
+            self._environment = None
 
     @property
     def is_open(self) -> bool:
@@ -124,11 +134,14 @@ class Workspace:
             raise SandboxError(
                 "The task needs the network, but the network is off on this executor."
             )
-        if spec.environment is not None and self._environment_mount is None:
-            self._environment_mount = context.environments.acquire(
+        if spec.environment is not None and self._environment is None:
+            self._environment = context.environments.acquire(
                 spec.environment, self._slot, self._run.control.stop
             )
-        environment_mounts = (self._environment_mount,) if self._environment_mount else ()
+        image = self._environment if isinstance(self._environment, ImageRoot) else None
+        mounts = [*self._toolchain.mounts, *(() if image else context.libraries.mounts)]
+        if isinstance(self._environment, Mount):
+            mounts.append(self._environment)
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
         pack = self._run.assignment.task.spec.case_pack
@@ -138,12 +151,13 @@ class Workspace:
             self._sandbox = context.sandbox_provider.open(
                 self._slot,
                 self._disk_bytes,
-                (*self._toolchain.mounts, *context.libraries.mounts, *environment_mounts),
+                mounts,
                 user,
                 network=spec.network,
                 snapshot_fd=file.fileno() if file else None,
                 preload_module=self._preload_module,
                 confidential=self._run.is_confidential,
+                image=image,
             )
         self._run.control.attach(self._sandbox)
 
@@ -238,6 +252,9 @@ class Workspace:
             call.has_result = True  # another run cached it since the first lookup
             return cached
         result, verdict = self._compile(step, outputs)
+        if self._has_modified_image:  # the cache would restore only the work directory
+            call.has_result = False
+            return result, verdict
         streams = (outputs.streams["compile_stdout"], outputs.streams["compile_stderr"])
         call.has_result = self._context.compile_cache.store(
             key, self.sandbox, verdict, result, streams
@@ -264,6 +281,7 @@ class Workspace:
         with self.open_stdin(step.stdin) as stdin:
             command = self._build_command(step, stdin, wrapper, record_exceptions=outputs.is_live)
             result = self._run_step(step, command, outputs, Phase.COMPILING)
+        self._has_modified_image = result.modified_image
         if (
             result.exit_code
             and not result.limit
@@ -276,7 +294,7 @@ class Workspace:
     def _library_wrapper(self, step: Step) -> tuple[str, ...]:
         """Return the command that makes the compiler use a precompiled library; empty if there is none."""
         preset = PRESETS.get(self._spec.language or "")
-        if preset is None or preset.library is None:
+        if preset is None or preset.library is None or self._spec.image:
             return ()
         version = self._context.toolchains.version_for(self._spec)
         path = self._context.libraries.get_or_build(
@@ -347,14 +365,16 @@ class Workspace:
         self, step: Step, stdin: int | None, wrapper: Sequence[str], *, record_exceptions: bool
     ) -> Command:
         recorder = self._context.sandbox_provider.recorder_dir
-        argv = build_argv(step, recorder, wrapper)
-        path, mount = self._toolchain.env["PATH"], self._environment_mount
+        image, is_live = self._spec.image, step.live or self._spec.live_input
+        shell = "sh" if image and "bash" not in image.commands else "bash"
+        argv = build_argv(step, recorder, wrapper, shell)
+        path, mount = self._toolchain.env["PATH"], self._environment
         env = sandbox_env(
             self._toolchain.env,
             go_memory_env(step.limits),
-            live_output_env() if step.live or self._spec.live_input else {},
+            live_output_env(in_image=image is not None) if is_live else {},
             {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._run.assignment.number)},
-            environment_variables(mount, path) if mount else {},
+            package_variables(mount, path) if isinstance(mount, Mount) else {},
             env_of(step),
         )
         recorded = record_exceptions and bool(recorder) and self._can_record_exceptions(step)

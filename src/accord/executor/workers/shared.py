@@ -17,11 +17,10 @@ from typing import Any, NamedTuple
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.spec import Environment
 from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
-from accord.executor.cache.environments import EnvironmentSource
+from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
 from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.workers.messages import Call, Reply, send
-from accord.ports.sandbox import Mount
 
 
 class SharedParts(NamedTuple):
@@ -105,10 +104,10 @@ class SharedCalls:
     def request_library(self, request: LibraryRequest) -> None:
         self._parts.libraries.request_build(request, self._stop)
 
-    def acquire_environment(self, requested: Environment, slot: int) -> Mount:
-        mount = self._parts.environments.acquire(requested, slot, self._stop)
-        self._held.callback(self._parts.environments.release, mount)
-        return mount
+    def acquire_environment(self, requested: Environment, slot: int) -> UnpackedEnvironment:
+        unpacked = self._parts.environments.acquire(requested, slot, self._stop)
+        self._held.callback(self._parts.environments.release, unpacked)
+        return unpacked
 
 
 class ExecutorLink:
@@ -188,9 +187,14 @@ class ExecutorLink:
     def request_library(self, request: LibraryRequest, stop: threading.Event) -> None:  # noqa: ARG002 - see the class
         self._call("request_library", request)
 
-    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> Mount:  # noqa: ARG002 - see the class
-        mount: Mount = self._call("acquire_environment", requested, slot)
-        return mount
+    def acquire(
+        self,
+        requested: Environment,
+        slot: int,
+        stop: threading.Event,  # noqa: ARG002 - see the class
+    ) -> UnpackedEnvironment:
+        unpacked: UnpackedEnvironment = self._call("acquire_environment", requested, slot)
+        return unpacked
 
-    def release(self, mount: Mount) -> None:
+    def release(self, unpacked: UnpackedEnvironment) -> None:
         """Do nothing: the executor releases environments when the work is done."""

@@ -14,6 +14,7 @@ from pydantic import BaseModel, Field
 from accord import __version__
 from accord.core.model.errors import Unauthenticated
 from accord.core.model.ids import ExecutorName
+from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.model.languages import PRESETS
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
@@ -160,6 +161,7 @@ def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
     if current_caller().admin:
         return dict(counts)
     offered = {"network", "os", "os+cpu", *ISOLATION_LEVELS}
+    offered |= {f"image:{architecture}" for architecture in IMAGE_ARCHITECTURES.values()}
     for executor in own_executors(current_services().judicator.executors()):
         info = executor.info
         offered |= {

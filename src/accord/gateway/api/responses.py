@@ -558,6 +558,10 @@ class ExecutorOut(ApiDocument):
         description="The result of each attack in the sandbox self-test: blocked, or why it was not run."
     )
     network: bool = Field(description="Whether it gives network access to tasks that request it.")
+    image_architecture: str = Field(
+        description="The architecture of the images that it can run, such as amd64. Empty if none."
+    )
+    no_images_reason: str = Field(description="Why it can run no images.")
     public: bool = Field(
         description="Whether it is a volunteer's machine, which gets only public tasks."
     )

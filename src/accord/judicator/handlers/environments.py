@@ -1,6 +1,6 @@
 """The remote calls for environments: put, list, delete.
 
-An environment is a key-value entry in the store that references a blob. Tasks reference the blob directly,
+An environment is a key-value entry in the store that references blobs. Tasks reference them directly,
 so replacing an environment does not affect them.
 """
 
@@ -43,10 +43,14 @@ class EnvironmentHandler(EnvironmentCalls):
                 f"You can have {MAX_ENVIRONMENTS_PER_USER} environments. Delete one first.",
                 field="name",
             )
-        digest = environment.archive.digest
-        # Also restarts its grace period.
-        if self._blobs.size_for(digest, user) != environment.archive.size:
-            raise NotFound(f"There is no blob {digest}. Upload it first.", digest=digest)
+        if (environment.archive is None) == (environment.image is None):
+            raise Invalid("An environment has either packages or an image.", field="image")
+        for blob in environment.contents:
+            # Also restarts its grace period.
+            if self._blobs.size_for(blob.digest, user) != blob.size:
+                raise NotFound(
+                    f"There is no blob {blob.digest}. Upload it first.", digest=blob.digest
+                )
         self._set_or_delete(user, environment.name, encode(environment))
 
     def environments(self, user: UserName) -> Environments:
@@ -69,5 +73,6 @@ def environment_blobs(store: KeyValueStore) -> Iterator[Digest]:
     """Yield the blobs that environments reference, which the file deleter must keep."""
     last_key = ""
     while entries := store.scan_prefix(ENVIRONMENT_KEY_PREFIX, last_key, _SCAN_PAGE_SIZE):
-        yield from (_decode_environment(entry.value).archive.digest for entry in entries)
+        for entry in entries:
+            yield from (blob.digest for blob in _decode_environment(entry.value).contents)
         last_key = entries[-1].name

@@ -44,11 +44,15 @@ class DiskMeter:
     in_memory = True
     """True if a cgroup counts the files as memory."""
 
+    def __init__(self, own_inodes: int = 1) -> None:
+        self._own_inodes = own_inodes
+        """Those of the shared tmpfs that are not the program's, such as its root."""
+
     def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002
         """Return the usage of each directory. Unless ``fresh`` is set, a recent result may be reused."""
         work, shm = (_usage_from_statvfs(os.fstatvfs(root)) for root in (roots[0], roots[2]))
-        # The root of the shared tmpfs is not the program's.
-        return [DiskUsage(work.used_bytes, work.file_count - 1, work.full), DiskUsage(0, 0), shm]
+        file_count = work.file_count - self._own_inodes
+        return [DiskUsage(work.used_bytes, file_count, work.full), DiskUsage(0, 0), shm]
 
     def is_over_limit(self, roots: Sequence[int]) -> bool:  # noqa: ARG002 - tmpfs enforces it
         """Return whether the files exceed a limit that the file system does not enforce."""

@@ -72,6 +72,7 @@ def serve(
     confinement: Confinement,
     prepare_fork_server: Callable[[], None] | None = None,
     preloaded_bytes: int = 0,
+    upper_fds: Sequence[int] = (),
 ) -> FrameSocket:
     """Serve the executor until it disconnects. ``writable_dirs`` are the work directory, /tmp and
     /dev/shm.
@@ -79,6 +80,8 @@ def serve(
     If ``prepare_fork_server`` is given, it is called before the first request, and programs can be forks
     of this process (see fork_server.py). In such a fork, this returns the connection with the request
     still unread. ``preloaded_bytes`` is the memory that those forks inherit from preloading.
+
+    ``upper_fds`` has the directory that receives the changes to an image, if there is one.
     """
     libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
     _make_undumpable(libc)
@@ -92,7 +95,7 @@ def serve(
     runner = _ProgramRunner(connection, libc, work_dir, confinement)
     wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
     native_serve = _load_native_serve(library_fd)
-    connection.send(b"hello", b"%d" % preloaded_bytes, fds=root_fds)
+    connection.send(b"hello", b"%d" % preloaded_bytes, fds=[*root_fds, *upper_fds])
     handlers = {
         b"write": _handle_write,
         b"unpack": _handle_unpack,
@@ -121,9 +124,7 @@ def serve(
         elif frame.verb == b"wipe":
             _handle_wipe(connection, wiper, confinement, frame)
         elif frame.verb == b"largest":
-            connection.send(
-                b"size", b"%d" % _largest_file_size((work_dir, SafeDirectory(root_fds[1])))
-            )
+            connection.send(b"size", b"%d" % _largest_file_size([*root_fds[:2], *upper_fds]))
         elif handler is not None:
             handler(connection, work_dir, frame)
         frame.close()
@@ -416,8 +417,8 @@ class _Reaper:
                 return status
 
 
-def _largest_file_size(roots: tuple[SafeDirectory, ...]) -> int:
-    sizes = (size for root in roots for _, size, _ in root.walk(2000))
+def _largest_file_size(root_fds: Sequence[int]) -> int:
+    sizes = (size for fd in root_fds for _, size, _ in SafeDirectory(fd).walk(2000))
     return max(0, max(sizes, default=0))  # directories and links have size -1
 
 

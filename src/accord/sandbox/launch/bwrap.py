@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import contextlib
+import functools
 import os
 import platform
 import resource
@@ -22,10 +23,11 @@ import msgspec
 
 from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError, Unavailable
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import ImageRoot, Mount
 from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
+from accord.sandbox.guest.image_init import OVERLAY_INODES
 from accord.sandbox.launch import code_bundle, mounts, seccomp
 from accord.sandbox.launch.code_bundle import open_native_library
 
@@ -59,7 +61,7 @@ class Spawner:
             sys.executable, "accord.sandbox.launch.spawner"
         )
         self._staging_count = 0
-        self._staged: dict[str, tuple[tuple[int, int], str]] = {}
+        self._staged: dict[tuple[str, tuple[int, ...]], tuple[tuple[int, int], str]] = {}
 
     def spawn(self, uid: int, gid: int, argv: Sequence[str], fds: Sequence[int]) -> SpawnedProcess:
         """Start a program as that user. ``fds[0]`` becomes its stderr; ``@N`` in argv is replaced by
@@ -84,7 +86,17 @@ class Spawner:
             return real
         return self._stage(real, b"copy", _program_files(Path(real)))
 
-    def _stage(self, real: str, verb: bytes, targets: Mapping[str, str]) -> str:
+    def stage_image(self, image: ImageRoot, uid: int) -> str:
+        """Return a path of the image's directory at which its layers belong to a sandbox's uid."""
+        real = os.path.realpath(image.directory)
+        if os.geteuid() != 0:
+            return real
+        layer = Path(real, image.layers[0]).stat()
+        return self._stage(real, b"map", {real: real}, (layer.st_uid, layer.st_gid, uid))
+
+    def _stage(
+        self, real: str, verb: bytes, targets: Mapping[str, str], ids: tuple[int, ...] = ()
+    ) -> str:
         """Bind or copy each source in ``targets`` into the staging area. Return the staged path of the
         first.
         """
@@ -92,16 +104,19 @@ class Spawner:
         identity = (file_stat.st_dev, file_stat.st_ino)
         with self._lock:
             self._ensure_running()
-            staged = self._staged.get(real)
+            staged = self._staged.get((real, ids))
             if staged is None or staged[0] != identity:
                 self._staging_count += 1
                 responses = [
                     self._request(
-                        verb, os.fsencode(f"{self._staging_count}{target}"), os.fsencode(source)
+                        verb,
+                        os.fsencode(f"{self._staging_count}{target}"),
+                        os.fsencode(source),
+                        *(b"%d" % number for number in ids),
                     )
                     for source, target in targets.items()
                 ]
-                staged = self._staged[real] = (identity, os.fsdecode(responses[0].fields[0]))
+                staged = self._staged[real, ids] = (identity, os.fsdecode(responses[0].fields[0]))
         return staged[1]
 
     def _request(self, *fields: bytes, fds: Sequence[int] = ()) -> SandboxFrame:
@@ -187,6 +202,8 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     """The work directory, /tmp and /dev/shm. Only for measuring and watching; file contents go through the
     init.
     """
+    upper_fds: tuple[int, ...] = ()
+    """The directory that receives the changes to an image, if there is one. Only for watching."""
     disk_meter: DiskMeter = DiskMeter()
     has_fork_server: bool = False
     """True if Python programs can start as forks of the init."""
@@ -209,7 +226,7 @@ class BwrapLauncher:
     ) -> None:
         self._spawner = spawner
         self._bwrap = bwrap
-        self.interpreter, self._interpreter_mounts = find_interpreter()
+        self.interpreter, self.interpreter_mounts = find_interpreter()
         self._bundle_fd = code_bundle.compile_bundle(
             self.interpreter, "accord.sandbox.guest.fork_server"
         )
@@ -237,6 +254,12 @@ class BwrapLauncher:
             self._owned_fds.append(self._library_fd)
         self.features = mounts.BwrapFeatures()
 
+    @functools.cached_property
+    def _image_bundle_fd(self) -> int:
+        fd = code_bundle.compile_bundle(self.interpreter, "accord.sandbox.guest.image_init")
+        self._owned_fds.append(fd)
+        return fd
+
     def start(
         self,
         uid: int,
@@ -246,7 +269,9 @@ class BwrapLauncher:
         network: bool = False,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> StartedSandbox:
+        bundle_fd = self._image_bundle_fd if image else self._bundle_fd
         host_socket, guest_socket = socket.socketpair()
         # The kernel then attaches the init's host pid and uid to its frames.
         host_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
@@ -255,12 +280,16 @@ class BwrapLauncher:
         child_fds = [
             stderr_write,
             guest_socket.fileno(),
-            *map(code_bundle.reopen_readonly, (self._bundle_fd, self._filter_fds[confidential])),
+            *map(code_bundle.reopen_readonly, (bundle_fd, self._filter_fds[confidential])),
         ]
         fds_to_close = [stderr_write, *child_fds[2:]]
         library_arg = "-1"
         try:
-            argv = self._base_argv(disk, extra_mounts)
+            argv = self._base_argv(disk, extra_mounts, init_only=image is not None)
+            if image is None:
+                argv += ["--seccomp", "@3"]
+            else:  # the init loads the filter, once it has mounted the image
+                argv += mounts.image_mount_args(self._spawner.stage_image(image, uid))
             as_root = not self.features.user_namespace
             if self._library_fd is not None and not as_root:
                 child_fds.append(code_bundle.reopen_readonly(self._library_fd))
@@ -278,13 +307,15 @@ class BwrapLauncher:
                 child_fds.append(code_bundle.create_memfd(content))
                 fds_to_close.append(child_fds[-1])
                 argv += ["--file", f"@{len(child_fds) - 1}", target]
-            use_fork_server = self.use_fork_server and not as_root
+            use_fork_server = self.use_fork_server and not as_root and image is None
             argv += ["--remount-ro", "/", "--chdir", mounts.WORK_DIR]
             argv += (
                 mounts.fork_server_args("@2", "@1", library_arg, preload_module)
                 if use_fork_server
                 else ["--", *self._init_command(), library_arg]
             )
+            if image is not None:
+                argv += ["@3", *mounts.image_init_args(image, extra_mounts, network=network)]
             if as_root:
                 # bubblewrap runs as root; the init switches to this uid itself.
                 argv.append(str(uid))
@@ -299,7 +330,9 @@ class BwrapLauncher:
             for fd in fds_to_close:
                 os.close(fd)
         return msgspec.structs.replace(
-            wait_for_init(host_socket, child, stderr_read, uid), has_fork_server=use_fork_server
+            wait_for_init(host_socket, child, stderr_read, uid),
+            has_fork_server=use_fork_server,
+            disk_meter=DiskMeter(1 + OVERLAY_INODES) if image else DiskMeter(),
         )
 
     def identify(self) -> tuple[object, ...]:
@@ -307,17 +340,16 @@ class BwrapLauncher:
         programs = map(user_cache.identify_file, (self._bwrap, self.interpreter))
         return (*programs, self.features, self._library_fd is None)
 
-    def _base_argv(self, disk: int, extra_mounts: Sequence[Mount]) -> list[str]:
+    def _base_argv(self, disk: int, extra_mounts: Sequence[Mount], *, init_only: bool) -> list[str]:
         stage_path = self._spawner.stage_path
         return [
             self._spawner.stage_program(self._bwrap),
             *mounts.isolation_args(self.features),
-            *mounts.system_mount_args(),
+            *mounts.system_mount_args(init_only=init_only),
             *mounts.scratch_mount_args(disk),
             *mounts.readonly_sysctl_args(),
             *mounts.masked_proc_args(),
-            *mounts.extra_mount_args((*self._interpreter_mounts, *extra_mounts), stage_path),
-            *("--seccomp", "@3"),
+            *mounts.extra_mount_args((*self.interpreter_mounts, *extra_mounts), stage_path),
         ]
 
     def _init_command(self) -> list[str]:
@@ -425,7 +457,8 @@ def wait_for_init(
         pid=hello.pid,
         launcher_pidfd=child.pidfd,
         stderr=stderr,
-        root_fds=tuple(hello.fds),
+        root_fds=tuple(hello.fds[:3]),
+        upper_fds=tuple(hello.fds[3:]),
         disk_meter=make_disk_meter(hello.pid),
         preloaded_bytes=int(hello.fields[0]),
     )
@@ -433,7 +466,7 @@ def wait_for_init(
 
 def _receive_hello(connection: FrameSocket, uid: int) -> SandboxFrame:
     hello = connection.recv()
-    if hello.verb != b"hello" or len(hello.fds) != 3 or hello.uid != uid:
+    if hello.verb != b"hello" or len(hello.fds) not in (3, 4) or hello.uid != uid:
         hello.close()
         raise ConnectionBroken(f"expected a hello from uid {uid}, got a frame from uid {hello.uid}")
     return hello

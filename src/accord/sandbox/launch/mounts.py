@@ -10,7 +10,8 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import ImageRoot, Mount
+from accord.sandbox.guest import image_init
 
 WORK_DIR = "/box"
 _SCRATCH_DIR = "/sandbox"
@@ -33,9 +34,9 @@ GUEST_UID = 1000
 """The uid and gid that the program sees. On the host, it has the slot's."""
 
 SYSTEM_DIRS = ("bin", "sbin", "lib", "lib64", "lib32", "libx32")
+_INIT_ETC_PATTERNS = ("alternatives", "ld.so.cache")
 _ETC_PATTERNS = (
-    "alternatives",
-    "ld.so.cache",
+    *_INIT_ETC_PATTERNS,
     "localtime",
     "ssl/certs",
     "ssl/openssl.cnf",
@@ -98,6 +99,8 @@ _COMMON_ARGS = (
 _NAMESPACES = ("ipc", "pid", "net", "uts", "cgroup-try")
 _INIT_CAPABILITIES = ("CHOWN", "SETUID", "SETGID", "SETPCAP")
 """Without a user namespace, the init needs these until it drops them at startup (see guest/privileges.py)."""
+_IMAGE_CAPABILITIES = ("SYS_ADMIN", "DAC_OVERRIDE", "FOWNER", "SETPCAP")
+"""In its user namespace, the init needs these until it has mounted an image."""
 
 
 def isolation_args(features: BwrapFeatures) -> list[str]:
@@ -138,8 +141,8 @@ def masked_proc_args() -> list[str]:
     return [arg for path in paths for arg in ("--ro-bind", "/dev/null", path)]
 
 
-def system_mount_args() -> list[str]:
-    """Return the arguments that mount the system directories read-only."""
+def system_mount_args(*, init_only: bool = False) -> list[str]:
+    """Return the arguments that mount the system directories read-only, or only what starts the init."""
     arguments = ["--dir", "/etc", "--ro-bind", "/usr", "/usr"]
     arguments += ["--symlink", "/usr/lib/os-release", "/etc/os-release"]
     for name in SYSTEM_DIRS:
@@ -148,14 +151,14 @@ def system_mount_args() -> list[str]:
             arguments += ["--symlink", str(path.readlink()), str(path)]
         elif path.is_dir():
             arguments += ["--ro-bind", str(path), str(path)]
-    for etc_path in exposed_etc_paths():
+    for etc_path in exposed_etc_paths(_INIT_ETC_PATTERNS if init_only else _ETC_PATTERNS):
         arguments += ["--ro-bind", etc_path, etc_path]
     return arguments
 
 
-def exposed_etc_paths() -> list[str]:
+def exposed_etc_paths(patterns: Sequence[str] = _ETC_PATTERNS) -> list[str]:
     """Return the paths in the host's /etc that every sandbox can read."""
-    return [str(path) for name in _ETC_PATTERNS for path in sorted(Path("/etc").glob(name))]
+    return [str(path) for name in patterns for path in sorted(Path("/etc").glob(name))]
 
 
 def resolver_files() -> dict[str, str]:
@@ -189,6 +192,22 @@ def scratch_mount_args(disk: int) -> list[str]:
         *("--dir", "/var", "--symlink", "/tmp", "/var/tmp", "--dir", "/run"),  # noqa: S108
         *("--setenv", "PATH", DEFAULT_PATH, "--setenv", "LANG", "C.UTF-8"),
     ]
+
+
+def image_mount_args(layers_dir: str) -> list[str]:
+    """Return the arguments that let the init mount an image (see guest/image_init.py)."""
+    return [
+        *("--ro-bind", layers_dir, os.fsdecode(image_init.LAYERS_DIR)),
+        *("--dir", os.fsdecode(image_init.SCAFFOLD_DIR), "--dir", os.fsdecode(image_init.NEW_ROOT)),
+        *(word for name in _IMAGE_CAPABILITIES for word in ("--cap-add", f"CAP_{name}")),
+    ]
+
+
+def image_init_args(image: ImageRoot, mounts: Sequence[Mount], *, network: bool) -> list[str]:
+    """Return the init's arguments that describe an image, and what it does not replace."""
+    kept_paths = [*_RESERVED_TARGETS, "/tmp", RUNTIME_DIR, "/etc/hosts"]  # noqa: S108 - sandbox paths
+    kept_paths += [*(resolver_files() if network else ()), *map(validate_mount, mounts)]
+    return [_SCRATCH_DIR, ":".join(image.layers), *kept_paths]
 
 
 def fork_server_args(

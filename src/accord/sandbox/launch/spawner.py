@@ -7,6 +7,7 @@ reach.
 Requests and responses (any request can also get ``fail reason``):
 
 - ``bind name path`` or ``copy name path`` → ``ok staged_path``
+- ``map name path owner group uid`` → the same, for a bind on which the owner's files are the uid's
 - ``spawn uid gid argv…`` with descriptors → ``ok pid`` with a pidfd. In argv, ``@N`` is descriptor N.
 """
 
@@ -19,9 +20,9 @@ import os
 import resource
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
-from accord.syscalls import pidfd_open
+from accord.syscalls import bind_with_owner, pidfd_open
 
-_CLONE_NEWNS = 0x20000
+_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x1000_0000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
 """Python or the spawner changes their disposition, but programs expect the default."""
@@ -43,7 +44,12 @@ class _SpawnServer:
         while True:
             frame = self.connection.recv()
             try:
-                handlers = {b"bind": self._bind, b"copy": self._copy, b"spawn": self._spawn}
+                handlers = {
+                    b"bind": self._bind,
+                    b"copy": self._copy,
+                    b"map": self._map,
+                    b"spawn": self._spawn,
+                }
                 handlers[frame.verb](frame)
             except OSError as error:
                 self.connection.send(b"fail", (error.strerror or str(error)).encode())
@@ -68,6 +74,41 @@ class _SpawnServer:
             copy.write(source.read())
             os.fchmod(copy.fileno(), 0o755)
         self.connection.send(b"ok", target)
+
+    def _map(self, frame: SandboxFrame) -> None:
+        name, path, owner, group, uid = frame.fields
+        target = self._staging_path(name)
+        os.mkdir(target, 0o755)  # noqa: PTH102
+        userns_fd = self._create_user_namespace(
+            b"%s %s 1" % (owner, uid), b"%s %s 1" % (group, uid)
+        )
+        try:
+            bind_with_owner(path, target, userns_fd)
+        finally:
+            os.close(userns_fd)
+        self.connection.send(b"ok", target)
+
+    def _create_user_namespace(self, uid_map: bytes, gid_map: bytes) -> int:
+        """Return a descriptor of a new user namespace. A child holds it until then."""
+        parent_end, child_end = _socket.socketpair()
+        pid = os.fork()
+        if pid == 0:
+            try:
+                parent_end.close()
+                self.libc.unshare(_CLONE_NEWUSER)  # if this fails, so does writing the maps
+                child_end.send(b"!")
+                child_end.recv(1)
+            finally:
+                os._exit(0)
+        child_end.close()
+        try:
+            parent_end.recv(1)
+            for name, mapping in (("uid_map", uid_map), ("gid_map", gid_map)):
+                with open(f"/proc/{pid}/{name}", "wb", 0) as file:  # noqa: PTH123
+                    file.write(mapping)
+            return os.open(f"/proc/{pid}/ns/user", os.O_RDONLY)
+        finally:
+            parent_end.close()
 
     def _staging_path(self, name: bytes) -> bytes:
         if self.staging_dir is None:

@@ -118,7 +118,7 @@ class PendingBlobs:
         if name not in self._environments:
             raise NotFound(
                 f"You have no environment {name[:100]!r}. To make one: accord env create NAME "
-                "-r requirements.txt",
+                "-r requirements.txt, or --image REFERENCE",
                 field="environment",
             )
         return self._environments[name]

@@ -150,7 +150,8 @@ class TaskParser:
         environment = self.blobs.environment(document["environment"])
         requires = document.get("requires") or {}
         is_python = document.get("language") in ("python", "python3")
-        if is_python and not environment.interpreter and isinstance(requires, dict):
+        uses_host_python = not (environment.interpreter or environment.image)
+        if is_python and uses_host_python and isinstance(requires, dict):
             requires = {"language_version": environment.python, **requires}
         return {**document, "environment": environment, "requires": requires}
 

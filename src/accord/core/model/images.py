@@ -1,0 +1,143 @@
+"""OCI images as environments: reading their manifest and configuration, and the languages in them.
+
+The formats are those of the OCI image specification 1.1 (manifest.md, config.md), which Docker's schema 2
+shares.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable
+from typing import TypeVar
+
+import msgspec
+
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import PRESETS, Preset
+from accord.core.model.result import Content
+from accord.core.model.spec import Image
+
+IMAGE_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+"""OCI's names, by what ``uname -m`` prints."""
+MAX_IMAGE_DOCUMENT_BYTES = 4 << 20
+"""For a manifest or a configuration. Registries have the same limit."""
+MAX_LAYERS = 128
+"""Docker's own limit is a few less."""
+_MAX_ENV_BYTES = 32 << 10
+"""The variables are stored in every task."""
+_DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+"""Docker's, for an image that sets none."""
+_LAYER_TYPE_PATTERN = re.compile(r"application/vnd\.(oci|docker)\.image\.[\w.]+\.tar([+.]gzip)?")
+
+_Document = TypeVar("_Document")
+
+
+class _Descriptor(msgspec.Struct, rename="camel"):
+    digest: str
+    size: int
+    media_type: str = ""
+
+
+class _Manifest(msgspec.Struct):
+    config: _Descriptor
+    layers: tuple[_Descriptor, ...]
+
+
+class _RuntimeConfig(msgspec.Struct, rename="pascal"):
+    env: tuple[str, ...] | None = None
+
+
+class _Config(msgspec.Struct):
+    architecture: str
+    os: str
+    config: _RuntimeConfig | None = None
+
+
+def parse_image(
+    manifest: Content,
+    reference: str,
+    commands: Iterable[str],
+    find_blob: Callable[[str], Content],
+    read_blob: Callable[[Content], bytes],
+) -> Image:
+    """Return the image that an uploaded manifest describes. ``commands`` are the programs on its PATH.
+
+    ``find_blob`` takes a SHA-256 in hexadecimal. Raises Invalid, and what the two functions raise.
+    """
+
+    def resolve(descriptor: _Descriptor) -> Content:
+        algorithm, _, digest = descriptor.digest.partition(":")
+        if algorithm != "sha256":
+            raise _bad_image(f"uses the digest {descriptor.digest[:80]!r}. Use sha256")
+        blob = find_blob(digest)
+        if blob.size != descriptor.size:
+            raise _bad_image(f"has the wrong size for {descriptor.digest}. Build it again")
+        return blob
+
+    parsed = _decode(read_blob(manifest), _Manifest, "manifest")
+    if not 0 < len(parsed.layers) <= MAX_LAYERS:
+        raise _bad_image(f"has {len(parsed.layers)} layers. Build it with 1 to {MAX_LAYERS}")
+    for layer in parsed.layers:
+        if not _LAYER_TYPE_PATTERN.fullmatch(layer.media_type):
+            raise _bad_image(
+                f"has a layer of type {layer.media_type[:100]!r}. Use tar, with or without gzip"
+            )
+    config = _decode(read_blob(resolve(parsed.config)), _Config, "configuration")
+    if config.os != "linux" or config.architecture not in IMAGE_ARCHITECTURES.values():
+        raise _bad_image(
+            f"is for {config.os[:20]}/{config.architecture[:20]}. Build it for linux/amd64 or "
+            "linux/arm64"
+        )
+    return Image(
+        reference=reference,
+        manifest=manifest,
+        architecture=config.architecture,
+        layers=tuple(map(resolve, parsed.layers)),
+        env=_parse_env((config.config and config.config.env) or ()),
+        commands=tuple(sorted(_KNOWN_COMMANDS.intersection(commands))),
+    )
+
+
+def _decode(document: bytes, type_: type[_Document], name: str) -> _Document:
+    try:
+        return msgspec.json.decode(document, type=type_)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise _bad_image(f"has no valid {name} ({error}). Build it again") from error
+
+
+def _parse_env(assignments: Collection[str]) -> dict[str, str]:
+    if sum(len(assignment.encode()) + 1 for assignment in assignments) > _MAX_ENV_BYTES:
+        raise _bad_image(f"sets over {_MAX_ENV_BYTES >> 10} KiB of variables. Set fewer")
+    env = {"PATH": _DEFAULT_PATH}
+    for assignment in assignments:
+        name, equals, value = assignment.partition("=")
+        if not name or not equals or "\0" in assignment:
+            raise _bad_image(f"sets the variable {assignment[:80]!r}. Write it as NAME=value")
+        env[name] = value
+    return env
+
+
+def _bad_image(problem: str) -> Invalid:
+    return Invalid(f"The image {problem}.", field="image")
+
+
+def commands_of(preset: Preset) -> set[str]:
+    """Return the programs that a language's default commands look up on PATH.
+
+    >>> sorted(commands_of(PRESETS["java"])), commands_of(PRESETS["c"])
+    (['java', 'javac'], {'gcc'})
+    """
+    return {argv[0] for argv in (preset.compile, preset.run, preset.probe) if argv} - {"./main"}
+
+
+_KNOWN_COMMANDS = frozenset({"sh"}).union(*map(commands_of, PRESETS.values()))
+
+
+def languages_in(image: Image) -> list[str]:
+    return [name for name, preset in PRESETS.items() if not missing_commands(image, preset)]
+
+
+def missing_commands(image: Image, preset: Preset) -> list[str]:
+    """Return the programs that a language needs and the image lacks. ``sh`` stands in for ``bash``."""
+    available = {*image.commands, *(["bash"] if "sh" in image.commands else [])}
+    return sorted(commands_of(preset) - available)

@@ -1,0 +1,185 @@
+"""Runs the sandboxes that unpack an environment's archives. The host never reads an archive itself."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
+from accord.core.model.limits import MIB, Limits
+from accord.core.scheduling.executor import MAX_SLOTS
+from accord.executor.cache.disk import Stopped
+from accord.executor.cache.precompiled import mount_for
+from accord.executor.toolchains import sandbox_env
+from accord.ports.clock import Clock
+from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider
+from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE
+from accord.sandbox.launch.code_bundle import read_source
+
+ARCHIVE_NAME, FILES_NAME = "archive", "files"
+"""In a staging directory."""
+PACKAGES_MOUNT_POINT = "/env"
+_UNPACK_SLOT = 2 * MAX_SLOTS - 1
+"""The same for all, so that under root one uid owns the layers. The last of the executor's uids."""
+_SANDBOX_DISK_BYTES = MIB
+_MEMORY_BYTES = 1024 * MIB
+_MAX_BYTECODE_BYTES = 512 * MIB
+_MAX_COMPILE_SECONDS = 300.0
+_COMPILE_BYTECODE_SCRIPT = """
+import glob, importlib.util, os, py_compile, sys, tarfile
+os.chdir(sys.argv[1])
+if not any(glob.iglob("**/*.pyc", recursive=True)):
+    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as tar:
+        for path in glob.iglob("**/*.py", recursive=True):
+            mode = py_compile.PycInvalidationMode.UNCHECKED_HASH
+            if py_compile.compile(path, os.environ["HOME"] + "/pyc", quiet=2, invalidation_mode=mode):
+                tar.add(os.environ["HOME"] + "/pyc", importlib.util.cache_from_source(path))
+"""
+"""Writes a tar archive of the packages' bytecode, unless they have some."""
+
+
+class DiskNeed(NamedTuple):
+    """What files take on a disk."""
+
+    size: int
+    """In bytes."""
+    inodes: int = 1
+
+
+class Unpacker:
+    """Unpacks the archives of one environment, within ``timeout`` seconds in all.
+
+    Each method works on a staging directory. They raise Invalid for a bad archive, NoSpace, Stopped, Starved
+    after the timeout, and SandboxError.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        provider: SandboxProvider,
+        clock: Clock,
+        timeout: float,
+        stop: threading.Event,
+    ) -> None:
+        self._name = name
+        self._provider = provider
+        self._clock = clock
+        self._deadline = clock.monotonic() + timeout
+        self.stop = stop
+
+    def measure(self, staging: Path, max_bytes: int) -> DiskNeed:
+        """Check the archive without writing anything, and return about what its files will take."""
+        return self._run_script("measure", staging, max_bytes)
+
+    def unpack_packages(self, staging: Path, max_bytes: int) -> DiskNeed:
+        return self._run_script("packages", staging, max_bytes)
+
+    def unpack_layer(self, staging: Path, max_bytes: int, lower_layers: Sequence[Path]) -> DiskNeed:
+        """Unpack an image's layer. ``lower_layers`` share one parent directory; the lowest comes first."""
+        return self._run_script("image", staging, max_bytes, lower_layers)
+
+    def compile_bytecode(self, staging: Path, slot: int) -> bool:
+        """Replace the archive with one of the unpacked packages' bytecode. Return whether there is any.
+
+        Their mount is read-only, so Python would otherwise compile them on every run. Their own
+        interpreter is untrusted code, so it runs as the task would, and can write only to a pipe.
+        """
+        mount = self._mount(staging / FILES_NAME, PACKAGES_MOUNT_POINT)
+        root = mount.target or mount.source
+        env = sandbox_env(package_variables(mount, sandbox_env()["PATH"]))
+        seconds = min(_MAX_COMPILE_SECONDS, self._seconds_left() / 2)
+        limits = Limits(wall=seconds, cpu=seconds, memory=_MEMORY_BYTES, output=_MAX_BYTECODE_BYTES)
+        argv = ("python3", "-IB", "-c", _COMPILE_BYTECODE_SCRIPT, root)
+        with (staging / ARCHIVE_NAME).open("wb") as archive:
+
+            def write(chunk: bytes) -> None:
+                archive.write(chunk)
+
+            command = Command(argv=argv, env=env, limits=limits)
+            result = self._run(command, slot, limits.disk, [mount], write, lambda _: None)
+            # A failure is harmless: modules without bytecode just import more slowly.
+            return result.exit_code == 0 and result.limit is None and archive.tell() > 0
+
+    def _run_script(
+        self, action: str, staging: Path, max_bytes: int, lower_layers: Sequence[Path] = ()
+    ) -> DiskNeed:
+        mounts = [self._mount(staging, "/staging", writable=True)]
+        root = mounts[0].target or mounts[0].source
+        paths = [f"{root}/{FILES_NAME}", *(f"/layers/{path.name}" for path in lower_layers[::-1])]
+        if lower_layers:
+            mounts.append(self._mount(lower_layers[0].parent, "/layers"))
+        script = read_source("accord.sandbox.guest.unpack_layer")
+        arguments = (action, f"{root}/{ARCHIVE_NAME}", str(max_bytes), *paths)
+        seconds = self._seconds_left()
+        command = Command(
+            argv=(self._provider.python, "-I", "-S", "-c", script, *arguments),
+            env=sandbox_env(),
+            limits=Limits(
+                wall=seconds, cpu=seconds, memory=_MEMORY_BYTES, file=1 << 50, open_files=1024
+            ),
+        )
+        stdout, stderr = bytearray(), bytearray()
+        result = self._run(
+            command, _UNPACK_SLOT, _SANDBOX_DISK_BYTES, mounts, stdout.extend, stderr.extend
+        )
+        self._raise_for_result(result, (stdout or stderr[-500:]).decode(errors="replace").strip())
+        return DiskNeed(*map(int, stdout.split()))
+
+    def _raise_for_result(self, result: CommandResult, output: str) -> None:
+        subject = f"The environment {self._name} cannot be unpacked"
+        if result.limit in ("wall", "cpu"):
+            raise Starved(f"{subject} in time on this executor.")
+        if result.limit == "memory" or result.exit_code == EXIT_BAD_ARCHIVE:
+            reason = "its headers are too large" if result.limit else output
+            raise Invalid(
+                f"{subject}: {reason}. Change that, and create it again.", field="environment"
+            )
+        if result.exit_code == EXIT_NO_SPACE:
+            raise NoSpace(f"{subject}, because the executor's disk is full.")
+        if result.exit_code != 0:
+            raise SandboxError(f"{subject}: {output}")
+
+    def _run(
+        self,
+        command: Command,
+        slot: int,
+        disk: int,
+        mounts: Sequence[Mount],
+        stdout: OutputSink,
+        stderr: OutputSink,
+    ) -> CommandResult:
+        sandbox = self._provider.open(slot, disk, mounts)
+        try:
+            result = sandbox.run(command, stdout, stderr, self.stop)
+        finally:
+            sandbox.close()
+        if result.killed:
+            raise Stopped
+        return result
+
+    def _seconds_left(self) -> float:
+        return max(1.0, self._deadline - self._clock.monotonic())
+
+    def _mount(self, directory: Path, target: str, *, writable: bool = False) -> Mount:
+        mount = require_mount(self._provider, directory, target)
+        return Mount(source=mount.source, target=mount.target, writable=writable)
+
+
+def require_mount(provider: SandboxProvider, directory: Path, target: str) -> Mount:
+    """Like ``mount_for``, but raises SandboxError if there can be no such mount."""
+    mount = mount_for(provider, directory, target)
+    if mount is None:
+        raise SandboxError(
+            "This executor cannot provide environments, because it cannot mount. Run it as an "
+            "ordinary user, or see 'accord doctor'."
+        )
+    return mount
+
+
+def package_variables(mount: Mount, path: str) -> dict[str, str]:
+    """Return the variables that point programs to mounted packages. ``path`` is their usual PATH."""
+    # Without the dot, a sandbox without namespaces would mistake a path under /tmp for its own /tmp.
+    root = mount.target or f"/.{mount.source}"
+    return {"PYTHONPATH": root, "PATH": f"{root}/.python/bin:{path}"}

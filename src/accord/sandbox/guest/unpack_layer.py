@@ -1,0 +1,396 @@
+"""Unpacks an untrusted tar archive: a layer of an image, or Python packages.
+
+This file runs in a sandbox as a script under ``python3 -I -S``:
+
+    unpack_layer.py measure|image|packages ARCHIVE MAX_BYTES [DIRECTORY [LOWER_DIRECTORY...]]
+
+It prints the bytes and inodes that the files take, or the reason for its exit code. ``measure`` only reads
+the archive. ``image`` applies it as the OCI image specification says (layer.md), over the lower layers, top
+one first. Deletions become overlayfs whiteouts. An opaque directory becomes one whiteout per hidden entry,
+so that the file system needs no extended attributes.
+
+``TarFile.extract`` knows neither whiteouts nor links that are relative to the image's root.
+"""
+
+from __future__ import annotations
+
+import errno
+import gzip
+import os
+import shutil
+import stat
+import sys
+import tarfile
+import zlib
+from typing import IO, TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+EXIT_BAD_ARCHIVE, EXIT_NO_SPACE = 65, 74
+"""EX_DATAERR and EX_IOERR of sysexits.h."""
+MAX_DEPTH = 256
+MAX_INODES = 1_000_000
+_BLOCK_BYTES = 4096
+_CHUNK_BYTES = 1 << 20
+_MAX_SYMLINKS = 40
+"""Per path, as in Linux."""
+_MAX_MTIME = 1 << 33
+_WHITEOUT_PREFIX, _OPAQUE_MARKER = ".wh.", ".wh..wh..opq"
+_ARCHIVE_ERRNOS = (errno.ENAMETOOLONG, errno.EILSEQ, errno.EMLINK, errno.EFBIG)
+"""Errors that an archive causes on any machine."""
+_PARSE_ERRORS = (tarfile.TarError, gzip.BadGzipFile, EOFError, zlib.error)
+_VALUE_ERRORS = (ValueError, OverflowError, RecursionError, IndexError)
+"""What ``tarfile`` and system calls raise for absurd headers."""
+
+
+class BadArchive(Exception):
+    """The archive cannot be unpacked. The message is written for the user who uploaded it."""
+
+
+class _Usage:
+    """Counts disk usage, and raises BadArchive above the limits."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self.bytes = self.inodes = 0
+
+    def add_file(self, size: int = 0) -> None:
+        self.bytes += max(1, -(-size // _BLOCK_BYTES)) * _BLOCK_BYTES
+        self.inodes += 1
+        if self.bytes > self._max_bytes:
+            raise BadArchive(
+                "it is larger than the executor's space for environments (executor.environment_bytes)"
+            )
+        if self.inodes > MAX_INODES:
+            raise BadArchive(f"it has more than {MAX_INODES:,} files")
+
+
+# -- reading ---------------------------------------------------------------------------------
+
+
+class _ForwardReader:
+    """A stream as ``tarfile`` wants it. The last block is padded, because some tools (umoci) do not."""
+
+    def __init__(self, stream: IO[bytes] | gzip.GzipFile) -> None:
+        self._stream = stream
+        self._position = 0
+        self.real_bytes = 0
+
+    def tell(self) -> int:
+        return self._position
+
+    def read(self, size: int) -> bytes:
+        data = self._stream.read(max(0, size))
+        self.real_bytes += len(data)
+        if len(data) < size:
+            padding = -(self._position + len(data)) % tarfile.BLOCKSIZE
+            data += bytes(min(padding, size - len(data)))
+        self._position += len(data)
+        return data
+
+    def seek(self, position: int) -> None:
+        if position < self._position:
+            raise BadArchive("its entries overlap")
+        while self._position < position and self.read(min(_CHUNK_BYTES, position - self._position)):
+            pass
+
+
+class _StrictTarInfo(tarfile.TarInfo):
+    @classmethod
+    def fromtarfile(cls, tar: tarfile.TarFile) -> Any:
+        """Raise for a damaged header, which ``tarfile`` takes for the end of the archive."""
+        try:
+            return super().fromtarfile(tar)
+        except tarfile.HeaderError as error:
+            if type(error).__name__ in ("EOFHeaderError", "EmptyHeaderError"):
+                raise
+            raise BadArchive(f"it is not a tar archive, or is damaged ({error})") from error
+
+
+def _read_entries(path: str) -> Iterator[tuple[tarfile.TarInfo, tarfile.TarFile]]:
+    """Yield the entries of a tar archive, compressed with gzip or not, in constant memory."""
+    with open(path, "rb") as file:
+        stream = gzip.GzipFile(fileobj=file) if file.peek(2)[:2] == b"\x1f\x8b" else file
+        if not stream.peek(1):
+            return
+        reader: Any = _ForwardReader(stream)
+        tar: Any = tarfile.TarFile(fileobj=reader, tarinfo=_StrictTarInfo)
+        data_end = 0
+        while (entry := tar.next()) is not None:
+            tar.members.clear()
+            if entry.size < 0:
+                raise BadArchive(f"{_quote(entry.name)} has a negative size")
+            data_end = entry.offset_data + (entry.size if entry.isreg() and not entry.sparse else 0)
+            yield entry, tar
+        if reader.real_bytes < data_end:
+            raise BadArchive("it is truncated")
+
+
+def _quote(name: str) -> str:
+    return ascii(name if len(name) <= 200 else f"{name[:200]}...")
+
+
+def _split_name(name: str) -> list[str]:
+    """Return the components of an entry's name. A leading slash means the archive's root, as for Docker."""
+    parts = [part for part in name.split("/") if part not in ("", ".")]
+    if ".." in parts:
+        raise BadArchive(f"the path {_quote(name)} contains '..'")
+    if len(parts) > MAX_DEPTH:
+        raise BadArchive(f"{_quote(name)} is more than {MAX_DEPTH} directories deep")
+    return parts
+
+
+def _is_device(entry: tarfile.TarInfo) -> bool:
+    return entry.ischr() or entry.isblk()
+
+
+def _check_type(entry: tarfile.TarInfo, parts: Sequence[str]) -> None:
+    """Refuse devices, except in /dev: base images have some there, and a sandbox has its own /dev."""
+    if _is_device(entry) and (len(parts) < 2 or parts[0] != "dev"):
+        raise BadArchive(f"{_quote(entry.name)} is a device node")
+    if entry.type not in tarfile.SUPPORTED_TYPES:
+        raise BadArchive(f"{_quote(entry.name)} has the unknown type {entry.type!r}")
+
+
+def measure(archive: str, usage: _Usage) -> None:
+    """Check the entries, and count what unpacking will take, except for copies of lower layers' files."""
+    current_dir: list[str] = []
+    for entry, _ in _read_entries(archive):
+        parts = _split_name(entry.name)
+        _check_type(entry, parts)
+        directory = parts if entry.isdir() else parts[:-1]
+        known = os.path.commonprefix([current_dir, directory])  # noqa: RUF071 - lists, not strings
+        for _new_dir in directory[len(known) :]:
+            usage.add_file()
+        current_dir = directory
+        if not entry.isdir():
+            usage.add_file(entry.size if entry.isreg() else 0)
+
+
+# -- writing ---------------------------------------------------------------------------------
+
+
+def _lstat(path: str) -> os.stat_result | None:
+    try:
+        return os.lstat(path)
+    except FileNotFoundError:
+        return None
+
+
+def _is_whiteout(status: os.stat_result) -> bool:
+    return stat.S_ISCHR(status.st_mode)
+
+
+def _find(directories: Sequence[str], name: str) -> list[tuple[str, os.stat_result]]:
+    """Look up a name as overlayfs does. Return one file, or the directories that it merges, or nothing."""
+    found: list[tuple[str, os.stat_result]] = []
+    for directory in directories:
+        path = f"{directory}/{name}"
+        if (status := _lstat(path)) is None:
+            continue
+        if not stat.S_ISDIR(status.st_mode):
+            return found if found or _is_whiteout(status) else [(path, status)]
+        found.append((path, status))
+    return found
+
+
+def _find_directories(directories: Sequence[str], name: str) -> list[str]:
+    return [path for path, status in _find(directories, name) if stat.S_ISDIR(status.st_mode)]
+
+
+class _Layer:
+    """Writes a layer. A *stack* lists one directory in each layer that has it, this layer's first.
+
+    No path that reaches the kernel goes through a symbolic link.
+    """
+
+    def __init__(self, root_stack: Sequence[str], usage: _Usage, *, is_image: bool) -> None:
+        self._root_stack = root_stack
+        self._usage = usage
+        self._is_image = is_image
+        self._last_parent: tuple[Sequence[str], Sequence[str]] = ([], root_stack)
+        self._directory_mtimes: dict[str, float] = {}
+
+    def apply(self, entry: tarfile.TarInfo, tar: tarfile.TarFile) -> None:
+        parts = _split_name(entry.name)
+        _check_type(entry, parts)
+        if not self._is_image and not (entry.isreg() or entry.isdir() or entry.islnk()):
+            raise BadArchive(f"{_quote(entry.name)} is not a regular file or a directory")
+        if not parts and not entry.isdir():
+            raise BadArchive("its root is not a directory")
+        if not parts or _is_device(entry):
+            return
+        if parts[:-1] != self._last_parent[0]:
+            self._last_parent = parts[:-1], self._open_directory(parts[:-1])
+        stack, name = self._last_parent[1], parts[-1]
+        if self._is_image and name.startswith(_WHITEOUT_PREFIX):
+            self._apply_whiteout(stack, name)
+        elif entry.isdir():
+            self._add_directory(stack, name, entry)
+        else:
+            self._add_file(f"{stack[0]}/{name}", entry, tar)
+
+    def finish(self) -> None:
+        for path, mtime in self._directory_mtimes.items():
+            if os.path.realpath(path) == path and os.path.isdir(path):  # unless it was replaced
+                self._set_mtime(path, mtime)
+
+    def _open_directory(self, parts: Sequence[str]) -> Sequence[str]:
+        """Return a directory's stack. Follows links within the image, and creates what this layer lacks."""
+        stacks, pending, links = [self._root_stack], [*reversed(parts)], 0
+        while pending:
+            name = pending.pop()
+            if name in ("", ".", ".."):
+                stacks = (stacks[:-1] or stacks) if name == ".." else stacks
+                continue
+            found = _find(stacks[-1], name)
+            mode = found[0][1].st_mode if found else stat.S_IFDIR | 0o755
+            if stat.S_ISLNK(mode) and links < _MAX_SYMLINKS:
+                target, links = os.readlink(found[0][0]), links + 1
+                stacks = stacks[:1] if target.startswith("/") else stacks
+                pending += reversed(target.split("/"))
+            elif not stat.S_ISDIR(mode):
+                raise BadArchive(f"{_quote('/'.join(parts))} is not a directory")
+            elif len(stacks) > MAX_DEPTH:
+                raise BadArchive(f"{_quote('/'.join(parts))} is over {MAX_DEPTH} directories deep")
+            else:
+                stacks.append(self._make_directory(stacks[-1], name, mode))
+        return stacks[-1]
+
+    def _make_directory(self, parent: Sequence[str], name: str, mode: int) -> Sequence[str]:
+        path = f"{parent[0]}/{name}"
+        stack, existing = [path, *_find_directories(parent[1:], name)], _lstat(path)
+        if existing is None or not stat.S_ISDIR(existing.st_mode):
+            self._usage.add_file()
+            self._remove(path)
+            os.mkdir(path, self._directory_mode(mode))
+            if existing is not None:  # what it replaces had hidden the lower directories
+                self._hide_all(stack)
+        return stack
+
+    def _add_directory(self, parent: Sequence[str], name: str, entry: tarfile.TarInfo) -> None:
+        path = self._make_directory(parent, name, entry.mode)[0]
+        if self._is_image:
+            os.chmod(path, self._directory_mode(entry.mode))
+            self._directory_mtimes[path] = entry.mtime
+
+    def _directory_mode(self, mode: int) -> int:
+        """Programs own the image's files, but cannot override their modes as a container's root can."""
+        return mode & 0o1777 | 0o700 if self._is_image else 0o755
+
+    def _file_mode(self, mode: int) -> int:
+        """Without the setuid and setgid bits, which have no effect in a sandbox."""
+        if self._is_image:
+            return mode & 0o777 | 0o400
+        return 0o755 if mode & 0o111 else 0o644
+
+    def _add_file(self, path: str, entry: tarfile.TarInfo, tar: tarfile.TarFile) -> None:
+        self._usage.add_file(entry.size if entry.isreg() else 0)
+        if entry.islnk():
+            self._add_hard_link(path, entry)
+            return
+        self._remove(path)
+        if entry.issym():
+            if not entry.linkname:
+                raise BadArchive(f"the link {_quote(entry.name)} has no target")
+            os.symlink(entry.linkname, path)
+        elif entry.isfifo():
+            os.mkfifo(path, self._file_mode(entry.mode))
+        else:
+            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+            source: Any = tar.extractfile(entry)
+            with open(os.open(path, flags, self._file_mode(entry.mode)), "wb") as file:
+                shutil.copyfileobj(source, file, _CHUNK_BYTES)
+        self._set_mtime(path, entry.mtime)
+
+    def _add_hard_link(self, path: str, entry: tarfile.TarInfo) -> None:
+        parts = _split_name(entry.linkname)
+        stack = self._open_directory(parts[:-1])
+        found = _find(stack, parts[-1]) if parts else []
+        if not found or stat.S_ISDIR(found[0][1].st_mode) or found[0][0].startswith(f"{path}/"):
+            raise BadArchive(f"the target of the hard link {_quote(entry.name)} is not a file")
+        (source, status), target = found[0], f"{stack[0]}/{parts[-1]}"
+        if source != target:  # other images share the lower layer, so its file is copied up
+            self._usage.add_file(status.st_size)
+            if stat.S_ISFIFO(status.st_mode):
+                os.mkfifo(target, stat.S_IMODE(status.st_mode))
+            else:
+                shutil.copy2(source, target, follow_symlinks=False)
+        if target != path:
+            self._remove(path)
+            os.link(target, path, follow_symlinks=False)
+
+    def _set_mtime(self, path: str, mtime: float) -> None:
+        if self._is_image:  # Python, make and Java compare it with what they have compiled
+            seconds = max(0, min(mtime, _MAX_MTIME))
+            os.utime(path, (seconds, seconds), follow_symlinks=False)
+
+    def _remove(self, path: str) -> None:
+        if (status := _lstat(path)) is None:
+            return
+        if stat.S_ISDIR(status.st_mode):
+            shutil.rmtree(path)
+        else:
+            os.unlink(path)
+
+    def _apply_whiteout(self, stack: Sequence[str], marker: str) -> None:
+        name = marker[len(_WHITEOUT_PREFIX) :]
+        if name in ("", ".", ".."):
+            raise BadArchive(f"the whiteout {_quote(marker)} names no file")
+        if marker == _OPAQUE_MARKER:
+            self._hide_all(stack)
+        else:
+            self._hide(stack, name)
+
+    def _hide(self, stack: Sequence[str], name: str) -> None:
+        """Hide what the lower layers have under this name. What this layer has there stays."""
+        path = f"{stack[0]}/{name}"
+        if not _find(stack[1:], name):
+            return
+        if (status := _lstat(path)) is None:
+            self._usage.add_file()
+            os.mknod(path, stat.S_IFCHR, 0)
+        elif stat.S_ISDIR(status.st_mode):
+            self._hide_all([path, *_find_directories(stack[1:], name)])
+
+    def _hide_all(self, stack: Sequence[str]) -> None:
+        for name in {name for directory in stack[1:] for name in os.listdir(directory)}:
+            self._hide(stack, name)
+
+
+def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], *, is_image: bool) -> None:
+    """Unpack the archive into ``root_stack[0]``. Raises BadArchive or OSError."""
+    os.umask(0)
+    os.makedirs(root_stack[0], 0o755, exist_ok=True)
+    layer = _Layer([*map(os.path.realpath, root_stack)], usage, is_image=is_image)
+    for entry, tar in _read_entries(archive):
+        layer.apply(entry, tar)
+    layer.finish()
+
+
+def main(action: str, archive: str, max_bytes: str, *root_stack: str) -> tuple[int, str]:
+    """Return the exit code and the output."""
+    usage = _Usage(int(max_bytes))
+    try:
+        if action == "measure":
+            measure(archive, usage)
+        else:
+            unpack(archive, usage, root_stack, is_image=action == "image")
+    except BadArchive as error:
+        return EXIT_BAD_ARCHIVE, str(error)
+    except (*_PARSE_ERRORS, *_VALUE_ERRORS, MemoryError) as error:
+        return EXIT_BAD_ARCHIVE, f"it is not a tar archive, or is damaged ({error})"
+    except OSError as error:
+        if error.errno in _ARCHIVE_ERRNOS:
+            return EXIT_BAD_ARCHIVE, f"one of its files cannot be created ({error.strerror})"
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            return EXIT_NO_SPACE, str(error.strerror)
+        raise
+    return 0, f"{usage.bytes} {usage.inodes}"
+
+
+if __name__ == "__main__":
+    exit_code, output = main(*sys.argv[1:])
+    sys.stdout.write(output)
+    sys.exit(exit_code)

@@ -1,0 +1,355 @@
+"""Environments on an executor: layers unpacked in real sandboxes, their cache, and sandboxes on images."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import os
+import subprocess
+import tarfile
+import threading
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from accord.clock import SystemClock, SystemIds
+from accord.config import SandboxSettings
+from accord.core.model.errors import Corrupt, Invalid, NoSpace
+from accord.core.model.ids import Digest
+from accord.core.model.limits import MIB, Limits
+from accord.core.model.result import Content
+from accord.core.model.spec import Environment, Image
+from accord.executor.cache.disk import DiskCache, SingleFlight
+from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.inputs import InputFetcher
+from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, Sandbox
+from accord.sandbox.launch.backends import can_mount
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.images import Entry, busybox_layer, entry, hard_link, make_tar, symlink
+from tests.support.uids import FIRST_UID
+
+Layer = Sequence[Entry] | bytes
+
+
+class Machine:
+    """An environment cache over real sandboxes, and the blobs that it downloads."""
+
+    def __init__(self, provider: LinuxSandboxProvider, directory: Path) -> None:
+        self.provider = provider
+        self.directory = directory
+        self.blobs: dict[Digest, bytes] = {}
+        self.downloads: list[Digest] = []
+        self.restart()
+
+    def restart(self, max_bytes: int = 64 * MIB) -> None:
+        clock = SystemClock()
+        no_cache = DiskCache(self.directory / "cache", 0)
+        inputs = InputFetcher(self, no_cache, SingleFlight(clock), clock, SystemIds())
+        self.cache = EnvironmentCache(
+            self.directory / "environments", max_bytes, self.provider, inputs, clock
+        )
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        self.downloads += [] if offset else [digest]
+        return self.blobs[digest][offset : offset + size]
+
+    def store(self, layer: Layer) -> Content:
+        data = layer if isinstance(layer, bytes) else gzip.compress(make_tar(layer), 1, mtime=0)
+        digest = Digest(hashlib.sha256(data).hexdigest())
+        self.blobs[digest] = data
+        return Content(digest=digest, size=len(data))
+
+    def acquire_image(self, *layers: Layer) -> ImageRoot:
+        contents = tuple(map(self.store, layers))
+        image = Image(manifest=contents[0], architecture="amd64", layers=contents)
+        unpacked = self.cache.acquire(Environment(name="test", image=image), 0, threading.Event())
+        assert isinstance(unpacked, ImageRoot)
+        return unpacked
+
+    def acquire_packages(self, layer: Layer) -> Mount:
+        environment = Environment(name="test", archive=self.store(layer))
+        unpacked = self.cache.acquire(environment, 0, threading.Event())
+        assert isinstance(unpacked, Mount)
+        return unpacked
+
+    def run(
+        self, image: ImageRoot, script: str, *, slot: int = 0, disk: int = 4 * MIB
+    ) -> tuple[str, CommandResult]:
+        sandbox = self.provider.open(slot, disk, user="ann", image=image)
+        try:
+            return run_script(sandbox, script, disk)
+        finally:
+            sandbox.close()
+
+    def list_files(self, name: str) -> list[Path]:
+        return sorted((self.directory / "environments" / name).iterdir())
+
+
+def run_script(sandbox: Sandbox, script: str, disk: int = 4 * MIB) -> tuple[str, CommandResult]:
+    output = bytearray()
+    env = {"PATH": "/usr/bin:/bin"}
+    command = Command(argv=("sh", "-c", script), env=env, limits=Limits(disk=disk), is_last=True)
+    result = sandbox.run(command, output.extend, output.extend, threading.Event())
+    return output.decode(), result
+
+
+@pytest.fixture(scope="module")
+def provider() -> Iterator[LinuxSandboxProvider]:
+    created = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    yield created
+    created.close()
+
+
+@pytest.fixture
+def machine(provider: LinuxSandboxProvider, tmp_path: Path) -> Machine:
+    return Machine(provider, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def shared(provider: LinuxSandboxProvider, tmp_path_factory: pytest.TempPathFactory) -> Machine:
+    """For tests that do not look at the cache, so that they unpack busybox only once."""
+    return Machine(provider, tmp_path_factory.mktemp("shared"))
+
+
+@pytest.fixture(scope="module")
+def busybox() -> bytes:
+    return make_tar(busybox_layer())
+
+
+# -- sandboxes on an image ---------------------------------------------------------------------
+
+
+def test_the_attacks_of_the_self_test_fail_in_an_image(machine: Machine) -> None:
+    assert machine.provider.check_images(str(machine.directory)) == ""
+
+
+def test_a_sandbox_without_namespaces_says_why_it_runs_no_images(tmp_path: Path) -> None:
+    weak = LinuxSandboxProvider(SandboxSettings(backend="unsafe-none"), SystemClock(), FIRST_UID)
+    try:
+        assert "need sandboxes with user namespaces" in weak.check_images(str(tmp_path))
+    finally:
+        weak.close()
+
+
+def test_programs_have_the_same_privileges_with_and_without_an_image(
+    shared: Machine, busybox: bytes
+) -> None:
+    script = "grep -hE '^(Uid|Gid|Cap|NoNewPrivs|Seccomp)' /proc/1/status /proc/self/status; id -un"
+    on_host = shared.provider.open(0, 4 * MIB)
+    try:
+        expected = run_script(on_host, script)[0]
+    finally:
+        on_host.close()
+    assert "Seccomp:\t2" in expected
+    assert shared.run(shared.acquire_image(busybox), script)[0] == expected
+
+
+def test_nothing_of_the_host_or_of_other_images_is_visible(shared: Machine, busybox: bytes) -> None:
+    script = "echo $(ls -A / /usr /sandbox/.overlay); cd -P /box/../../..; pwd; ls /proc/1/root"
+    assert shared.run(shared.acquire_image(busybox), script)[0].splitlines() == [
+        "/: bin box dev etc proc sandbox tmp usr /sandbox/.overlay: /usr: bin",
+        "/",
+        "ls: /proc/1/root: Permission denied",
+    ]
+
+
+@pytest.mark.parametrize("slot", [0, 1])
+def test_changes_to_an_image_last_only_for_one_task(
+    shared: Machine, busybox: bytes, slot: int
+) -> None:
+    image = shared.acquire_image(busybox, [entry("opt/", mode=0o555), entry("opt/file", "old")])
+    change = (
+        "echo er >> /opt/file && chmod 700 /opt/file && mkdir /new && cat /opt/file && rm -r /opt"
+    )
+    output, result = shared.run(image, change, slot=slot)
+    assert (output, result.exit_code, result.modified_image) == ("older\n", 0, True)
+    output, result = shared.run(image, "cat /opt/file; test -e /new", slot=slot)
+    assert (output, result.exit_code, result.modified_image) == ("old", 1, False)
+
+
+@pytest.mark.parametrize(
+    ("script", "is_reused"),
+    [("touch /box/a /tmp/a", True), ("touch /a; rm /a", False), ("chmod 700 /", False)],
+)
+def test_a_sandbox_is_reused_only_if_its_image_is_untouched(
+    shared: Machine, busybox: bytes, script: str, is_reused: bool
+) -> None:
+    image = shared.acquire_image(busybox)
+    shared.run(image, script)
+    assert (shared.run(image, "echo $$")[0] != "2\n") == is_reused
+
+
+def test_the_overlay_and_the_work_directory_share_the_disk_limit(
+    shared: Machine, busybox: bytes
+) -> None:
+    image, write = shared.acquire_image(busybox), "head -c 3000000 /dev/zero >"
+    assert shared.run(image, f"{write} /usr/a")[1].limit is None
+    assert shared.run(image, f"{write} /usr/a; {write} /box/a")[1].limit == "disk"
+    assert shared.run(image, "true", disk=4096)[1].limit is None
+
+
+def test_an_image_cannot_redirect_the_sandbox_s_own_paths(shared: Machine, busybox: bytes) -> None:
+    links = [symlink(name, "/usr") for name in ("proc", "dev", "sandbox", "box", "tmp", "etc")]
+    script = "cat /dev/null /proc/self/comm; id -un; ls /tmp /box"
+    output, _ = shared.run(shared.acquire_image(busybox, links), script)
+    assert output.split()[1:] == ["box", "/box:", "/tmp:"]
+
+
+def test_an_image_keeps_its_users(shared: Machine, busybox: bytes) -> None:
+    image = shared.acquire_image(busybox, [entry("etc/passwd", "db:x:70:70::/:/bin/sh")])
+    assert shared.run(image, "id -u db; id -un")[0] == "70\nbox\n"
+
+
+# -- layers ------------------------------------------------------------------------------------
+
+LOWER = [
+    *(entry(f"t/{name}", name) for name in ("file", "dir/old", "dir/sub/old")),
+    symlink("t/link", "/t/dir"),
+]
+UNCHANGED = {"dir/old", "dir/sub/old", "file"}
+
+
+@pytest.mark.parametrize(
+    ("layer", "files"),
+    [
+        ([entry("t/.wh.file"), entry("t/.wh.absent")], {"dir/old", "dir/sub/old"}),
+        ([entry("t/.wh.dir")], {"file"}),
+        ([entry("t/.wh.dir"), entry("t/dir/sub/new")], {"file", "dir/sub/new"}),
+        ([entry("t/dir/sub/new"), entry("t/.wh.dir")], {"file", "dir/sub/new"}),
+        ([entry("t/dir/.wh..wh..opq"), entry("t/dir/sub/new")], {"file", "dir/sub/new"}),
+        ([entry("t/dir/sub/new"), entry("t/dir/.wh..wh..opq")], {"file", "dir/sub/new"}),
+        ([entry("t/dir"), entry("t/file/"), entry("t/file/new")], {"dir", "file/new"}),
+        ([entry("t/link/new")], {*UNCHANGED, "dir/new"}),
+        ([entry("t/.wh.link"), entry("t/link/new")], {*UNCHANGED, "link/new"}),
+        ([symlink("t/up", "../../../../t"), entry("t/up/new")], {*UNCHANGED, "new"}),
+        ([entry("/t/new"), entry("dev/null", type=tarfile.CHRTYPE)], {*UNCHANGED, "new"}),
+        ([], UNCHANGED),
+    ],
+)
+def test_a_layer_is_applied_as_the_oci_specification_says(
+    shared: Machine, busybox: bytes, layer: list[Entry], files: set[str]
+) -> None:
+    output, _ = shared.run(shared.acquire_image(busybox, LOWER, layer), "find /t -type f")
+    assert {line.removeprefix("/t/") for line in output.splitlines()} == files
+
+
+def test_links_modes_and_times_are_kept_but_not_setuid_bits(
+    shared: Machine, busybox: bytes
+) -> None:
+    layer = [
+        entry("t/su", "su", mode=0o6751, mtime=1234),
+        hard_link("t/same", "t/su"),
+        hard_link("t/lower", "t/link/old"),
+        entry("t/pipe", type=tarfile.FIFOTYPE),
+    ]
+    script = "cd /t; stat -c '%a %h %Y' same; test lower -ef dir/old -a -p pipe && cat lower"
+    image = shared.acquire_image(busybox, LOWER, layer)
+    assert shared.run(image, script)[0] == "751 2 1234\ndir/old"
+
+
+def test_an_archive_may_end_without_padding(shared: Machine, busybox: bytes) -> None:
+    unpadded = make_tar([entry("last", "data")])[: tarfile.BLOCKSIZE + 4]
+    assert shared.run(shared.acquire_image(busybox, unpadded), "cat /last")[0] == "data"
+
+
+TWO_FILES = make_tar([entry("a", "data"), entry("b", "data")])
+
+
+@pytest.mark.parametrize(
+    ("layer", "message"),
+    [
+        ([entry("a/../../escape")], "contains '..'"),
+        ([hard_link("a", "../archive")], "contains '..'"),
+        ([hard_link("a", "/staging/archive")], "hard link 'a' is not a file"),
+        ([entry("opt/disk", type=tarfile.BLKTYPE)], "'opt/disk' is a device node"),
+        ([entry("d/" * 1300 + "deep")], "more than 256 directories deep"),
+        ([symlink("a", "d/" * 200), symlink("b", "a/" + "d/" * 200), entry("b/c")], "deep"),
+        ([symlink("loop", "loop"), entry("loop/a")], "'loop' is not a directory"),
+        ([entry("x" * 300)], "File name too long"),
+        ([entry(".wh...")], "names no file"),
+        (TWO_FILES[:514], "truncated"),
+        (TWO_FILES[:1024] + b"?" * 512 + TWO_FILES[1536:], "damaged"),
+        (gzip.compress(TWO_FILES, mtime=0)[:40], "damaged"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_bad_layer_is_bad_input_and_leaves_nothing(
+    machine: Machine, layer: Layer, message: str
+) -> None:
+    with pytest.raises(Invalid, match=message):
+        machine.acquire_image(layer)
+    assert machine.list_files("layers") == machine.list_files("staging") == []
+
+
+def test_a_layer_with_the_wrong_digest_is_not_unpacked(machine: Machine) -> None:
+    content = machine.store(TWO_FILES)
+    machine.blobs[content.digest] = TWO_FILES.replace(b"data", b"evil")
+    with pytest.raises(Corrupt, match="digest"):
+        machine.cache.acquire(Environment(name="test", archive=content), 0, threading.Event())
+    assert machine.list_files("layers") == []
+
+
+def test_packages_are_compiled_and_deep_ones_are_kept_or_refused(machine: Machine) -> None:
+    root = Path(machine.acquire_packages([entry("a.py"), entry("d/" * 200 + "deep")]).source)
+    assert (root / ("d/" * 200 + "deep")).exists()
+    assert len(list(root.glob("__pycache__/a.*.pyc"))) == 1
+    with pytest.raises(Invalid, match="directories deep"):
+        machine.acquire_packages([entry("d/" * 1300 + "deep")])
+
+
+# -- the cache ---------------------------------------------------------------------------------
+
+
+def megabyte(name: str) -> list[Entry]:
+    return [entry(name, bytes(MIB))]
+
+
+def test_layers_are_shared_between_images_and_kept_across_restarts(machine: Machine) -> None:
+    for _ in range(2):
+        first = machine.acquire_image(LOWER, [entry("first")])
+        second = machine.acquire_image(LOWER, [entry("second")])
+        machine.acquire_packages([entry("module.txt")])
+        assert first.layers[0] == second.layers[0]
+        assert len(machine.downloads) == len(machine.list_files("layers")) == 4
+        machine.restart()
+
+
+def test_the_least_recently_used_idle_layer_is_evicted(machine: Machine) -> None:
+    machine.restart(max_bytes=7 * MIB // 2)
+    held = machine.acquire_image(megabyte("held"))
+    for name in ("a", "b", "a", "c", "a"):
+        last = machine.acquire_image(megabyte(name))
+        machine.cache.release(last)
+    assert len(machine.downloads) == 4
+    assert len(machine.list_files("layers")) == 3
+    assert Path(held.directory, held.layers[0], "held").exists()
+
+
+def test_a_decompression_bomb_evicts_nothing_and_is_fetched_once(machine: Machine) -> None:
+    machine.restart(max_bytes=4 * MIB)
+    machine.cache.release(machine.acquire_image(megabyte("innocent")))
+    bomb = [file for number in range(5) for file in megabyte(str(number))]
+    for _ in range(2):
+        with pytest.raises(Invalid, match=r"executor\.environment_bytes"):
+            machine.acquire_image(bomb)
+    assert (len(machine.downloads), len(machine.list_files("layers"))) == (2, 1)
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can mount a small disk")
+def test_a_full_disk_evicts_idle_layers_and_otherwise_keeps_its_reserve(tmp_path: Path) -> None:
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "small", tmp_path], check=True)
+    own = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    try:
+        machine = Machine(own, tmp_path)
+        held = machine.acquire_image(megabyte("a"))
+        with pytest.raises(NoSpace, match="no room for the environment test"):
+            machine.acquire_image(megabyte("b"))
+        assert os.statvfs(tmp_path).f_bavail > 200
+        machine.cache.release(held)
+        assert [machine.acquire_image(megabyte("b")).layers[0]] == [
+            path.name for path in machine.list_files("layers")
+        ]
+    finally:
+        own.close()
+        subprocess.run(["umount", "--lazy", tmp_path], check=True)
