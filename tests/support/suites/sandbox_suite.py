@@ -23,7 +23,15 @@ from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import ExceptionInfo
 from accord.core.scheduling.executor import Isolation
-from accord.ports.sandbox import Command, CommandResult, Mount, OutputFile, Sandbox, SandboxProvider
+from accord.ports.sandbox import (
+    Command,
+    CommandResult,
+    ImageRoot,
+    Mount,
+    OutputFile,
+    Sandbox,
+    SandboxProvider,
+)
 from tests.support.archives import Unseekable, hostile_archives, make_zip, single_entry_zip
 
 Promise = Callable[[SandboxProvider], None]
@@ -77,6 +85,9 @@ class SingleUserProvider:
     def isolation(self) -> Isolation:
         return self._provider.isolation()
 
+    def check_images(self, directory: str) -> str:
+        return self._provider.check_images(directory)
+
     def open(
         self,
         slot: int,
@@ -88,6 +99,7 @@ class SingleUserProvider:
         snapshot_fd: int | None = None,
         preload_module: str = "",
         confidential: bool = False,
+        image: ImageRoot | None = None,
     ) -> Sandbox:
         """Open a sandbox, by default for the fixed user."""
         return self._provider.open(
@@ -99,6 +111,7 @@ class SingleUserProvider:
             snapshot_fd=snapshot_fd,
             preload_module=preload_module,
             confidential=confidential,
+            image=image,
         )
 
     def close(self) -> None:

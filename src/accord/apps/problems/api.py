@@ -108,6 +108,7 @@ class ProblemOut(ApiDocument):
             "limits",
             "language_limits",
             "audience",
+            "environment",
             "links",
         }
     )
@@ -122,6 +123,9 @@ class ProblemOut(ApiDocument):
     groups: list[GroupOut]
     max_score: float
     languages: list[str] = Field(description="The allowed languages. Empty allows all.")
+    environment: str | None = Field(
+        description="The name of the environment that submissions run in."
+    )
     limits: dict[str, Any] = Field(description="The resource limits per test case.")
     language_limits: dict[str, dict[str, Any]] = Field(
         description="Overrides of the limits, by language."
@@ -279,6 +283,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
             for sample in version.samples
         ],
         max_score=version.case_pack.points,
+        environment=version.environment.name if version.environment else None,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
         audience=msgspec.to_builtins(version.audience) if caller_teaches(version) else None,

@@ -290,7 +290,7 @@ class ProblemHandler(ProblemCalls):
         return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
 
     def _has_files(self, task: Task) -> bool:
-        contents = replace(task.spec, case_pack=None).contents
+        contents = replace(task.spec, case_pack=None, environment=None).contents
         blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
 

@@ -13,7 +13,7 @@ import msgspec
 
 from accord.apps.problems.model import Group, GroupSummary, Problem, ProblemSettings, ProblemVersion
 from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
-from accord.core.lifecycle.admission import check_caps, check_paths, check_task
+from accord.core.lifecycle.admission import check_caps, check_image, check_paths, check_task
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, Limits, override_limits
@@ -24,6 +24,7 @@ from accord.core.model.spec import (
     MAX_INLINE_CASES,
     Case,
     CustomChecker,
+    Environment,
     Spec,
     Step,
     Submission,
@@ -167,12 +168,21 @@ class ProblemIntake:
             name=name,
             number=0,
             owner=self._owner,
+            environment=self._resolve_environment(problem),
             created=0.0,
             statement=statement,
             samples=tuple(self._inline_samples(samples)),
             groups=tuple(map(_summarize_group, groups)),
             case_pack=replace(make_pack_ref(tests, pack), samples=len(samples), exam=problem.exam),
         )
+
+    def _resolve_environment(self, problem: Problem) -> Environment | None:
+        if not problem.environment:
+            return None
+        environment = self._blobs.environment(problem.environment)
+        step = _placeholder_step(problem)
+        check_image(Spec(execute=step, environment=environment, requires=problem.requires))
+        return environment
 
     def _read_chunks(self, source: Content) -> Iterator[bytes]:
         """Yield the bytes of content from this request or from an earlier upload."""

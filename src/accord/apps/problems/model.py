@@ -27,6 +27,7 @@ from accord.core.model.serialization import constraint
 from accord.core.model.spec import (
     Case,
     CasePackRef,
+    Environment,
     ExpectedLines,
     ExpectedOutput,
     FormatCheck,
@@ -122,6 +123,8 @@ class Problem(ProblemSettings, frozen=True, kw_only=True):
     """A program that communicates with the submission through pipes and decides the verdict."""
     files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
     """Files placed in the submission's working directory, by relative path."""
+    environment: str = ""
+    """The name of one of your environments, in which submissions are compiled and run. They can read it."""
 
 
 class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
@@ -164,6 +167,7 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     groups: tuple[GroupSummary, ...]
     case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
+    environment: Environment | None = None
 
 
 # -- index entries ---------------------------------------------------------------------------
@@ -226,6 +230,7 @@ def build_entry(
     contents = (
         version.statement,
         case_pack.pack,
+        *(version.environment.contents if version.environment else ()),
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
     blobs = {content.digest for content in contents if content and content.inline is None}
@@ -292,6 +297,8 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         limits=version.language_limits.get(language, version.limits),
     )
     requested_version = spec.requires.language_version
+    if version.environment and language == "python":
+        requested_version = version.environment.host_python
     return replace(
         spec,
         execute=step,
@@ -301,6 +308,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
         case_pack=version.case_pack,
+        environment=version.environment,
     )
 
 

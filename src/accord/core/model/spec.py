@@ -417,6 +417,11 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         return (self.image.manifest, *self.layers) if self.image else self.layers
 
     @property
+    def host_python(self) -> str:
+        """The version of Python that an executor must have for it; empty if it brings its own."""
+        return "" if self.image or self.interpreter else self.python
+
+    @property
     def max_fetch_seconds(self) -> float:
         """How long an executor may take to download and unpack it."""
         size = sum(layer.size for layer in self.layers)
@@ -452,7 +457,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The task fails once more than this many replicas have been lost with their executors."""
     delay_bound: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=30 * 86400)] = None
     """Seconds from sending a replica until its result is due. Defaults to the time limits plus a grace
-    period.
+    period, and the time to fetch an environment.
     """
     distinct: Annotated[str, constraint(enum=("executor", "owner", "none"))] = "executor"
     """Run on different executors, on executors of different owners, or anywhere (none)."""

@@ -137,7 +137,9 @@ class TaskFactory:
         self._dependencies.validate(new_task)
         checked_blobs = set() if checked_blobs is None else checked_blobs
         for field, content in contents_in(new_task.spec):
-            case_pack = new_task.spec.case_pack if field == "case_pack.pack" else None
+            # A problem's test cases and environment belong to its author.
+            may_be_authors = field.startswith(("case_pack.", "environment."))
+            case_pack = new_task.spec.case_pack if may_be_authors else None
             owner = case_pack.owner or new_task.user if case_pack else new_task.user
             if content.inline is None and (content, owner) not in checked_blobs:
                 self._check_blob_exists(field, content, owner)

@@ -150,9 +150,8 @@ class TaskParser:
         environment = self.blobs.environment(document["environment"])
         requires = document.get("requires") or {}
         is_python = document.get("language") in ("python", "python3")
-        uses_host_python = not (environment.interpreter or environment.image)
-        if is_python and uses_host_python and isinstance(requires, dict):
-            requires = {"language_version": environment.python, **requires}
+        if is_python and environment.host_python and isinstance(requires, dict):
+            requires = {"language_version": environment.host_python, **requires}
         return {**document, "environment": environment, "requires": requires}
 
     def _with_case_pack(self, submission: Submission) -> Submission:
