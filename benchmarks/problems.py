@@ -144,6 +144,16 @@ def main(problem_count: int) -> None:
                 get_page(f"/api/v1{scores}"),
             )
             print_latency("the same as a page", get_page(scores))
+            for ranking in ("icpc", "points"):
+                contest = {
+                    "starts": 1,
+                    "ends": time.time(),
+                    "ranking": ranking,
+                    "freeze_minutes": 1,
+                }
+                client.update_course("board", contest=contest)
+                print_latency(f"as a contest ranked by {ranking}", get_page(f"/api/v1{scores}"))
+                print_latency("the same as a page", get_page(scores))
             case = {"stdin": "1 2", "expected": "2"}
             new_problem = {"groups": [{"cases": [case] * CASES_PER_PROBLEM}]}
             print_latency("storing one more", lambda: client.put_problem("new", new_problem))

@@ -314,6 +314,10 @@ class Problem(_ApiModel):
     opens: str = ""
     """ISO 8601 in UTC, as is ``closes``. Empty means no restriction."""
     closes: str = ""
+    late_days: float = 0.0
+    """For how many days after ``closes`` late submissions are accepted."""
+    late_penalty: float = 0.0
+    """The percentage of its points that a late submission loses per day."""
     max_attempts: int | None = None
     """The maximum number of counted submissions per user. None means unlimited."""
 
@@ -329,6 +333,11 @@ class Score(_ApiModel):
     """The submission that counts."""
     version: int = 0
     """The version of the problem that judged it."""
+    submitted: str = ""
+    """When it was submitted, as ISO 8601 in UTC."""
+    days_late: int = 0
+    manual_points: float | None = None
+    """They are included in ``score``, as is the late penalty."""
     attempts: int = 0
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)
     """The score for each problem version."""

@@ -248,6 +248,14 @@ class Transport:
             self.sleep(RETRY_DELAYS_SECONDS[min(attempt, len(RETRY_DELAYS_SECONDS) - 1)])
             attempt += 1
 
+    def download(self, path: str, file: IO[bytes], **options: Any) -> None:
+        """Write a response of any size to a file. Raises an AccordClientError."""
+        with self._open("GET", path, **options) as response:
+            if response.status >= 300:
+                raise _parse_error_response(response.status, response.read())
+            while chunk := response.read(_CHUNK_BYTES):
+                file.write(chunk)
+
     def lines(self, path: str, **options: Any) -> Iterator[str]:
         """Yield the lines of a stream as they arrive. Raises an AccordClientError."""
         from accord.client.connections import iter_lines

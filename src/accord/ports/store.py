@@ -108,6 +108,8 @@ class ProblemAttempt(NamedTuple):
     points: float | None
     """None if there is no verdict; but 0 if it failed or was cancelled and yet uses an attempt."""
     retry_of: TaskId | None
+    add_time: float
+    """Seconds since the epoch. The id does not tell: the tasks of a batch have the time of the batch."""
 
 
 class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):

@@ -282,7 +282,14 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             ]
         return [
             ProblemAttempt(
-                s.id, s.problem, s.user, s.problem_version or 0, s.status, points, t.retry_of
+                s.id,
+                s.problem,
+                s.user,
+                s.problem_version or 0,
+                s.status,
+                points,
+                t.retry_of,
+                t.add_time,
             )
             for t, s, points in rows
             if s.problem in query.problems and query.user in (None, s.user)

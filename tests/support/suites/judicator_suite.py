@@ -25,6 +25,7 @@ from accord.apps.problems.model import (
     RejudgeProgress,
     apply_problem,
 )
+from accord.apps.problems.roster import Roster
 from accord.core.lifecycle.attestation import AttestedFile, build_statement, verify_attestation
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (
@@ -1588,7 +1589,7 @@ class _Courses:
 
     def test_only_new_users_get_a_token_and_only_once(self, judicator: Judicator) -> None:
         judicator.put_token(_token_of(BOB))
-        first = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN, BOB), False)
+        first = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN, BOB), False, Roster())
         assert (first.course.students, list(first.tokens)) == ((ANN, BOB), [ANN])
         token = judicator.authenticate(hash_token(first.tokens[ANN]))
         assert token is not None
@@ -1599,25 +1600,33 @@ class _Courses:
         )
         zoe = UserName("zoe")
         assert ProblemStub(judicator.channel).enroll(
-            "algo", TINA, (ANN, BOB, zoe), False
+            "algo", TINA, (ANN, BOB, zoe), False, Roster()
         ).tokens.keys() == {zoe}
 
     def test_a_lost_token_is_replaced_by_the_course_that_gave_it(
         self, judicator: Judicator
     ) -> None:
         judicator.put_token(_token_of(BOB))
-        lost = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN, BOB), False).tokens[ANN]
-        new = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), True).tokens[ANN]
+        lost = (
+            ProblemStub(judicator.channel)
+            .enroll("algo", TINA, (ANN, BOB), False, Roster())
+            .tokens[ANN]
+        )
+        new = (
+            ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), True, Roster()).tokens[ANN]
+        )
         assert judicator.authenticate(hash_token(lost)) is None
         assert judicator.authenticate(hash_token(new)) is not None
         with pytest.raises(Invalid):  # the teacher could then act as an administrator's user
-            ProblemStub(judicator.channel).enroll("algo", TINA, (BOB,), True)
-        other = ProblemStub(judicator.channel).enroll("other", BOB, (ANN,), True)
+            ProblemStub(judicator.channel).enroll("algo", TINA, (BOB,), True, Roster())
+        other = ProblemStub(judicator.channel).enroll("other", BOB, (ANN,), True, Roster())
         assert other.renamed == {ANN: f"{ANN}@{BOB}"}
         assert judicator.authenticate(hash_token(new)) is not None
 
     def test_token_of_a_course_ends_when_its_user_leaves(self, judicator: Judicator) -> None:
-        secret = ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), False).tokens[ANN]
+        secret = (
+            ProblemStub(judicator.channel).enroll("algo", TINA, (ANN,), False, Roster()).tokens[ANN]
+        )
         for name, students in (("algo", ()), ("other", (ANN,)), ("algo", (ANN,))):
             change = CourseChange(students=students)
             ProblemStub(judicator.channel).change_course(name, TINA, change)

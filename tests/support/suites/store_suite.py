@@ -457,15 +457,18 @@ class StoreSuite(BatchStoreSuite):
 
     def test_attempts_lists_the_submissions_to_these_problems(self) -> None:
         first = _make_submission(1)
-        self.store.add([first, _make_submission(2, "b", user="bob", retry_of=task_id(1)), task(3)])
+        second = _make_submission(2, "b", user="bob", retry_of=task_id(1))
+        self.store.add([first, second, task(3)])
         a, b, alice = ProblemName("a"), ProblemName("b"), UserName("alice")
-        new = ProblemAttempt(task_id(1), a, alice, 2, "pending", None, None)
+        new = ProblemAttempt(task_id(1), a, alice, 2, "pending", None, None, first.add_time)
         assert self.store.attempts(ScoresQuery(problems=(a,))) == [new]
         result = Result(verdict=Verdict.WRONG_ANSWER, points=1.5, execute=StepResult(exit_code=0))
         changes = {"replicas": (ended(0, result),), "canonical": 0}
         assert self.store.apply([msgspec.structs.replace(first, **changes)]) == [True]
         judged = new._replace(status="wrong_answer", points=1.5)
-        other = ProblemAttempt(task_id(2), b, UserName("bob"), 2, "pending", None, task_id(1))
+        other = ProblemAttempt(
+            task_id(2), b, UserName("bob"), 2, "pending", None, task_id(1), second.add_time
+        )
         assert sorted(self.store.attempts(ScoresQuery(problems=(a, b)))) == [judged, other]
         assert self.store.attempts(ScoresQuery(problems=(a, b), user=alice)) == [judged]
         self.store.purge([task_id(1)])

@@ -359,8 +359,33 @@ class Examples:
         self.client.delete_course("algo")
 
     def enroll(self) -> None:
-        course = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False))
+        roster = msgpack.encode({"columns": ["ID"], "rows": {"ann": ["7"]}})
+        course = msgpack.decode(self.client.enroll("algo", "tina", ["ann"], False, roster))
         assert course["course"]["students"] == ["ann"]
+
+    def roster(self) -> None:
+        self.enroll()
+        assert msgpack.decode(self.client.roster("algo"))["rows"] == {"ann": ["7"]}
+
+    def contest_board(self) -> None:
+        change = msgpack.encode({"students": ["ann"], "contest": {"starts": 1.0, "ends": 2.0}})
+        self.client.change_course("finals", "tina", change)
+        assert msgpack.decode(self.client.contest_board("finals", "ann"))["rows"][0][1] == "ann"
+
+    def change_schedule(self) -> None:
+        change = msgpack.encode({"fields": ["closes"], "values": {"closes": 5.0}})
+        entry = msgpack.decode(self.client.change_schedule(self.make_problem(), change))
+        assert entry["closes"] == 5
+
+    def submissions(self) -> None:
+        assert not msgpack.decode(self.client.submissions(self.make_problem()))["items"]
+
+    def adjustments(self) -> None:
+        assert not msgpack.decode(self.client.adjustments(self.make_problem(), ""))["items"]
+
+    def adjust(self) -> None:
+        change = msgpack.encode({"fields": ["points"], "values": {"points": 5.0}})
+        assert self.fault(self.client.adjust, self.make_problem(), "bob", change).field == "user"
 
     def counts(self) -> None:
         self.make_task()

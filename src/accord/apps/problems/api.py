@@ -22,10 +22,10 @@ from accord.apps.problems.model import (
     ProblemQuery,
     ProblemSubmission,
     ProblemVersion,
-    Score,
     apply_problem,
 )
 from accord.apps.problems.policy import teaches_problem
+from accord.apps.problems.scores import Score
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -137,7 +137,11 @@ class ProblemOut(ApiDocument):
     opens: OptionalTime = Field(
         description="When submitters can first see the problem; null if immediately."
     )
-    closes: OptionalTime = Field(description="The submission deadline; null if there is none.")
+    closes: OptionalTime = Field(
+        description="The submission deadline, for a student their own; null if there is none."
+    )
+    late_days: float = Field(description="For how many days late submissions are accepted.")
+    late_penalty: float = Field(description="The percentage of points lost per day of lateness.")
     max_attempts: int | None = Field(
         description="The maximum number of submissions per user; null if unlimited."
     )
@@ -209,11 +213,16 @@ class ScoreOut(ApiDocument):
     COMPUTED = frozenset({"versions"})
 
     user: str
-    score: float | None = Field(description="Null if no submission has a verdict yet.")
-    task: str = Field(description="The submission that counts.")
-    version: int = Field(description="The version that judged it.")
+    score: float | None = Field(
+        description="With the late penalty and manual points. Null if there is no verdict yet."
+    )
+    task: str | None = Field(description="The submission that counts, if there is one.")
+    version: int | None = Field(description="The version that judged it.")
+    submitted: OptionalTime = Field(description="When it was submitted.")
+    days_late: int = Field(description="The days that had begun since the user's deadline.")
+    manual_points: float | None
     attempts: int = Field(description="The number of submissions. Rejudging does not increase it.")
-    versions: dict[str, float] = Field(description="The score under each problem version.")
+    versions: dict[str, float] = Field(description="The unadjusted points under each version.")
 
 
 class ScoresOut(BaseModel):

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from typer import Argument, Exit, Option, Typer
 
+from accord.apps.problems import grading_cli
 from accord.apps.problems.push import Trial, push_package
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_FAILURE, CliError
@@ -232,6 +233,10 @@ def rejudge(
         print_json(batch.raw)
     else:
         print(f"{batch.id} {batch.status}, submissions: {batch.total}")
+
+
+for _command in (grading_cli.deadline, grading_cli.extend, grading_cli.grade):
+    app.command()(_command)
 
 
 @app.command()

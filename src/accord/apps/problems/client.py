@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from accord.apps.problems.contest import ContestBoard
 from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrollment
-from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls
+from accord.apps.problems.deadlines import Adjustment, AdjustmentChange, Adjustments, ScheduleChange
+from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls, ScoreCalls
 from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
-    ScoreList,
 )
+from accord.apps.problems.roster import Roster
 from accord.apps.problems.scoreboard import Verdicts
+from accord.apps.problems.scores import ScoreList, SubmissionList
 from accord.core.model.ids import TaskId, UserName
 from accord.gateway.http.auth import current_services
 from accord.ports.calls import Channel
@@ -29,7 +32,7 @@ def problem_client() -> ProblemStub:
     return ProblemStub(current_services().judicator.channel)
 
 
-class ProblemStub(ProblemCalls, CourseCalls):
+class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
     """Passes each call to ``channel``."""
 
     def __init__(self, channel: Channel) -> None:
@@ -47,11 +50,26 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def activate_version(self, name: str, version: int) -> ProblemEntry:
         return self._channel.call(ProblemCalls.activate_version, name, version)
 
+    def change_schedule(self, name: str, change: ScheduleChange) -> ProblemEntry:
+        return self._channel.call(ProblemCalls.change_schedule, name, change)
+
     def delete_problem(self, name: str) -> None:
         self._channel.call(ProblemCalls.delete_problem, name)
 
     def scores(self, query: ScoresQuery) -> ScoreList:
-        return self._channel.call(ProblemCalls.scores, query)
+        return self._channel.call(ScoreCalls.scores, query)
+
+    def submissions(self, name: str) -> SubmissionList:
+        return self._channel.call(ScoreCalls.submissions, name)
+
+    def contest_board(self, name: str, user: str) -> ContestBoard:
+        return self._channel.call(ScoreCalls.contest_board, name, user)
+
+    def adjustments(self, name: str, user: str) -> Adjustments:
+        return self._channel.call(ScoreCalls.adjustments, name, user)
+
+    def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
+        return self._channel.call(ScoreCalls.adjust, name, user, change)
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
         return self._channel.call(ProblemCalls.verdicts, tasks)
@@ -68,11 +86,15 @@ class ProblemStub(ProblemCalls, CourseCalls):
     def delete_course(self, name: str) -> None:
         self._channel.call(CourseCalls.delete_course, name)
 
+    def roster(self, name: str) -> Roster:
+        return self._channel.call(CourseCalls.roster, name)
+
     def enroll(
         self,
         name: str,
         user: str,
         students: Sequence[UserName],
         reissue: bool,  # noqa: FBT001  # Thrift is positional
+        roster: Roster,
     ) -> Enrollment:
-        return self._channel.call(CourseCalls.enroll, name, user, students, reissue)
+        return self._channel.call(CourseCalls.enroll, name, user, students, reissue, roster)

@@ -1,34 +1,30 @@
-"""The HTTP API for courses, their members and their scores."""
+"""The HTTP API for courses, contests and their members."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
-import msgspec
 from flask import Response, request
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, ConfigDict, Field
 
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.course_model import Course, CourseChange
-from accord.apps.problems.model import ProblemEntry, ProblemQuery
-from accord.apps.problems.scoreboard import Standing, Verdicts, scores_csv, standings, verdicts_csv
+from accord.apps.problems.course_model import Contest, Course, CourseChange
+from accord.apps.problems.grading_api import TIME_FORMAT, parse_times
+from accord.apps.problems.model import ProblemQuery
+from accord.apps.problems.roster import build_roster
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
-from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.core.model.result import Verdict
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.serialization import check_constraints
 from accord.core.model.user import Role
 from accord.gateway.api.responses import API_PREFIX, ApiDocument, OptionalTime, Time, json_response
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
-from accord.gateway.http.parsing import NoQuery, QueryModel
+from accord.gateway.http.parsing import NoQuery
 from accord.gateway.http.routing import LazyApiBlueprint
-from accord.ports.store import ScoresQuery
-
-VERDICTS_PAGE_SIZE = 100
-"""The most submissions that one ``verdicts`` call accepts."""
 
 api = LazyApiBlueprint(
     "courses",
@@ -43,6 +39,35 @@ class CoursePath(BaseModel):
     """The path parameters that identify a course."""
 
     course: str = Field(description="Its name.")
+
+
+class ContestIn(BaseModel):
+    """What makes a course a contest."""
+
+    model_config = ConfigDict(extra="forbid", allow_inf_nan=False)
+
+    starts: str | float = Field(description=TIME_FORMAT)
+    ends: str | float = Field(description=TIME_FORMAT)
+    ranking: Literal["icpc", "points"] = "icpc"
+    penalty_minutes: int = Field(
+        default=20, description="Under the ICPC rules, the cost of each rejected submission."
+    )
+    freeze_minutes: int = Field(
+        default=0,
+        description="Hide the verdicts of these last minutes from participants, until this is set to 0.",
+    )
+
+
+class ContestOut(ApiDocument):
+    """The times and rules of a contest."""
+
+    SOURCES = (Contest,)
+
+    starts: Time
+    ends: Time
+    ranking: str
+    penalty_minutes: int
+    freeze_minutes: int
 
 
 class CourseIn(BaseModel):
@@ -60,13 +85,14 @@ class CourseIn(BaseModel):
     problems: list[str] | None = Field(
         default=None, max_length=1_000, description="In display order."
     )
+    contest: ContestIn | None = Field(default=None, description="Null makes it an ordinary course.")
 
 
 class CourseOut(ApiDocument):
     """A course as the caller may see it."""
 
     SOURCES = (Course,)
-    COMPUTED = frozenset({"title", "students"})
+    COMPUTED = frozenset({"title", "students", "problems", "contest"})
 
     name: str
     title: str
@@ -75,7 +101,8 @@ class CourseOut(ApiDocument):
     teachers: list[str]
     invited: list[str] = Field(description="Users who have yet to accept teaching it.")
     students: list[str] | None = Field(description="Null if the caller is a student.")
-    problems: list[str]
+    problems: list[str] = Field(description="Empty for a participant until the contest starts.")
+    contest: ContestOut | None
 
 
 class CoursesOut(BaseModel):
@@ -94,6 +121,11 @@ class StudentsIn(BaseModel):
 
     students: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
     reissue: bool = Field(default=False, description="Also replace the tokens of existing users.")
+    rows: list[dict[str, str]] = Field(
+        default=[],
+        max_length=10_000,
+        description="For each student, their row of the class list. Score exports repeat its columns.",
+    )
 
 
 class PersonOut(BaseModel):
@@ -114,15 +146,6 @@ class StudentsOut(BaseModel):
     """The enrolled users, in request order."""
 
     items: list[PersonOut]
-
-
-class ScoresParameters(QueryModel):
-    """Selects the score table and its format."""
-
-    problem: str = Field(
-        default="", description="Show this problem's test cases instead of all problems."
-    )
-    format: Literal["json", "csv"] = "json"
 
 
 # -- reading ---------------------------------------------------------------------------------
@@ -159,8 +182,15 @@ def get_editable_course(name: str) -> Course:
 
 def course_out(course: Course) -> CourseOut:
     """Return a course as the caller may see it."""
-    students = list(course.students) if caller_teaches(course) else None
-    return CourseOut.from_sources(course, title=course.title or course.name, students=students)
+    teaches = caller_teaches(course)
+    shows_problems = teaches or course.has_started(current_services().clock.now())
+    return CourseOut.from_sources(
+        course,
+        title=course.title or course.name,
+        students=list(course.students) if teaches else None,
+        problems=list(course.problems) if shows_problems else [],
+        contest=course.contest and ContestOut.from_sources(course.contest),
+    )
 
 
 @api.get("", responses={200: CoursesOut}, operation_id="list_courses")
@@ -194,9 +224,23 @@ def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: 
 
 def _change_fields(body: CourseIn) -> dict[str, Any]:
     fields = body.model_dump(exclude_none=True)
+    if body.contest:
+        fields["contest"] = parse_contest(fields["contest"])
+    fields["removes_contest"] = body.contest is None and "contest" in body.model_fields_set
     return {
         name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
     }
+
+
+def parse_contest(fields: Mapping[str, Any]) -> Contest:
+    """Return the contest that a request describes. Raises Invalid."""
+    parsed = parse_times(fields)
+    for name in ("starts", "ends"):
+        if parsed.get(name) is None:
+            raise Invalid("A contest needs a start and an end. Give both.", field=f"contest.{name}")
+    contest = Contest(**parsed)
+    check_constraints(contest, "contest.")
+    return contest
 
 
 def save_course(name: str, change: CourseChange) -> Course:
@@ -280,14 +324,20 @@ def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rej
 @api.post("/<course>/students", responses={201: StudentsOut}, operation_id="enroll_in_course")
 def add_students(path: CoursePath, query: NoQuery, body: StudentsIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Add members to a course, creating it if needed. New users each get a token."""
-    return json_response(enroll_users(path.course, body.students, reissue=body.reissue), 201)
+    enrolled = enroll_users(path.course, body.students, body.rows, reissue=body.reissue)
+    return json_response(enrolled, 201)
 
 
-def enroll_users(name: str, students: list[str], *, reissue: bool) -> StudentsOut:
+def enroll_users(
+    name: str, students: Sequence[str], rows: Sequence[Mapping[str, str]], *, reissue: bool
+) -> StudentsOut:
     """Add members to a course as the caller. Raises Forbidden or Invalid."""
     users = [UserName(user) for user in students]
     _find_editable_course(name)
-    enrollment = problem_client().enroll(name, current_caller().user, users, reissue)
+    if rows and len(rows) != len(users):
+        raise Invalid("Give one row for each student, or none.", field="rows")
+    roster = build_roster(dict(zip(users, rows, strict=False)))
+    enrollment = problem_client().enroll(name, current_caller().user, users, reissue, roster)
     sign_in_url = f"{_public_url()}/sign-in#"
     members = {listed: enrollment.renamed.get(listed, listed) for listed in users}
     tokens = [(listed, user, enrollment.tokens.get(user)) for listed, user in members.items()]
@@ -311,89 +361,3 @@ def _public_url() -> str:
     if external_url and is_loopback(urlsplit(f"//{request.host}").hostname or ""):
         return external_url
     return f"{'https' if request.is_secure or settings.uses_https else 'http'}://{request.host}"
-
-
-# -- scores ----------------------------------------------------------------------------------
-
-
-class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
-    """The scores of a course as the caller may see them."""
-
-    problems: list[ProblemEntry]
-    rows: list[Standing]
-
-
-def build_scoreboard(course: Course, problem: str = "") -> Scoreboard:
-    """Return all scores for teachers, and the caller's own otherwise.
-
-    Raises NotFound if ``problem`` is not in the course.
-    """
-    who = current_caller()
-    names = tuple(ProblemName(name) for name in course.problems if problem in {"", name})
-    if problem and not names:
-        raise NotFound(f"The course {course.name} has no problem {problem[:100]}.")
-    user = None if caller_teaches(course) else who.user
-    query = ProblemQuery(names=names, user=None if who.admin else who.user, limit=1000)
-    visible = problem_client().list_problems(query).items if names else ()
-    problems = [entry for entry in visible if course.is_taught_by(entry.owner)]
-    problem_names = tuple(entry.name for entry in problems)
-    scores = (
-        problem_client().scores(ScoresQuery(problems=problem_names, user=user)).items
-        if problem_names
-        else ()
-    )
-    students = course.students if user is None else [user]
-    return Scoreboard(problems=problems, rows=standings(students, problems, scores))
-
-
-def fetch_verdicts(rows: list[Standing]) -> Verdicts:
-    """Return the per-case verdicts of the submissions in these scoreboard rows."""
-    tasks = [score.task for row in rows for score in row.scores if score]
-    by_task: dict[TaskId, tuple[Verdict, ...]] = {}
-    for start in range(0, len(tasks), VERDICTS_PAGE_SIZE):
-        by_task.update(problem_client().verdicts(tasks[start : start + VERDICTS_PAGE_SIZE]).items)
-    return Verdicts(items=by_task)
-
-
-@api.get("/<course>/scores", responses={200: None}, operation_id="list_course_scores")
-def scores(path: CoursePath, query: ScoresParameters) -> Response:
-    """Read a course's scores as JSON or CSV: users by problem, or by test case of one problem."""
-    course = get_editable_course(path.course) if query.problem else get_visible_course(path.course)
-    board = build_scoreboard(course, query.problem)
-    tests = fetch_verdicts(board.rows) if query.problem else Verdicts()
-    if query.format == "csv":
-        return csv_response(path.course, board, tests, query.problem)
-    problems = [
-        {"name": p.name, "title": p.title or p.name, "max_score": p.points} for p in board.problems
-    ]
-    rows = [
-        {
-            "user": row.user,
-            "score": row.total,
-            "problems": {
-                score.problem: {
-                    "score": score.score,
-                    "attempts": score.attempts,
-                    "task": score.task,
-                    **({"tests": tests.items.get(score.task, ())} if query.problem else {}),
-                }
-                for score in row.scores
-                if score
-            },
-        }
-        for row in board.rows
-    ]
-    body = msgspec.json.encode({"course": path.course, "problems": problems, "items": rows})
-    return Response(body, content_type="application/json")
-
-
-def csv_response(name: str, board: Scoreboard, case_verdicts: Verdicts, problem: str) -> Response:
-    """Return a score table as a CSV download."""
-    if problem:
-        text = verdicts_csv(board.problems[0].case_count, board.rows, case_verdicts)
-    else:
-        text = scores_csv(board.problems, board.rows)
-    response = Response(text, content_type="text/csv; charset=utf-8")
-    filename = f"{name}-{problem}" if problem else name
-    response.headers["Content-Disposition"] = f'attachment; filename="{filename}.csv"'
-    return response

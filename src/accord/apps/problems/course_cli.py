@@ -6,18 +6,20 @@ import csv
 import io
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated
 
 from typer import Argument, Option, Typer
 
-from accord.apps.problems.course_model import extract_user_names, parse_roster
+from accord.apps.problems.grading_cli import parse_time
+from accord.apps.problems.roster import decode_roster, extract_user_names, parse_roster
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_json, print_json_or_table, print_table
+from accord.cli.options import Json, Token, Url, without_none
+from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 
-app = Typer(help="Courses: students, their problems and scores.", no_args_is_help=True)
+app = Typer(help="Courses and contests: students, their problems and scores.", no_args_is_help=True)
 
 CourseName = Annotated[str, Argument(metavar="NAME", help="The name of the course.")]
 
@@ -30,7 +32,7 @@ def add(
     ] = None,
     from_: Annotated[
         Path | None,
-        Option("--from", help="A CSV roster with a user, login, email or name column."),
+        Option("--from", help="A class list as CSV, from Moodle, Canvas or a spreadsheet."),
     ] = None,
     title: Annotated[str | None, Option(help="The title of the course.")] = None,
     problem: Annotated[
@@ -63,14 +65,18 @@ def add(
         raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
     rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
     if from_:
-        rows += parse_roster(from_.read_text(encoding="utf-8-sig"))
+        rows += parse_roster(decode_roster(from_.read_bytes()))
     students = extract_user_names(rows)
     fields = {"title": title, "problems": problem, "teachers": teacher}
     with connect(url, token) as client:
         client.update_course(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
-        added = client.add_students(name, students, reissue_tokens=reissue) if students else ()
+        added = (
+            client.add_students(name, students, reissue_tokens=reissue, rows=rows)
+            if students
+            else ()
+        )
     for person in added:
         if person["user"] != person["listed_as"]:
             print_progress(
@@ -93,13 +99,17 @@ def add(
 def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
     """Print the roster rows with their tokens as CSV, or write them to a new file with mode 0600."""
     text = io.StringIO()
-    writer = csv.DictWriter(text, rows[0], lineterminator="\n", restval="")
+    writer = csv.DictWriter(
+        text, {column: None for row in rows for column in row}, lineterminator="\n", restval=""
+    )
     writer.writeheader()
     writer.writerows(rows)
     if output is None:
         print(text.getvalue(), end="")
         return
-    with os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+    with os.fdopen(
+        os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
+    ) as file:
         file.write(text.getvalue())
 
 
@@ -109,6 +119,72 @@ def accept(name: CourseName, url: Url = None, token: Token = None) -> None:
     with connect(url, token) as client:
         client.accept_course(name)
     print(f"You teach {name}")
+
+
+@app.command()
+def contest(
+    name: CourseName,
+    starts: Annotated[
+        str | None, Option(metavar="TIME", help="Such as '2026-12-24 18:00', in local time.")
+    ] = None,
+    ends: Annotated[str | None, Option(metavar="TIME", help="When submissions end.")] = None,
+    ranking: Annotated[
+        str | None, Option(metavar="icpc|points", help="How to rank. Default: icpc.")
+    ] = None,
+    penalty: Annotated[
+        int | None, Option(metavar="MINUTES", help="The ICPC cost of a rejection. Default: 20.")
+    ] = None,
+    freeze: Annotated[
+        int | None,
+        Option(metavar="MINUTES", help="Hide the verdicts of the last minutes. 0 reveals them."),
+    ] = None,
+    remove: Annotated[bool, Option("--remove", help="Make it an ordinary course again.")] = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Make a course a contest, or show or change its rules. The course is created if needed.
+
+    Example: accord course contest finals --starts '2026-12-24 10:00' --ends '2026-12-24 15:00' --freeze 60
+    """
+    changes = without_none(
+        starts=starts and parse_time(starts),
+        ends=ends and parse_time(ends),
+        ranking=ranking,
+        penalty_minutes=penalty,
+        freeze_minutes=freeze,
+    )
+    if remove and changes:
+        raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
+    with connect(url, token) as client:
+        current = next((c["contest"] for c in client.courses() if c["name"] == name), None) or {}
+        if not current and (remove or not (starts and ends)):
+            raise CliError(f"{name} is no contest. Give --starts and --ends.", EXIT_USAGE)
+        if changes or remove:
+            rules = None if remove else current | changes
+            current = client.update_course(name, contest=rules)["contest"]
+    print_fields(current.items() if current else [(name, "is no longer a contest")])
+
+
+@app.command()
+def export(
+    name: CourseName,
+    output: Annotated[
+        Path | None, Option("--output", "-o", help="The new file. Default: NAME.zip.")
+    ] = None,
+    problem: Annotated[str, Option(help="Only the submissions to this problem.")] = "",
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Download all submissions of the course's students as one zip archive."""
+    output = output or Path(f"{name}.zip")
+    if output.exists():
+        raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
+    with connect(url, token) as client, ExitStack() as on_failure:
+        with output.open("xb") as file:
+            on_failure.callback(output.unlink)
+            client.export_submissions(name, file, problem)
+        on_failure.pop_all()
+    print(output)
 
 
 @app.command(name="list")
@@ -139,7 +215,9 @@ def scores(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Show the scores: users by problem, or by test case of one problem.
+    """Show the scores or a contest's ranking: users by problem, or by test case of one problem.
+
+    The CSV also has the class list's columns, submission times, manual points and comments.
 
     Example: accord course scores algorithms --csv > scores.csv
     """
@@ -152,7 +230,9 @@ def scores(
         print(table, end="")
         return
     header, *rows = csv.reader(io.StringIO(table))
-    print_table(header, rows)
+    # Problem names have no spaces, but the headings of their details do.
+    shown = [i for i in range(header.index("user"), len(header)) if " " not in header[i]]
+    print_table([header[i] for i in shown], [[row[i] for i in shown] for row in rows])
 
 
 @app.command()

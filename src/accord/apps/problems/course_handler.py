@@ -9,6 +9,7 @@ lists give the user nothing, and the name stands for a separate user there (``re
 from __future__ import annotations
 
 import functools
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
@@ -22,6 +23,7 @@ from accord.apps.problems.course_model import (
     apply_course_change,
 )
 from accord.apps.problems.interface import CourseCalls
+from accord.apps.problems.roster import MAX_ROSTER_BYTES, Roster, merge_rosters
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -41,6 +43,7 @@ from accord.ports.clock import IdGenerator
 from accord.ports.store import Store
 
 COURSE_PREFIX = "course/"
+ROSTER_PREFIX = "course-roster/"
 CREATOR_PREFIX, USER_COUNT_PREFIX = "course-user/", "course-user-count/"
 """By user: their creator. By teacher: the number of users that they created."""
 MAX_COURSES = 1000
@@ -48,7 +51,7 @@ MAX_TOTAL_BYTES = 6 << 20
 """All courses together must fit in one RPC response."""
 TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 
-_course_reader = Decoder(Course)
+_course_reader, _read_roster = Decoder(Course), Decoder(Roster)
 _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
 """Cached, since every token check and problem listing reads the courses, and they rarely change."""
 
@@ -56,7 +59,15 @@ _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
 class CourseHandler(CourseCalls):
     """Implements ``CourseCalls`` on the key-value store."""
 
-    def __init__(self, store: Store, ids: IdGenerator, max_users_per_teacher: int) -> None:
+    def __init__(
+        self,
+        store: Store,
+        ids: IdGenerator,
+        max_users_per_teacher: int,
+        charge: Callable[[UserName, int], None],
+    ) -> None:
+        """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it."""
+        self._charge = charge
         self._max_users_per_teacher = max_users_per_teacher
         self._store = store
         self._ids = ids
@@ -132,7 +143,10 @@ class CourseHandler(CourseCalls):
             students = tuple(users.get(student, student) for student in change.students)
             return apply_course_change(course, msgspec.structs.replace(change, students=students))
 
-        return self._update(name, UserName(user), apply)
+        course = self._update(name, UserName(user), apply)
+        if change.students is not None:
+            self._update_roster(course, Roster())
+        return course
 
     def _update(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
         key = COURSE_PREFIX + ids.validate_name(name)
@@ -203,9 +217,43 @@ class CourseHandler(CourseCalls):
             self._revoke_tokens(name, {*_read_course(stored).students})
             return None, None
 
+        update_value(self._store, ROSTER_PREFIX + name, lambda _: (None, None), subject="course")
         update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
 
     # -- students ----------------------------------------------------------------------------
+
+    def roster(self, name: str) -> Roster:
+        stored = self._store.get_value(ROSTER_PREFIX + name)
+        return _read_roster(stored) if stored else Roster()
+
+    def _update_roster(self, course: Course, new: Roster) -> None:
+        """Add the rows of a class list, and drop those of users who have left the course."""
+
+        def merge(stored: bytes | None) -> tuple[bytes | None, None]:
+            roster = merge_rosters(
+                _read_roster(stored) if stored else Roster(), new, course.students
+            )
+            return encode(roster) if roster.rows else None, None
+
+        update_value(self._store, ROSTER_PREFIX + course.name, merge, subject="course")
+
+    def _check_roster(self, name: str, owner: UserName, new: Roster) -> None:
+        """Raise Invalid or StorageFull unless these rows can be added."""
+        old = self.roster(name)
+        size = len(encode(merge_rosters(old, new, {*old.rows, *new.rows})))
+        if size > MAX_ROSTER_BYTES:
+            raise Invalid(
+                f"The class lists of a course can have {format_size(MAX_ROSTER_BYTES)}. Remove columns.",
+                field="students",
+            )
+        self._charge(owner, max(0, size - len(encode(old))))
+
+    def roster_bytes(self) -> Counter[UserName]:
+        """Return the total size of class lists in bytes, by the owner of the course."""
+        usage: Counter[UserName] = Counter()
+        for course in self.list_courses("").items:
+            usage[course.owner] += len(self._store.get_value(ROSTER_PREFIX + course.name) or b"")
+        return usage
 
     def enroll(
         self,
@@ -213,6 +261,7 @@ class CourseHandler(CourseCalls):
         user: str,
         students: Sequence[UserName],
         reissue: bool,  # noqa: FBT001  # Thrift is positional
+        roster: Roster,
     ) -> Enrollment:
         names = [UserName(ids.validate_name(student, "students")) for student in students]
         stored = self._store.get_value(COURSE_PREFIX + ids.validate_name(name))
@@ -239,12 +288,16 @@ class CourseHandler(CourseCalls):
                 raise NameTaken(f"The course {name} belongs to another user. Choose another name.")
             return apply_course_change(course, CourseChange(students=(*course.students, *members)))
 
+        rows = {users[listed]: row for listed, row in roster.rows.items() if listed in users}
+        roster = Roster(columns=roster.columns, rows=rows)
+        self._check_roster(name, owner, roster)
         self._count_users(owner, len(new_users))
         try:
             course = self._update(name, UserName(user), add_members)
         except AccordError:
             self._count_users(owner, -len(new_users))
             raise
+        self._update_roster(course, roster)
         for member in new_users:  # of two teachers who create a user at once, only one gets a token
             creator = self._store.put_if_absent(CREATOR_PREFIX + member, owner.encode()).decode()
             if creator == owner:

@@ -1,15 +1,14 @@
-"""The data model of courses: members, teachers and an ordered list of problems."""
+"""The data model of courses: members, teachers, an ordered list of problems, and contest rules."""
 
 from __future__ import annotations
 
-import csv
-import itertools
-import unicodedata
-from collections.abc import Iterable, Mapping, Sequence
+import math
+from collections.abc import Iterable, Mapping
 from typing import Annotated
 
 import msgspec
 
+from accord.apps.problems.deadlines import MAX_TIME_SECONDS
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
@@ -19,6 +18,24 @@ MAX_TABLE_CELLS = 1_000_000
 """Applies to both the imported roster and the scoreboard."""
 
 UserNames = Annotated[tuple[UserName, ...], constraint(maxItems=MAX_MEMBERS)]
+
+
+class Contest(msgspec.Struct, frozen=True, kw_only=True):
+    """What makes a course a contest."""
+
+    starts: Annotated[float, constraint(minimum=1, maximum=MAX_TIME_SECONDS)]
+    """Seconds since the epoch. Participants see the problems from then on."""
+    ends: Annotated[float, constraint(minimum=1, maximum=MAX_TIME_SECONDS)]
+    ranking: Annotated[str, constraint(enum=("icpc", "points"))] = "icpc"
+    penalty_minutes: Annotated[int, constraint(minimum=0, maximum=10_000)] = 20
+    """Under the ICPC rules, the cost of each rejected submission to a problem that is solved later."""
+    freeze_minutes: Annotated[int, constraint(minimum=0, maximum=1_000_000)] = 0
+    """The participants' scoreboard hides the verdicts of these last minutes, until this is set to 0."""
+
+    @property
+    def freezes(self) -> float:
+        """When the freeze begins, in seconds since the epoch. Infinity if there is none."""
+        return self.ends - self.freeze_minutes * 60 if self.freeze_minutes else math.inf
 
 
 class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +51,9 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
     """The user who makes the change accepts their invitation to teach."""
     problems: Annotated[tuple[ProblemName, ...] | None, constraint(maxItems=1_000)] = None
     """The problems, in display order. Students see only those owned by a teacher of the course."""
+    contest: Contest | None = None
+    removes_contest: bool = False
+    """Make it an ordinary course again."""
 
 
 class Course(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +70,11 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     invited: tuple[UserName, ...] = ()
     """Users who were named as teachers. They have no part in the course until they accept."""
     problems: tuple[ProblemName, ...] = ()
+    contest: Contest | None = None
+
+    def has_started(self, now: float) -> bool:
+        """Return False for a contest whose start is in the future."""
+        return self.contest is None or self.contest.starts <= now
 
     def is_taught_by(self, user: UserName) -> bool:
         """Return whether this user may change the course."""
@@ -99,12 +124,25 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
             )
     check_constraints(CourseChange(**updates))
     del updates["accepts_invitation"]
+    if updates.pop("removes_contest"):
+        updates["contest"] = None
+    if change.contest:
+        _check_contest(change.contest)
     if (named := updates.get("teachers")) is not None:
         updates["teachers"] = tuple(user for user in named if user in course.teachers)
         updates["invited"] = tuple(user for user in named if not course.is_taught_by(user))
     updated = msgspec.structs.replace(course, **updates)
-    _check_table_size(len(updated.students), len(updated.problems))
+    check_table_size(len(updated.students), len(updated.problems))
     return updated
+
+
+def _check_contest(contest: Contest) -> None:
+    if contest.ends <= contest.starts:
+        raise Invalid("A contest must end after it starts. Move one time.", field="contest.ends")
+    if contest.freezes < contest.starts:
+        raise Invalid(
+            "The freeze is longer than the contest. Shorten it.", field="contest.freeze_minutes"
+        )
 
 
 def accept_invitation(course: Course, user: UserName) -> Course:
@@ -117,78 +155,11 @@ def accept_invitation(course: Course, user: UserName) -> Course:
     return msgspec.structs.replace(course, teachers=(*course.teachers, user), invited=invited)
 
 
-def _check_table_size(rows: int, columns: int) -> None:
+def check_table_size(rows: int, columns: int) -> None:
+    """Raise Invalid if a class list or scoreboard is too large."""
     if rows > MAX_MEMBERS or rows * columns > MAX_TABLE_CELLS:
         raise Invalid(
             f"A table of students or scores has at most {MAX_MEMBERS:,} rows and {MAX_TABLE_CELLS:,} cells. "
             "Make several courses.",
             field="students",
         )
-
-
-# -- roster import ----------------------------------------------------------------------------
-
-_USER_COLUMNS = ("user", "login", "username", "email", "e-mail", "mail", "name")
-"""Column headings that identify a user, in order of preference."""
-
-
-def parse_roster(text: str) -> list[dict[str, str]]:
-    r"""Parse CSV as exported by spreadsheets. A list with one name per line needs no header.
-
-    Raises Invalid if the table is too large.
-
-    >>> parse_roster("Name;Points\nAda;3")
-    [{'Name': 'Ada', 'Points': '3'}]
-    >>> parse_roster("ada\nbob")
-    [{'user': 'ada'}, {'user': 'bob'}]
-    """
-    lines = [line for line in text.removeprefix("\ufeff").splitlines() if line.strip()]
-    if not lines:
-        return []
-    delimiter = max(",;\t", key=lines[0].count)
-    rows = list(itertools.islice(csv.reader(lines, delimiter=delimiter), MAX_MEMBERS + 2))
-    _check_table_size(len(rows) - 1, len(rows[0]))
-    header = [cell.strip() for cell in rows[0]]
-    if len(header) == 1 and header[0].casefold() not in _USER_COLUMNS:
-        return [{"user": row[0]} for row in rows]
-    return [
-        dict(itertools.zip_longest(header, row[: len(header)], fillvalue="")) for row in rows[1:]
-    ]
-
-
-def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
-    """Return a user name for each roster row. Raises Invalid for an unusable or duplicate name.
-
-    The name comes from the user or login column, else email, else name, else the first column.
-
-    >>> extract_user_names([{"Name": "Zoë Müller", "Points": "3"}])
-    ['zoe.muller']
-    >>> extract_user_names([{"Name": "Zoë Müller", "E-Mail": "Zoe@uni.example"}])
-    ['zoe@uni.example']
-    """
-    if not rows:
-        return []
-    columns = {column.strip().casefold(): column for column in rows[0]}
-    column = next((columns[name] for name in _USER_COLUMNS if name in columns), next(iter(rows[0])))
-    row_by_user: dict[UserName, int] = {}
-    for number, row in enumerate(rows, 1):
-        user = _normalize_user_name(row[column], column, number)
-        if user in row_by_user:
-            raise Invalid(
-                f"Students {row_by_user[user]} and {number} would both be the user {user}. Add a "
-                "column 'user' with a different name for each."
-            )
-        row_by_user[user] = number
-    return list(row_by_user)
-
-
-def _normalize_user_name(text: str, column: str, number: int) -> UserName:
-    decomposed = unicodedata.normalize("NFKD", text.strip().casefold())
-    normalized = ".".join("".join(c for c in decomposed if not unicodedata.combining(c)).split())
-    try:
-        return UserName(validate_name(normalized))
-    except Invalid as error:
-        raise Invalid(
-            f"{column} of person {number} is {text[:100]!r}, which makes no user name. Add a column 'user' "
-            "with letters, digits or . _ @ -"
-        ) from error

@@ -1,17 +1,22 @@
-"""The web pages for courses: the list, each course's members and problems, and its scoreboard."""
+"""The web pages for courses: the list, and each course's members, problems and contest rules."""
 
 from __future__ import annotations
 
+import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
-from markupsafe import Markup
 from werkzeug.wrappers import Response
 
 from accord.apps.problems import course_api
 from accord.apps.problems.course_api import PersonOut
-from accord.apps.problems.course_model import CourseChange, extract_user_names, parse_roster
-from accord.apps.problems.scoreboard import Standing, Verdicts
-from accord.core.grading.cases import format_points
-from accord.core.model.errors import AccordError, NotFound
+from accord.apps.problems.course_model import CourseChange
+from accord.apps.problems.forms import read_number
+from accord.apps.problems.roster import (
+    MAX_ROSTER_BYTES,
+    decode_roster,
+    extract_user_names,
+    parse_roster,
+)
+from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.user import Role
@@ -81,6 +86,33 @@ def change(name: str) -> Response | tuple[str, int]:
     return redirect(url_for(".show", name=name), 303)
 
 
+@blueprint.post("/<name>/contest")
+def change_contest(name: str) -> Response | tuple[str, int]:
+    """Make a course a contest, change its rules, or make it an ordinary course again."""
+    course = course_api.get_editable_course(name)
+    try:
+        change = CourseChange(removes_contest=True)
+        if "remove" not in request.form:
+            fields = {
+                **{field: request.form.get(field, "") for field in ("starts", "ends", "ranking")},
+                **{f: int(read_number(f) or 0) for f in ("penalty_minutes", "freeze_minutes")},
+            }
+            change = CourseChange(contest=course_api.parse_contest(fields))
+        course_api.save_course(course.name, change)
+    except AccordError as error:
+        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
+    return redirect(url_for(".show", name=name), 303)
+
+
+@blueprint.post("/<name>/unfreeze")
+def unfreeze(name: str) -> Response:
+    """Show all verdicts to the participants of a contest."""
+    if contest := course_api.get_editable_course(name).contest:
+        thawed = msgspec.structs.replace(contest, freeze_minutes=0)
+        course_api.save_course(name, CourseChange(contest=thawed))
+    return redirect(url_for("web.scores.show", name=name), 303)
+
+
 @blueprint.post("/<name>/accept")
 def accept(name: str) -> Response:
     """Accept an invitation to teach a course."""
@@ -91,15 +123,26 @@ def accept(name: str) -> Response:
 def add_students(name: str) -> str | tuple[str, int]:
     """Enroll users and show their new tokens, which cannot be shown again."""
     course_api.get_editable_course(name)
-    table = request.form.get("students", "")
     try:
-        users = run_in_thread(lambda: extract_user_names(parse_roster(table)))
+        tables = (request.form.get("students", ""), _read_class_list())
+        rows = run_in_thread(lambda: [row for table in tables for row in parse_roster(table)])
+        if not rows:
+            raise Invalid("There are no students. Type their names, or choose a class list.")
+        users = run_in_thread(lambda: extract_user_names(rows))
         enrolled = course_api.enroll_users(
-            name, list(users), reissue=bool(request.form.get("reissue"))
+            name, users, rows, reissue=bool(request.form.get("reissue"))
         )
     except AccordError as error:
         return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return _render_course(name, added=enrolled.items)
+
+
+def _read_class_list() -> str:
+    file = request.files.get("class_list")
+    data = file.read(MAX_ROSTER_BYTES + 1) if file else b""
+    if len(data) > MAX_ROSTER_BYTES:
+        raise Invalid("The class list is too large. Remove columns from it.")
+    return decode_roster(data)
 
 
 @blueprint.post("/<name>/leave")
@@ -114,58 +157,12 @@ def remove(name: str) -> Response:
 def _render_course(
     name: str, added: list[PersonOut] | None = None, error: AccordError | None = None
 ) -> str:
+    course = course_api.get_editable_course(name)
     return render_template(
         "course.html",
-        course=course_api.get_editable_course(name),
+        course=course,
+        contest=course_api.course_out(course).contest,
         added=added,
         error=error and error.message,
         given=request.form,
     )
-
-
-# -- scores ----------------------------------------------------------------------------------
-
-
-@blueprint.get("/scores")
-def all_scores() -> str | Response:
-    """Redirect to the scoreboard of the caller's only course, or show a list to choose from."""
-    courses = course_api.visible_courses()
-    if len(courses) == 1:
-        return redirect(url_for(".scores", name=courses[0].name), 302)
-    return render_template("courses.html", courses=courses, error=None, name="", scores=True)
-
-
-@blueprint.get("/<name>/scores")
-def scores(name: str) -> str | Response:
-    """Show users by problem, or by test case of one problem."""
-    problem = request.args.get("problem", "")
-    course = (
-        course_api.get_editable_course(name) if problem else course_api.get_visible_course(name)
-    )
-    board = course_api.build_scoreboard(course, problem)
-    if problem and not board.problems:
-        raise NotFound(f"There is no problem {problem[:100]}.")
-    tests = course_api.fetch_verdicts(board.rows) if problem else Verdicts()
-    if request.args.get("format") == "csv":
-        return course_api.csv_response(name, board, tests, problem)
-    return render_template(
-        "scores.html",
-        course=course,
-        board=board,
-        cells=_render_score_cells,
-        tests=tests.items,
-        problem=board.problems[0] if problem else None,
-        teaches=course_api.caller_teaches(course),
-    )
-
-
-def _render_score_cells(row: Standing) -> Markup:
-    """Render a row's scores as table cells. A template is many times slower for a large course."""
-    cells = (
-        f'<td class="text-end"><a href="/tasks/{score.task}">'
-        f"{'…' if score.score is None else format_points(score.score)}</a></td>"
-        if score
-        else "<td></td>"
-        for score in row.scores
-    )
-    return Markup("".join(cells))  # noqa: S704  # only ids and numbers

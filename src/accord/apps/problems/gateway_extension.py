@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-from accord.apps.problems import api, course_api, course_pages, pages
+from accord.apps.problems import (
+    api,
+    course_api,
+    course_pages,
+    grading_api,
+    pages,
+    score_api,
+    score_pages,
+)
 from accord.apps.problems.model import Problem, ProblemSubmission
 from accord.apps.problems.policy import SubmissionPolicy
 from accord.core.model.user import Role
@@ -15,17 +23,17 @@ def _is_teacher(caller: Caller) -> bool:
 
 
 PROBLEMS = GatewayExtension(
-    apis=[api.api, course_api.api],
+    apis=[api.api, grading_api.api, course_api.api, score_api.api],
     schemas={
         Problem: {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
         ProblemSubmission: {"language": "python", "source": "print(6 * 7)"},
     },
-    pages=[pages.blueprint, course_pages.blueprint],
+    pages=[pages.blueprint, course_pages.blueprint, score_pages.blueprint],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
         MenuItem(1, "web.problems.index", "Problems", lambda caller: not caller.sees_machines),
         MenuItem(2, "web.courses.index", "Courses", _is_teacher),
-        MenuItem(3, "web.courses.all_scores", "Scores", _is_teacher),
+        MenuItem(3, "web.scores.index", "Scores", _is_teacher),
         MenuItem(41, "web.problems.index", "Problems", lambda caller: caller.sees_machines),
         MenuItem(42, "web.courses.index", "Courses", lambda caller: caller.manages_cluster),
     ],

@@ -1,4 +1,4 @@
-"""The judicator's RPC handler for problems, scores and rejudging.
+"""The judicator's RPC handler for problems and rejudging.
 
 A problem is stored as key-value pairs: one immutable document per version, and an entry that points to the
 active version and is updated by compare-and-swap.
@@ -8,32 +8,41 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from operator import attrgetter
 
 import msgspec
 
 from accord.apps.problems.course_handler import CourseHandler
 from accord.apps.problems.course_model import Course
+from accord.apps.problems.deadlines import (
+    DAY_SECONDS,
+    Adjustments,
+    Deadline,
+    Schedule,
+    ScheduleChange,
+    changed_fields,
+    check_schedule,
+    compute_deadline,
+    schedule_of,
+)
 from accord.apps.problems.interface import ProblemCalls
 from accord.apps.problems.model import (
-    Audience,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
-    Score,
-    ScoreList,
+    access_end,
     apply_problem,
     build_entry,
-    compute_scores,
     is_visible,
-    select_for_rejudge,
+    summarize_entry,
     teaches,
 )
 from accord.apps.problems.scoreboard import Verdicts
+from accord.apps.problems.scores import select_for_rejudge
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
 from accord.core.model import ids
@@ -46,17 +55,19 @@ from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import KeyValue, KeyValueStore, ScoresQuery
+from accord.ports.store import KeyValue, KeyValueStore, ScoresQuery, Store
 
 ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
 """Where the store keeps them."""
 RESERVATION_PREFIX = "problem-reservation/"
+ADJUSTMENTS_PREFIX = "problem-adjustments/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
 _MIN_EXAM_ISOLATION = "bwrap+cgv1"
 """Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
 
 _read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
+_adjustments_reader = Decoder(Adjustments)
 replace = msgspec.structs.replace
 
 
@@ -71,6 +82,12 @@ def _read_entry(stored: bytes) -> ProblemEntry:
     return _read_searchable_entry(stored)[1]
 
 
+@functools.lru_cache(100)
+def decode_adjustments(stored: bytes | None) -> Adjustments:
+    """Decode a problem's adjustments. Cached, since every submission and scoreboard reads them."""
+    return _adjustments_reader(stored) if stored else Adjustments()
+
+
 class ProblemHandler(ProblemCalls):
     """Implements ``ProblemCalls`` on the key-value store."""
 
@@ -83,8 +100,6 @@ class ProblemHandler(ProblemCalls):
         self._blobs = context.blobs
         self._storage = context.storage
         self._min_isolation = context.settings.min_isolation
-        self._score_cache: dict[ScoresQuery, tuple[object, list[Score]]] = {}
-        """Scores by single-problem query, with the attempt marker and entry they were computed from."""
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
         ids.validate_name(new.name)
@@ -97,7 +112,7 @@ class ProblemHandler(ProblemCalls):
         self._courses.check_audience(new.owner, new.audience.courses)
         self._storage.charge(new.owner, size)
 
-        def add_version(stored: bytes | None) -> tuple[bytes, ProblemVersion]:
+        def add_version(stored: bytes | None) -> tuple[bytes, tuple[ProblemVersion, Schedule]]:
             previous = _read_entry(stored) if stored else None
             # A deleted problem keeps its name: submissions and courses still reference it.
             if previous and previous.owner != new.owner:
@@ -106,11 +121,14 @@ class ProblemHandler(ProblemCalls):
                     name=new.name,
                 )
             version = self._store_version(new, previous.latest_version + 1 if previous else 1)
-            return encode(build_entry(version, previous, size)), version
+            entry = build_entry(version, previous, size)
+            return encode(entry), (version, schedule_of(entry))
 
-        version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
+        version, schedule = update_value(
+            self._store, ENTRY_PREFIX + new.name, add_version, subject="problem"
+        )
         self._courses.add_problem(new.name, new.owner, new.audience.courses)
-        return version
+        return replace(version, **msgspec.structs.asdict(schedule))
 
     def _exam_isolation(self) -> str:
         """Return an exam's default isolation level. Raises Invalid if there are only weaker executors.
@@ -131,6 +149,7 @@ class ProblemHandler(ProblemCalls):
 
     def _validate(self, new: ProblemVersion, size: int) -> None:
         """Validate names and size, and renew the blobs' grace period. Raises NotFound or Invalid."""
+        check_schedule(schedule_of(new))
         for name in (*new.audience.users, *new.audience.courses):
             ids.validate_name(name, "audience")
         for digest in build_entry(new, None).blobs:
@@ -160,7 +179,29 @@ class ProblemHandler(ProblemCalls):
             raise problem_not_found(name)
         if viewer and version not in (0, entry.version) and not teaches(entry, viewer, courses):
             raise NotFound(f"Only its teachers can see other versions of {name}.", name=name)
-        return self._get_version(name, version or entry.version)
+        stored = self._get_version(name, version or entry.version)
+        schedule = schedule_of(self._personalize(entry, viewer, courses))
+        return replace(stored, **msgspec.structs.asdict(schedule))
+
+    def _personalize(
+        self, entry: ProblemEntry, user: UserName | None, courses: Sequence[Course]
+    ) -> ProblemEntry:
+        """Return the entry with a student's own deadline."""
+        if user is None or teaches(entry, user, courses):
+            return entry
+        due, cutoff = find_deadline(self._store, self._courses, entry, user, courses)
+        if math.isinf(due):
+            return entry
+        return replace(entry, closes=due, late_days=round((cutoff - due) / DAY_SECONDS, 6))
+
+    def change_schedule(self, name: str, change: ScheduleChange) -> ProblemEntry:
+
+        def apply(stored: bytes | None) -> tuple[bytes, ProblemEntry]:
+            updated = replace(_require_entry(name, stored), **changed_fields(change))
+            check_schedule(schedule_of(updated))
+            return encode(updated), updated
+
+        return update_value(self._store, ENTRY_PREFIX + name, apply, subject="problem")
 
     def _viewer(self, user: str) -> tuple[UserName | None, tuple[Course, ...]]:
         """Return the viewing user (None: unrestricted) and the courses that they attend or teach."""
@@ -190,7 +231,8 @@ class ProblemHandler(ProblemCalls):
         )
         entries = tuple(itertools.islice(matching, query.limit + 1))
         items = tuple(
-            replace(entry, audience=Audience(), blobs=()) for entry in entries[: query.limit]
+            summarize_entry(self._personalize(entry, user, courses))
+            for entry in entries[: query.limit]
         )
         return ProblemPage(items=items, next=items[-1].name if len(entries) > len(items) else None)
 
@@ -221,35 +263,14 @@ class ProblemHandler(ProblemCalls):
             return encode(tombstone), None
 
         update_value(self._store, ENTRY_PREFIX + name, clear, subject="problem")
+        update_value(
+            self._store, ADJUSTMENTS_PREFIX + name, lambda _: (None, None), subject="problem"
+        )
         for prefix in (VERSION_PREFIX, RESERVATION_PREFIX):
             for record in _scan(self._store, f"{prefix}{name}/"):
                 self._store.compare_and_swap(record.name, None, record.value)
 
-    # -- scores --------------------------------------------------------------------------
-
-    def scores(self, query: ScoresQuery) -> ScoreList:
-        marks = self._store.attempt_fingerprints(query.problems)
-        scores = [
-            score
-            for name in query.problems
-            if name in marks
-            for score in self._problem_scores(replace(query, problems=(name,)), marks[name])
-        ]
-        return ScoreList(items=tuple(sorted(scores, key=_by_user)))
-
-    def _problem_scores(self, query: ScoresQuery, mark: object) -> list[Score]:
-        """Return the scores for one problem, recomputing them only if its attempts or entry changed."""
-        stored = self._store.get_value(ENTRY_PREFIX + query.problems[0])
-        if stored is None:
-            return []
-        cached = self._score_cache.get(query)
-        if cached is None or cached[0] != (mark, stored):
-            if len(self._score_cache) >= PAGE_SIZE:
-                self._score_cache.clear()
-            attempts = self._store.attempts(query)
-            scores = compute_scores(attempts, _read_entry(stored), versions=query.versions)
-            cached = self._score_cache[query] = (mark, stored), scores
-        return cached[1]
+    # -- submissions ---------------------------------------------------------------------
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
         if len(tasks) > MAX_TASKS_PER_CALL:
@@ -300,13 +321,31 @@ class ProblemHandler(ProblemCalls):
         return self._batches.create_batch(new).id
 
 
-_by_user = attrgetter("user")
-
-
 def find_entry(store: KeyValueStore, name: str) -> ProblemEntry | None:
     """Return a problem's entry, which remains after deletion, or None if there never was one."""
     stored = store.get_value(ENTRY_PREFIX + name)
     return None if stored is None else _read_entry(stored)
+
+
+def find_adjustments(store: KeyValueStore, name: str) -> Adjustments:
+    """Return the extensions and manual points in a problem."""
+    return decode_adjustments(store.get_value(ADJUSTMENTS_PREFIX + name))
+
+
+def find_deadline(
+    store: Store,
+    handler: CourseHandler,
+    entry: ProblemEntry,
+    user: UserName,
+    courses: Sequence[Course],
+) -> Deadline:
+    """Return the deadline of a student who belongs to ``courses``. Without access it is in the past."""
+    end = access_end(entry, user, courses, store.now(), handler.may_list)
+    if end is None:
+        return Deadline(0.0, 0.0)
+    has_deadline = entry.closes is not None or math.isfinite(end)
+    extension = find_adjustments(store, entry.name).extension_of(user) if has_deadline else None
+    return compute_deadline(schedule_of(entry), extension, end)
 
 
 def version_key(name: str, number: int) -> str:
@@ -345,6 +384,9 @@ def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
     for record in _scan(store, ENTRY_PREFIX):
         entry = _read_entry(record.value)
         usage[entry.owner] += len(record.value) + entry.size
+    for record in _scan(store, ADJUSTMENTS_PREFIX):
+        if adjusted := find_entry(store, record.name.removeprefix(ADJUSTMENTS_PREFIX)):
+            usage[adjusted.owner] += len(record.value)
     return usage
 
 

@@ -6,16 +6,26 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrollment
+from accord.apps.problems.contest import ContestBoard
+from accord.apps.problems.course_model import (
+    MAX_MEMBERS,
+    MAX_TABLE_CELLS,
+    Course,
+    CourseChange,
+    Courses,
+    Enrollment,
+)
+from accord.apps.problems.deadlines import Adjustment, AdjustmentChange, Adjustments, ScheduleChange
 from accord.apps.problems.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
-    ScoreList,
 )
+from accord.apps.problems.roster import Roster
 from accord.apps.problems.scoreboard import Verdicts
+from accord.apps.problems.scores import ScoreList, SubmissionList
 from accord.core.model.ids import TaskId, UserName
 from accord.ports.calls import (
     GATEWAYS,
@@ -36,8 +46,14 @@ SERVICE = ThriftService(
         ScoresQuery: 0,
         ProblemVersion: 0,
         CourseChange: 3 * 10_000,
+        ScheduleChange: 0,
+        AdjustmentChange: 0,
+        Roster: MAX_TABLE_CELLS + 2 * MAX_MEMBERS,
     },
     response_documents=(
+        Adjustment,
+        Adjustments,
+        ContestBoard,
         Course,
         Courses,
         Enrollment,
@@ -45,6 +61,7 @@ SERVICE = ThriftService(
         ProblemPage,
         RejudgeProgress,
         ScoreList,
+        SubmissionList,
         Verdicts,
     ),
 )
@@ -67,7 +84,8 @@ class ProblemCalls(Protocol):
         """Return a problem version (0: the active one). Raises NotFound if it is missing or hidden from
         ``user``.
 
-        An empty ``user`` skips the visibility check.
+        An empty ``user`` skips the visibility check. The schedule is the current one, with the user's own
+        deadline.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -85,8 +103,8 @@ class ProblemCalls(Protocol):
         """Delete a problem but keep its submissions. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def scores(self, query: ScoresQuery) -> ScoreList:
-        """Return the effective scores, sorted by user. Does not load task results."""
+    def change_schedule(self, name: str, change: ScheduleChange) -> ProblemEntry:
+        """Change when a problem opens and closes, without a new version. Raises NotFound or Invalid."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
@@ -102,6 +120,38 @@ class ProblemCalls(Protocol):
 
         ``batch`` and ``after`` come from the previous response, and are "" in the first call. Raises
         NotFound.
+        """
+
+
+@remote(SERVICE)
+class ScoreCalls(Protocol):
+    """RPCs for scores. The gateway authorizes them."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def scores(self, query: ScoresQuery) -> ScoreList:
+        """Return the effective scores, sorted by user. Does not load task results."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def submissions(self, name: str) -> SubmissionList:
+        """Return all submissions to a problem, each once however often it was rejudged. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def contest_board(self, name: str, user: str) -> ContestBoard:
+        """Return a contest's scoreboard as a participant sees it, or for "" without the freeze.
+
+        Raises NotFound if the course is no contest, or the user is not in it.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def adjustments(self, name: str, user: str) -> Adjustments:
+        """Return the extensions and manual points of ``user`` ("": all users) in a problem."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
+        """Change a student's extension, manual points or comment in a problem.
+
+        Raises NotFound, StorageFull, or Invalid if the user is not in the problem's audience or the
+        extension is not after the deadline.
         """
 
 
@@ -125,6 +175,10 @@ class CourseCalls(Protocol):
     def delete_course(self, name: str) -> None:
         """Delete a course. Its tokens are revoked. Raises NotFound."""
 
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def roster(self, name: str) -> Roster:
+        """Return the columns that a course's class lists had for its students."""
+
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would lose the tokens
     def enroll(
         self,
@@ -132,8 +186,11 @@ class CourseCalls(Protocol):
         user: str,
         students: Sequence[UserName],
         reissue: bool,  # noqa: FBT001  # Thrift is positional
+        roster: Roster,
     ) -> Enrollment:
         """Add members to a course, creating it if needed, and issue tokens to new users.
+
+        ``roster`` has their rows of the class list, by the names in ``students``.
 
         A name that another teacher created stands for ``NAME@OWNER``. With ``reissue``, also replace the
         tokens of existing users. Raises Invalid if the course's owner did not create one of those, if a

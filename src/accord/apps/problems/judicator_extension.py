@@ -7,6 +7,7 @@ from functools import partial
 from accord.apps.problems.course_handler import CourseHandler
 from accord.apps.problems.handler import ProblemHandler, problem_blobs, problem_bytes
 from accord.apps.problems.rules import ProblemRules
+from accord.apps.problems.score_handler import ScoreHandler
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 
@@ -14,12 +15,14 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     store = kernel.context.store
-    courses = CourseHandler(store, kernel.ids, settings.judicator.max_users_per_teacher)
+    courses = CourseHandler(
+        store, kernel.ids, settings.judicator.max_users_per_teacher, kernel.context.storage.charge
+    )
     problems = ProblemHandler(kernel.context, kernel.batches, courses)
     return JudicatorExtension(
-        handlers=[problems, courses],
+        handlers=[problems, ScoreHandler(kernel.context, courses), courses],
         blob_roots=partial(problem_blobs, store),
-        storage_usage=partial(problem_bytes, store),
+        storage_usage=lambda: problem_bytes(store) + courses.roster_bytes(),
         submission_rules=ProblemRules(store, courses),
         check_token=courses.check_token,
     )

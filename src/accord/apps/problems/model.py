@@ -1,4 +1,4 @@
-"""The data model of problems, and the rules for visibility and scoring.
+"""The data model of problems, and the rules for visibility.
 
 A teacher writes a ``Problem``. It is stored as a ``ProblemVersion``: a small document, plus an immutable
 case pack blob (``core.grading.case_pack``). A submission is a task that references the pack, so it stays
@@ -11,14 +11,21 @@ reactivating an earlier version restores its scores.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from operator import attrgetter
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Annotated
 
 import msgspec
 
 from accord.apps.problems.course_model import Course, co_teaches_problem
+from accord.apps.problems.deadlines import (
+    LateDays,
+    Moment,
+    Percent,
+    Schedule,
+    merge_schedules,
+    schedule_of,
+)
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
@@ -39,7 +46,6 @@ from accord.core.model.spec import (
     Source,
     Spec,
 )
-from accord.ports.store import ProblemAttempt
 
 replace = msgspec.structs.replace
 
@@ -85,10 +91,14 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The command that runs a submission, by language. It may start a driver from the problem's files."""
     show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
     """What submitters see: the score, also each test case's verdict, or also the first difference."""
-    opens: float | None = None
+    opens: Moment = None
     """When submitters can first see the problem, in seconds since the epoch. By default immediately."""
-    closes: float | None = None
+    closes: Moment = None
     """The submission deadline, in seconds since the epoch. By default there is none."""
+    late_days: LateDays = 0.0
+    """For how many days after the deadline late submissions are accepted."""
+    late_penalty: Percent = 0.0
+    """The percentage of its points that a late submission loses for each day that has begun."""
     audience: Audience = Audience()
     """The users who may see the problem. By default only those who may change it."""
     max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
@@ -188,6 +198,10 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     points: float = 0.0
     opens: float | None = None
     closes: float | None = None
+    late_days: float = 0.0
+    late_penalty: float = 0.0
+    version_schedule: Schedule = Schedule()
+    """The four fields above as the active version has them. A teacher may have changed them since."""
     audience: Audience = Audience()
     max_attempts: int | None = None
     scoring_submission: str = "best"
@@ -234,6 +248,9 @@ def build_entry(
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
     blobs = {content.digest for content in contents if content and content.inline is None}
+    schedule = version_schedule = schedule_of(version)
+    if previous:
+        schedule = merge_schedules(schedule_of(previous), previous.version_schedule, schedule)
     return ProblemEntry(
         name=version.name,
         owner=version.owner,
@@ -242,14 +259,29 @@ def build_entry(
         latest_version=max(version.number, previous.latest_version if previous else 0),
         case_count=case_pack.case_count,
         points=case_pack.points,
-        opens=version.opens,
-        closes=version.closes,
+        **msgspec.structs.asdict(schedule),
+        version_schedule=version_schedule,
         audience=version.audience,
         max_attempts=version.max_attempts,
         scoring_submission=version.scoring_submission,
         blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
         size=size + (previous.size if previous else 0),
     )
+
+
+def summarize_entry(entry: ProblemEntry) -> ProblemEntry:
+    """Return an entry without the parts that may be large."""
+    return replace(entry, audience=Audience(), blobs=())
+
+
+def courses_with(entry: ProblemEntry, courses: Iterable[Course]) -> list[Course]:
+    """Return the courses that give access to a problem. One of their teachers must own it."""
+    return [
+        course
+        for course in courses
+        if course.is_taught_by(entry.owner)
+        and (course.name in entry.audience.courses or entry.name in course.problems)
+    ]
 
 
 def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) -> bool:
@@ -266,25 +298,37 @@ def is_visible(
 ) -> bool:
     """Return whether a user who belongs to ``courses`` may see the problem. ``user=None`` sees all
     problems.
-
-    A course grants access only to problems that one of its teachers owns. The audience's list of users
-    grants it only if ``may_list(owner, user)``.
     """
     if not entry.version:
         return False
     if user is None or teaches(entry, user, courses):
         return True
+    return (entry.opens or 0) <= now and access_end(entry, user, courses, now, may_list) is not None
+
+
+def access_end(
+    entry: ProblemEntry,
+    user: UserName,
+    courses: Collection[Course],
+    now: float,
+    may_list: Callable[[UserName, UserName], bool],
+) -> float | None:
+    """Return until when the audience and ``courses`` let a user submit, or None if they give no access.
+
+    That is infinity unless all access comes from contests, which give none before their start. The
+    audience's list of users gives access only if ``may_list(owner, user)``.
+    """
     audience = entry.audience
-    in_audience = (
-        audience.everyone
-        or (user in audience.users and may_list(entry.owner, user))
-        or any(
-            course.name in audience.courses or entry.name in course.problems
-            for course in courses
-            if course.is_taught_by(entry.owner)
-        )
+    if audience.everyone or (user in audience.users and may_list(entry.owner, user)):
+        return math.inf
+    return max(
+        (
+            course.contest.ends if course.contest else math.inf
+            for course in courses_with(entry, courses)
+            if course.has_started(now)
+        ),
+        default=None,
     )
-    return in_audience and (entry.opens is None or entry.opens <= now)
 
 
 def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
@@ -310,161 +354,6 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         case_pack=version.case_pack,
         environment=version.environment,
     )
-
-
-class Score(msgspec.Struct, frozen=True, kw_only=True):
-    """One user's effective score for one problem."""
-
-    user: UserName
-    problem: ProblemName
-    score: float | None = None
-    """None if no submission has a verdict yet."""
-    task: TaskId
-    """The submission that counts."""
-    version: int
-    """The version that judged it."""
-    attempts: int = 1
-    """The number of submissions. Rejudging does not increase it."""
-    versions: Mapping[int, float] = {}
-    """The score under each problem version, if requested."""
-
-
-class ScoreList(msgspec.Struct, frozen=True, kw_only=True):
-    """Scores sorted by user, then in the order of the queried problems."""
-
-    items: tuple[Score, ...] = ()
-
-
-UNCOUNTED_STATUSES = frozenset({"failed", "cancelled"})
-"""Submissions with these statuses were not judged, so they use an attempt only if they have points."""
-_ABANDONED = "abandoned"
-"""Replaces the status of a submission that uses an attempt without having a verdict."""
-
-
-def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt]:
-    return sorted(
-        attempt._replace(status=_ABANDONED, points=None)
-        if attempt.status in UNCOUNTED_STATUSES and attempt.points is not None
-        else attempt
-        for attempt in attempts
-    )
-
-
-def used_attempts(attempts: Iterable[ProblemAttempt]) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
-    """Return the submissions that use an attempt, by their first task, and the first task of each retry."""
-    roots: dict[TaskId, TaskId] = {}
-    statuses = [(_original_task(a, roots), a.status) for a in _ordered_attempts(attempts)]
-    return {root for root, status in statuses if status not in UNCOUNTED_STATUSES}, roots
-
-
-def compute_scores(
-    attempts: Iterable[ProblemAttempt], entry: ProblemEntry, *, versions: bool = False
-) -> list[Score]:
-    """Return each user's score for one problem.
-
-    If the active version has not judged a submission, the nearest earlier version counts, or failing that
-    the nearest later one.
-    """
-    ordered = _ordered_attempts(attempts)
-    by_version = _scores_by_version(ordered, entry) if versions else {}
-    scores = []
-    for user, submissions in _submissions_by_user(ordered, entry.version).items():
-        judged = [attempt for attempt in submissions if attempt.status not in UNCOUNTED_STATUSES]
-        counted = _counted_submission(judged[: entry.max_attempts] or submissions, entry)
-        scores.append(
-            Score(
-                user=user,
-                problem=counted.problem,
-                score=counted.points,
-                task=counted.task,
-                version=counted.version,
-                attempts=len(judged),
-                versions=by_version.get(user, {}),
-            )
-        )
-    return scores
-
-
-def _submissions_by_user(
-    ordered: Iterable[ProblemAttempt], active_version: int
-) -> dict[UserName, list[ProblemAttempt]]:
-    """Return each user's submissions, oldest first, each represented by its highest-ranked task."""
-    roots: dict[TaskId, TaskId] = {}
-    by_user: defaultdict[UserName, dict[TaskId, ProblemAttempt]] = defaultdict(dict)
-    for attempt in ordered:
-        root, by_root = _original_task(attempt, roots), by_user[attempt.user]
-        previous = by_root.get(root)
-        if previous is None or _rank(previous, active_version) < _rank(attempt, active_version):
-            by_root[root] = attempt
-    return {user: list(by_root.values()) for user, by_root in by_user.items()}
-
-
-def _original_task(attempt: ProblemAttempt, roots: dict[TaskId, TaskId]) -> TaskId:
-    """Return the first task of the attempt's retry chain. Call in task order: ``roots`` records the
-    chains.
-    """
-    if attempt.retry_of is None:
-        return attempt.task
-    root = roots[attempt.task] = roots.get(attempt.retry_of, attempt.retry_of)
-    return root
-
-
-def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
-    """Return a sort key among the tasks of one submission. The task with the highest key counts."""
-    not_newer = attempt.version <= active_version
-    closeness = attempt.version if not_newer else -attempt.version
-    return (
-        attempt.points is not None,
-        attempt.status not in UNCOUNTED_STATUSES,
-        not_newer,
-        closeness,
-        attempt.task,
-    )
-
-
-_by_points = attrgetter("points")
-
-
-def _counted_submission(
-    submissions: Sequence[ProblemAttempt], entry: ProblemEntry
-) -> ProblemAttempt:
-    judged = [attempt for attempt in submissions if attempt.points is not None]
-    if entry.scoring_submission == "last" or not judged:
-        return (judged or submissions)[-1]
-    return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
-
-
-def _scores_by_version(
-    ordered: Iterable[ProblemAttempt], entry: ProblemEntry
-) -> dict[UserName, dict[int, float]]:
-    attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
-    for attempt in ordered:
-        if attempt.points is not None:
-            attempts_by_version[attempt.version].append(attempt)
-    scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
-    for version, attempts in sorted(attempts_by_version.items()):
-        for user, submissions in _submissions_by_user(attempts, version).items():
-            scores[user][version] = (
-                _counted_submission(submissions[: entry.max_attempts], entry).points or 0.0
-            )
-    return scores
-
-
-def select_for_rejudge(attempts: Iterable[ProblemAttempt], version: int) -> list[TaskId]:
-    """Return the oldest surviving task of each submission that ``version`` has not judged or queued, in
-    order. Cancelled submissions are left out.
-    """
-    roots: dict[TaskId, TaskId] = {}
-    first_tasks: dict[TaskId, TaskId] = {}
-    covered, wanted = set(), set()
-    for attempt in sorted(attempts):
-        root = _original_task(attempt, roots)
-        first_tasks.setdefault(root, attempt.task)
-        if attempt.status != "cancelled":
-            wanted.add(root)
-        if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
-            covered.add(root)
-    return [task for root, task in first_tasks.items() if root in wanted and root not in covered]
 
 
 class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):

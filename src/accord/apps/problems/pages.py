@@ -7,13 +7,16 @@ from urllib.parse import urlencode
 
 import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
-from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
-from accord.apps.problems import api, course_api
+from accord.apps.problems import api, course_api, grading_api
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course
-from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion, Score
+from accord.apps.problems.deadlines import DAY_SECONDS, Adjustment
+from accord.apps.problems.forms import read_number
+from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion
+from accord.apps.problems.score_pages import problem_label
+from accord.apps.problems.scores import Score
 from accord.apps.problems.statement import render_statement
 from accord.core.lifecycle.status import TaskQuery, TaskSummary
 from accord.core.model.errors import AccordError
@@ -75,6 +78,7 @@ def index() -> str:
         scores=_own_scores([entry.name for section in sections for entry in section.problems]),
         search=search,
         next=next_url,
+        label=problem_label,
         now=current_services().clock.now(),
     )
 
@@ -113,26 +117,62 @@ class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
 @blueprint.get("/<name>")
 def show(name: str) -> str:
     """Show a problem with the caller's submissions, or with everyone's for its teachers."""
-    return _render_problem(api.get_visible_problem(name), MultiDict(), None)
+    return _render_problem(name)
 
 
 @blueprint.post("/<name>")
 def submit(name: str) -> Response | tuple[str, int]:
     """Submit a program and redirect to the problem, or show the form again with the error."""
-    version = api.get_visible_problem(name)
     try:
         api.add_submission(name, forms.parse_program(request))
     except AccordError as error:
-        return _render_problem(version, request.form, error.message), STATUS_BY_CODE.get(
-            error.code, 500
-        )
+        return _render_error(name, "submit", error)
     return redirect(url_for(".show", name=name, _anchor="attempts"), 303)
 
 
-def _render_problem(version: ProblemVersion, values: MultiDict[str, str], error: str | None) -> str:
+@blueprint.post("/<name>/schedule")
+def change_schedule(name: str) -> Response | tuple[str, int]:
+    """Move the deadline, or change the late policy."""
+    grading_api.get_taught_problem(name)
+    try:
+        times = {field: request.form.get(field, "") for field in ("opens", "closes")}
+        late = {field: read_number(field) or 0.0 for field in ("late_days", "late_penalty")}
+        grading_api.change_schedule(name, {**times, **late})
+    except AccordError as error:
+        return _render_error(name, "schedule", error)
+    return redirect(url_for(".show", name=name, _anchor="schedule"), 303)
+
+
+@blueprint.post("/<name>/adjustment")
+def adjust(name: str) -> Response | tuple[str, int]:
+    """Set the extension, manual points and comment of the student in the query."""
+    grading_api.get_taught_problem(name)
+    try:
+        fields = {
+            "extension": request.form.get("extension", ""),
+            "points": read_number("points"),
+            "comment": forms.normalize_newlines(request.form.get("comment", "")).strip(),
+        }
+        grading_api.adjust(name, request.args.get("user", ""), fields)
+    except AccordError as error:
+        return _render_error(name, "adjustment", error)
+    return redirect(url_for(".show", name=name, _anchor="adjustment"), 303)
+
+
+def _render_error(name: str, form: str, error: AccordError) -> tuple[str, int]:
+    return _render_problem(name, {form: error.message}), STATUS_BY_CODE.get(error.code, 500)
+
+
+def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
+    """``errors`` has a message for the form that was posted."""
+    version, now = api.get_visible_problem(name), current_services().clock.now()
     teaches = api.caller_teaches(version)
-    attempts = _recent_submissions(
-        version, request.args.get("user") if teaches else current_caller().user
+    student = UserName(request.args.get("user", "").strip()) if teaches else current_caller().user
+    attempts = _recent_submissions(version, student)
+    adjustments = problem_client().adjustments(version.name, student).items
+    cutoff = None if version.closes is None else version.closes + version.late_days * DAY_SECONDS
+    own = problem_client().scores(
+        ScoresQuery(problems=(version.name,), user=student or current_caller().user)
     )
     available = languages_out(current_services().judicator.executors())
     newest = next(iter(attempts.items), None)
@@ -142,16 +182,26 @@ def _render_problem(version: ProblemVersion, values: MultiDict[str, str], error:
         statement=render_statement,
         teaches=teaches,
         attempts=attempts,
-        own=_own_scores([version.name]).get(version.name),
+        own=next(iter(own.items), None),
+        student=student,
+        adjustment=grading_api.AdjustmentOut.from_sources(
+            adjustments.get(student, Adjustment()), user=student
+        ),
+        adjustments=[
+            grading_api.AdjustmentOut.from_sources(adjustments[user], user=user)
+            for user in sorted(adjustments)
+        ],
         languages=[
             language
             for language in available
             if not version.languages or language.name in version.languages
         ],
-        values=values,
-        chosen=values.get("language") or (newest and newest.language) or "python",
-        closed=version.closes is not None and current_services().clock.now() >= version.closes,
-        error=error,
+        values=request.form,
+        chosen=request.form.get("language") or (newest and newest.language) or "python",
+        cutoff=cutoff,
+        is_late=version.closes is not None and now >= version.closes,
+        closed=cutoff is not None and now >= cutoff,
+        errors=errors or {},
     )
 
 

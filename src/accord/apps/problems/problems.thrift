@@ -17,10 +17,25 @@ service Problems {
   /** A ProblemEntry document. */
   binary activate_version(1: string name, 2: i64 version) throws (1: accord.Fault fault)
 
+  /** Applies a ScheduleChange document and returns the ProblemEntry document. */
+  binary change_schedule(1: string name, 2: binary change) throws (1: accord.Fault fault)
+
   void delete_problem(1: string name) throws (1: accord.Fault fault)
 
   /** A ScoreList document for a ScoresQuery document. */
   binary scores(1: binary query) throws (1: accord.Fault fault)
+
+  /** A SubmissionList document: all submissions to a problem. */
+  binary submissions(1: string name) throws (1: accord.Fault fault)
+
+  /** A ContestBoard document, as a participant sees it. `user` "": without the freeze. */
+  binary contest_board(1: string name, 2: string user) throws (1: accord.Fault fault)
+
+  /** An Adjustments document: the extensions and manual points in a problem. `user` "": of all users. */
+  binary adjustments(1: string name, 2: string user) throws (1: accord.Fault fault)
+
+  /** Applies an AdjustmentChange document and returns the Adjustment document. */
+  binary adjust(1: string name, 2: string user, 3: binary change) throws (1: accord.Fault fault)
 
   /** A Verdicts document: the test case verdicts of at most 100 submissions. */
   binary verdicts(1: list<string> tasks) throws (1: accord.Fault fault)
@@ -36,6 +51,9 @@ service Problems {
 
   void delete_course(1: string name) throws (1: accord.Fault fault)
 
-  /** Adds members to a course. Returns an Enrollment document with the tokens of new users. */
-  binary enroll(1: string name, 2: string user, 3: list<string> students, 4: bool reissue) throws (1: accord.Fault fault)
+  /** A Roster document: the columns of the class lists. */
+  binary roster(1: string name) throws (1: accord.Fault fault)
+
+  /** Adds members to a course, with a Roster document. Returns an Enrollment document with the tokens of new users. */
+  binary enroll(1: string name, 2: string user, 3: list<string> students, 4: bool reissue, 5: binary roster) throws (1: accord.Fault fault)
 }

@@ -1,4 +1,4 @@
-"""The rules for submissions: visibility, deadlines and attempts. They are enforced here and nowhere else.
+"""The rules for submissions: visibility, deadlines, contest times and attempts. Only this enforces them.
 
 The judicator consults them whenever a submission is added, cancelled, retried or purged, through whichever
 API. A problem's teachers and administrators are exempt.
@@ -15,10 +15,12 @@ import msgspec
 from accord.apps.problems.course_handler import CourseHandler
 from accord.apps.problems.handler import (
     RESERVATION_PREFIX,
+    find_deadline,
     find_entry,
     problem_not_found,
 )
-from accord.apps.problems.model import ProblemEntry, is_visible, teaches, used_attempts
+from accord.apps.problems.model import ProblemEntry, courses_with, is_visible, teaches
+from accord.apps.problems.scores import used_attempts
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import TaskId, UserName
@@ -89,28 +91,29 @@ class ProblemRules(SubmissionRules):
     def _refusal_reason(
         self, change: Change, entry: ProblemEntry, user: UserName, task: Task | None
     ) -> str:
-        if self._is_closed(entry) or not self._is_visible(entry, user):
+        now, courses = self._store.now(), self._courses.list_courses(user).items
+        deadline = find_deadline(self._store, self._courses, entry, user, courses)
+        is_open = (entry.opens or 0) <= now < deadline.cutoff
+        if not is_open:
             return "the problem is closed"
         if change is Change.RETRY and task is not None:
             return "" if status_of(task) is Status.FAILED else "submit your program again instead"
+        if now >= deadline.due:
+            return "the deadline has passed"
+        if any(course.contest for course in courses_with(entry, courses)):
+            return "every submission counts in a contest"
         if task is not None and task.retry_of:
             return "it judges an earlier submission again"
         return "attempts are limited" if entry.max_attempts and change is not Change.CANCEL else ""
 
     def _check_open(self, entry: ProblemEntry, user: UserName) -> None:
-        if not self._is_visible(entry, user):
-            raise problem_not_found(entry.name)
-        if self._is_closed(entry):
-            raise Forbidden("This problem is closed: nothing more can be submitted to it.")
-
-    def _is_closed(self, entry: ProblemEntry) -> bool:
-        return entry.closes is not None and self._store.now() >= entry.closes
-
-    def _is_visible(self, entry: ProblemEntry, user: UserName) -> bool:
         now, may_list = self._store.now(), self._courses.may_list
-        return is_visible(entry, user, (), now, may_list) or is_visible(
-            entry, user, self._courses.list_courses(user).items, now, may_list
-        )
+        needs_courses = not is_visible(entry, user, (), now, may_list)
+        courses = self._courses.list_courses(user).items if needs_courses else ()
+        if not is_visible(entry, user, courses, now, may_list):
+            raise problem_not_found(entry.name)
+        if now >= find_deadline(self._store, self._courses, entry, user, courses).cutoff:
+            raise Forbidden("This problem is closed: nothing more can be submitted to it.")
 
     def _is_exempt(self, entry: ProblemEntry, user: UserName) -> bool:
         """Return whether the user teaches the problem or is an administrator. Slow, so asked last."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import IO, Any
 from urllib.parse import quote
 
 from accord.client.problems.methods import ProblemMethods
@@ -22,10 +22,11 @@ class CourseMethods(ProblemMethods):
         return courses
 
     def update_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
-        """Create a course, or update its ``title``, ``students``, ``teachers`` or ``problems``, and return
-        it.
+        """Create a course, or update its ``title``, ``students``, ``teachers``, ``problems`` or ``contest``,
+        and return it.
 
-        Omitted fields are unchanged.
+        Omitted fields are unchanged. ``contest`` has ``starts`` and ``ends``, and optionally ``ranking``,
+        ``penalty_minutes`` and ``freeze_minutes``. None removes it.
         """
         course: Mapping[str, Any] = self._http.json(
             "PUT", _course_path(name), idempotent=True, json=fields
@@ -41,15 +42,21 @@ class CourseMethods(ProblemMethods):
         self._http.request("DELETE", _course_path(name), idempotent=False)
 
     def add_students(
-        self, course: str, students: Sequence[str], *, reissue_tokens: bool = False
+        self,
+        course: str,
+        students: Sequence[str],
+        *,
+        reissue_tokens: bool = False,
+        rows: Sequence[Mapping[str, str]] = (),
     ) -> Sequence[Mapping[str, str | None]]:
         """Add users to a course, creating it if necessary.
 
         Returns each ``user`` with a ``token`` and a sign-in ``link``, or None if the user already had a
         token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
-        user. ``user`` differs from ``listed_as`` if another teacher's course has that name.
+        user. ``user`` differs from ``listed_as`` if another teacher's course has that name. ``rows`` has
+        each student's row of the class list, for the export of scores.
         """
-        body = {"students": list(students), "reissue": reissue_tokens}
+        body = {"students": list(students), "reissue": reissue_tokens, "rows": list(rows)}
         credentials: Sequence[Mapping[str, str | None]] = self._http.json(
             "POST", f"{_course_path(course)}/students", json=body
         )["items"]
@@ -66,6 +73,11 @@ class CourseMethods(ProblemMethods):
         query = {"problem": problem, "format": "csv"}
         path = f"{_course_path(course)}/scores"
         return self._http.request("GET", path, idempotent=True, params=query).text
+
+    def export_submissions(self, course: str, file: IO[bytes], problem: str = "") -> None:
+        """Write a zip archive with all submissions of a course's students, or those to one problem."""
+        path = f"{_course_path(course)}/submissions.zip"
+        self._http.download(path, file, params={"problem": problem})
 
 
 def _course_path(name: str) -> str:

@@ -42,6 +42,29 @@ class ProblemMethods(BatchMethods):
         """Make a version active, for future submissions and for scores."""
         return self._request_problem("PATCH", _problem_path(name), json={"version": version})
 
+    def change_schedule(self, problem: str, **fields: str | float | None) -> Problem:
+        """Change ``opens``, ``closes``, ``late_days`` or ``late_penalty`` without a new version.
+
+        Times are ISO 8601 or seconds since the epoch, and None removes one. The penalty is a percentage per
+        day. Omitted fields are unchanged.
+        """
+        return self._request_problem("PATCH", f"{_problem_path(problem)}/schedule", json=fields)
+
+    def adjust(self, problem: str, user: str, **fields: str | float | None) -> Mapping[str, Any]:
+        """Change a student's ``extension`` (a time), manual ``points`` or ``comment``, and return all three.
+
+        Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the user is
+        no student of the problem.
+        """
+        path = f"{_problem_path(problem)}/adjustments/{quote(user, safe='')}"
+        adjustment: Mapping[str, Any] = self._http.json("PATCH", path, idempotent=True, json=fields)
+        return adjustment
+
+    def adjustments(self, problem: str) -> Sequence[Mapping[str, Any]]:
+        """Return the extensions, manual points and comments in a problem: all, or a student's own."""
+        page = self._http.json("GET", f"{_problem_path(problem)}/adjustments", idempotent=True)
+        return list(page["items"])
+
     def delete_problem(self, name: str) -> None:
         """Delete a problem. Its submissions are kept."""
         self._http.request("DELETE", _problem_path(name), idempotent=False)

@@ -53,7 +53,7 @@ TASK_INDEXES = (
     _index("dead_letter_group", "dead_letter_group", "_id", "user", flag="is_dead"),
     _index(
         "problem",
-        *("problem", "_id", "user", "problem_version", "status", "points", "retry_of"),
+        *("problem", "_id", "user", "problem_version", "status", "points", "retry_of", "add_time"),
         flag="is_submission",
     ),
 )

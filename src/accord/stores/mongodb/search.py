@@ -57,7 +57,16 @@ class MongoSearchStore(SearchStore):
         condition: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
         if query.user is not None:
             condition["user"] = query.user
-        fields = ("_id", "problem", "user", "problem_version", "status", "points", "retry_of")
+        fields = (
+            "_id",
+            "problem",
+            "user",
+            "problem_version",
+            "status",
+            "points",
+            "retry_of",
+            "add_time",
+        )
         find = IndexQuery(where=condition, index="problem", fields=fields)
         documents = self._database.read(lambda: find.run(self._database))
         return [ProblemAttempt._make(map(document.get, fields)) for document in documents]

@@ -282,7 +282,7 @@ def attempts_sql(query: ScoresQuery) -> str:
     """Return the query for submissions to problems."""
     user_filter = "" if query.user is None else " AND t.user = ?"
     return (
-        "SELECT t.id, t.problem, t.user, t.problem_version, t.status, t.points, t.retry_of "
+        "SELECT t.id, t.problem, t.user, t.problem_version, t.status, t.points, t.retry_of, t.add_time "
         "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "
         f"ON t.problem = wanted.value WHERE t.problem IS NOT NULL{user_filter}"
     )

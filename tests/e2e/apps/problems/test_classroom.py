@@ -10,6 +10,7 @@ import shlex
 import ssl
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -132,10 +133,29 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     for opened in (student, teacher, other):
         opened.context.close()
 
-    table = school.accord("course", "scores", "algo", "--csv")
-    assert table == "user,sum,total\nada@uni.example,100,100\nbob@uni.example,40,40\n"
-    tests = school.accord("course", "scores", "algo", "--problem", "sum", "--csv").splitlines()
-    assert tests == ["user,1,2,3,score", "ada@uni.example,1,1,1,100", "bob@uni.example,1,1,0,40"]
+    school.accord(
+        "problem", "deadline", "sum", "2020-01-01 12:00", "--late-days", "9", "--late-penalty", "50"
+    )
+    school.accord("problem", "extend", "sum", "ada@uni.example", "2999-01-01 12:00")
+    school.accord(
+        "problem", "grade", "sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
+    )
+    table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
+    assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
+        ("Ada L.", "100", ""),
+        ("Bob", "5", "Neat."),
+    ]
+    tests = school.accord("course", "scores", "algo", "--problem", "sum").splitlines()
+    assert tests[2].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]
+    school.accord("course", "export", "algo")
+    with zipfile.ZipFile(school.directory / "algo.zip") as archive:
+        assert archive.read("sum/ada@uni.example/2/main.py").decode() == CORRECT_SOLUTION
+    school.accord(
+        "course", "contest", "algo", "--starts", "2020-01-01 12:00", "--ends", "2999-01-01 12:00"
+    )
+    school.accord("course", "contest", "algo", "--ranking", "points")
+    ranking = school.accord("course", "scores", "algo").splitlines()
+    assert ranking[1].split() == ["ada@uni.example", "1", "100", "100"]
 
 
 def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: School) -> None:

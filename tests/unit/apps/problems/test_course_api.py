@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from accord.apps.problems import course_handler
-from accord.apps.problems.course_model import parse_roster
+from accord.apps.problems.roster import Roster, parse_roster
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
@@ -151,8 +151,11 @@ def test_scores_are_tabulated_by_problem_and_by_test_case(
         response = auth_site.get(f"{COURSES}/algo/scores{query}", token=token)
         return response.json if response.is_json else response.text
 
-    assert scores(tina, "?format=csv") == "user,other,sum,total\nsam,,40,40\nzoe,,,0\n"
-    assert scores(tina, "?format=csv&problem=sum") == "user,1,2,score\nsam,0,0,40\nzoe,,,\n"
+    def first_columns(query: str) -> list[str]:
+        return [",".join(line.split(",")[:4]) for line in scores(tina, query).splitlines()]
+
+    assert first_columns("?format=csv") == ["user,other,sum,total", "sam,,40,40", "zoe,,,0"]
+    assert first_columns("?format=csv&problem=sum") == ["user,1,2,score", "sam,0,0,40", "zoe,,,"]
     rows = scores(tina)["items"]
     assert rows[0]["problems"]["sum"] == {"score": 40, "attempts": 1, "task": task["id"]}
     assert [row["user"] for row in scores(zoe)["items"]] == ["zoe"]
@@ -191,7 +194,7 @@ def test_one_teacher_cannot_use_up_the_course_capacity(
 
 def test_wide_header_with_short_rows_is_rejected() -> None:
     with pytest.raises(Invalid, match="cells"):
-        parse_roster("," * 2000 + "\na" * 2000)
+        parse_roster("a," * 2000 + "\na" * 2000)
 
 
 def test_naming_a_teacher_gives_nothing_until_they_accept(
@@ -284,11 +287,13 @@ def test_co_teacher_gets_no_token_for_a_student_of_another_course(
 
 
 def test_teacher_has_a_quota_of_users() -> None:
-    courses = course_handler.CourseHandler(MemoryStore(FakeClock()), FakeIds(), 2)
+    courses = course_handler.CourseHandler(
+        MemoryStore(FakeClock()), FakeIds(), 2, lambda _user, _size: None
+    )
     ann, bob, eve = map(UserName, ("ann", "bob", "eve"))
-    courses.enroll("algo", "tom", [ann, bob], False)
+    courses.enroll("algo", "tom", [ann, bob], False, Roster())
     courses.delete_course("algo")
     with pytest.raises(Invalid, match="max_users_per_teacher"):
-        courses.enroll("next", "tom", [eve], False)
-    assert len(courses.enroll("next", "tom", [ann, bob], False).tokens) == 2
-    assert courses.enroll("other", "tina", [eve], False).tokens
+        courses.enroll("next", "tom", [eve], False, Roster())
+    assert len(courses.enroll("next", "tom", [ann, bob], False, Roster()).tokens) == 2
+    assert courses.enroll("other", "tina", [eve], False, Roster()).tokens

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from accord.apps.problems.model import ProblemEntry, compute_scores, select_for_rejudge
+from accord.apps.problems.model import ProblemEntry
+from accord.apps.problems.scores import compute_scores, select_for_rejudge
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import ProblemAttempt
 
@@ -24,6 +25,7 @@ def make_attempt(
     """A task that judges a submission: its own, or that of another task."""
     status = "pending" if points is None else "wrong_answer"
     fields: dict[str, Any] = {"user": SAM, "status": status, "retry_of": of and TaskId(of)} | extra
+    fields.setdefault("add_time", ord(id_))
     return ProblemAttempt(task=TaskId(id_), problem=SUM, version=version, points=points, **fields)
 
 

@@ -43,7 +43,7 @@ CREATE INDEX tasks_slow ON tasks (batch, wall_time, id) WHERE wall_time IS NOT N
 CREATE INDEX tasks_dead ON tasks (dead_letter_group, id, user) WHERE dead_letter_group IS NOT NULL;
 -- Covers everything that a scoreboard reads.
 CREATE INDEX tasks_problem ON tasks
-  (problem, id, user, problem_version, status, points, retry_of) WHERE problem IS NOT NULL;
+  (problem, id, user, problem_version, status, points, retry_of, add_time) WHERE problem IS NOT NULL;
 
 -- Maps queue keys to integers, which keeps the entries of tasks_ready small.
 CREATE TABLE queues (id INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
