@@ -13,7 +13,7 @@ from accord.apps.problems.contest import ContestBoard
 from accord.apps.problems.deadlines import Adjustment, Adjustments
 from accord.apps.problems.roster import Roster
 from accord.apps.problems.scoreboard import Scoreboard, Verdicts
-from accord.apps.problems.scores import Score, ExportedSubmission
+from accord.apps.problems.scores import ExportedSubmission, Score
 from accord.core.grading.cases import format_points
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName

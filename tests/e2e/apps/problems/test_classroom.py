@@ -146,7 +146,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
         ("Bob", "5", "Neat."),
     ]
     tests = school.accord("course", "scores", "algo", "--problem", "sum").splitlines()
-    assert tests[2].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]
+    assert tests[-1].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]
     school.accord("course", "export", "algo")
     with zipfile.ZipFile(school.directory / "algo.zip") as archive:
         assert archive.read("sum/ada@uni.example/2/main.py").decode() == CORRECT_SOLUTION
@@ -155,7 +155,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     )
     school.accord("course", "contest", "algo", "--ranking", "points")
     ranking = school.accord("course", "scores", "algo").splitlines()
-    assert ranking[1].split() == ["ada@uni.example", "1", "100", "100"]
+    assert ranking[-2].split() == ["ada@uni.example", "1", "100", "100"]
 
 
 def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: School) -> None:
@@ -180,7 +180,9 @@ wrong.
 
 @pytest.mark.timeout(400)
 def test_homework_guide_works_as_written(tmp_path: Path) -> None:
-    blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), flags=re.DOTALL)
+    guides = (GUIDE, GUIDE.with_name("running-a-course.md"), GUIDE.with_name("contests.md"))
+    text = "".join(guide.read_text(encoding="utf-8") for guide in guides)
+    blocks = re.findall(r"```sh\n(.*?)```", text, flags=re.DOTALL)
     setup, up = blocks[0].strip().rsplit("\n", 1)
     data = tmp_path / "data"
     path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
@@ -207,7 +209,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         server.stop()
     output = result.stdout
     assert (
-        re.findall(r"^failed: .*(accord problem .*)", output, flags=re.MULTILINE)
+        re.findall(r"^failed: .*(accord (?:problem|course) .*)", output, flags=re.MULTILINE)
         == EXPECTED_FAILURES
     ), output
     assert "expected -1, got -2." in " ".join(output.split())
