@@ -100,8 +100,8 @@ $(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
 bench: $(DEV) programs ## Run the benchmarks, each against a control from the same run
 	$(PY) -m benchmarks
 
-# Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, and
-# every preset language except Kotlin, which needs 350 MB.
+# Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
+# and every preset language except Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
@@ -109,7 +109,8 @@ TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr
   /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
-  skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static
+  skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static \
+  /usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.
 # Installing those packages would pull in hundreds of others.

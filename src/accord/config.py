@@ -11,6 +11,7 @@ import contextlib
 import functools
 import importlib.util
 import ipaddress
+import math
 import os
 import re
 import socket
@@ -129,6 +130,8 @@ class ToolchainSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the executor (the worker)."""
 
+    embedded: bool = True
+    """Whether ``accord up`` runs tasks on its own machine. Its option is ``--no-executor``."""
     name: str = ""
     """The name of the executor. It must be unique in the cluster. Empty: the name of the host."""
     owner: str = ""
@@ -396,27 +399,42 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     """The unique name of the pool. The names of its executors begin with it."""
     scaler: str = "local"
-    """``local`` starts processes on this machine. ``kubernetes`` and ``swarm`` use a cluster. With
-    ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
+    """``local`` starts processes on this machine. ``kubernetes``, ``swarm`` and ``slurm`` use a cluster.
+    With ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
     executors.
     """
     target: str = ""
     """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies. Empty:
     the name of the pool, in the namespace of the judicator."""
     slots: int = 0
-    """Slots of each ``local`` executor. 0: like ``executor.slots``."""
+    """Slots of each ``local`` executor, or CPUs of each ``slurm`` job. 0: like ``executor.slots``, or as
+    many as Slurm allocates."""
+    partition: str = ""
+    """The partition of ``slurm`` jobs. Empty: Slurm's default."""
+    account: str = ""
+    """The account that ``slurm`` jobs are charged to. Empty: the user's default."""
+    time_limit: float = 3600.0
+    """The time limit of each ``slurm`` job in seconds. Its executor drains before then."""
+    sbatch_options: tuple[str, ...] = ()
+    """Further options for ``slurm`` jobs, such as ``--mem=16G``."""
     minimum: int = 0
     """The number of executors to keep when there are no tasks."""
     maximum: int = 1
     """The maximum number of executors, including drained ones."""
     cooldown: float = 60.0
     """Seconds to wait before executors are stopped."""
-    startup_timeout: float = 300.0
-    """Seconds to wait for a new or lost executor before another one is started."""
+    startup_timeout: float = 0.0
+    """Seconds to wait for a new or lost executor before another one is started. 0: 300, or a week for
+    ``slurm``."""
     tasks_per_slot: int = 1
     """The number of pending tasks for which one slot is added. Use a higher number for short tasks."""
     dry_run: bool = False
     """Only show the decisions, and do not start or stop executors."""
+
+    @property
+    def max_startup_seconds(self) -> float:
+        """``startup_timeout`` or its default. A Slurm job that is replaced loses its place in the queue."""
+        return self.startup_timeout or (7 * 86_400.0 if self.scaler == "slurm" else 300.0)
 
 
 class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -509,14 +527,26 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     return settings
 
 
-SCALER_MODULES = {"local": "", "kubernetes": "kubernetes", "swarm": "docker", "none": ""}
+SCALER_MODULES = {
+    "local": "",
+    "kubernetes": "kubernetes",
+    "swarm": "docker",
+    "slurm": "",
+    "none": "",
+}
 """Maps each scaler to the Python module that it requires, if any."""
+SLURM_STOP_SECONDS = 30.0
+"""What a Slurm job needs after ``executor.drain`` to deliver its results and exit."""
+_SLURM_SIGNAL_LEAD_SECONDS = 60.0
+"""Slurm may signal a job this much earlier than it was asked to; see --signal in sbatch(1)."""
+_MAX_SLURM_WARNING_SECONDS = 65_535
 
 
 def _check_pools(settings: Settings) -> None:
     names = [pool.name for pool in settings.scaling.pools]
     for pool in settings.scaling.pools:
         problem = _pool_problem(pool, in_cluster=bool(settings.node.role))
+        problem = problem or _slurm_problem(pool, settings.executor.drain)
         if names.count(pool.name) > 1:
             problem = "there are two of that name"
         if problem:
@@ -531,8 +561,8 @@ def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
         return f"scaler must be one of {', '.join(SCALER_MODULES)}"
     if not 0 <= pool.minimum <= pool.maximum:
         return "minimum must lie between 0 and maximum"
-    if pool.cooldown < 0 or pool.startup_timeout <= 0 or pool.slots < 0:
-        return "cooldown and slots must not be negative, and startup_timeout must be more than 0"
+    if pool.cooldown < 0 or pool.startup_timeout < 0 or pool.slots < 0:
+        return "cooldown, startup_timeout and slots must not be negative"
     if pool.tasks_per_slot < 1:
         return "tasks_per_slot must be at least 1"
     if pool.target and not (
@@ -554,9 +584,38 @@ def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
     return ""
 
 
+def _slurm_problem(pool: PoolSettings, drain: float) -> str:
+    """Describe what is wrong with a pool's Slurm settings, or return an empty string."""
+    if pool.scaler != "slurm":
+        defaults = PoolSettings(name=pool.name)
+        fields = ("partition", "account", "time_limit", "sbatch_options")
+        changed = [name for name in fields if getattr(pool, name) != getattr(defaults, name)]
+        return f'{changed[0]} is for scaler = "slurm"' if changed else ""
+    if not all(option.startswith("-") for option in pool.sbatch_options):
+        return 'each of sbatch_options must be one option with its value, such as "--mem=16G"'
+    if drain + SLURM_STOP_SECONDS > _MAX_SLURM_WARNING_SECONDS:
+        return "Slurm warns a job at most 18 hours before its end. Lower executor.drain"
+    stop_seconds = drain + SLURM_STOP_SECONDS + _SLURM_SIGNAL_LEAD_SECONDS
+    if not stop_seconds < pool.time_limit < math.inf:
+        return (
+            f"time_limit is in seconds, and must exceed {stop_seconds:g}, because a job starts to drain up "
+            "to that long before its end. Raise it, or lower executor.drain"
+        )
+    return ""
+
+
 def check_single_machine(settings: Settings) -> None:
-    """Raise Invalid if a single-machine server has a pool whose scaler requires a cluster."""
+    """Raise Invalid if a single-machine server's executors could not reach it, or it could have none."""
+    if not (settings.executor.embedded or settings.judicator.join or settings.scaling.pools):
+        raise config_error(
+            "Without an executor of its own, this server could run nothing. Add --join or a pool."
+        )
     for pool in settings.scaling.pools:
+        if pool.scaler == "slurm" and not settings.judicator.join:
+            raise config_error(
+                f"scaling.pools, {pool.name!r}: Slurm jobs join this server from other machines. Start "
+                "it with accord up --join."
+            )
         if pool.scaler in _ORCHESTRATOR_SCALERS:
             raise config_error(
                 f"scaling.pools, {pool.name!r}: the scaler {pool.scaler} is for a cluster: no other machine "

@@ -86,6 +86,8 @@ class RunningServer(GatewayClient):
         """The data directory. Look in ``data / "logs"`` after a failure."""
         self.url = self.debug_url = self.network_url = self.join = ""
         self._stderr_path = data.with_name(f"{data.name}.stderr")
+        self.python: Sequence[str] = (sys.executable,)
+        """The command that starts the interpreter, which may change the user first."""
         self._options = list(options)
         self._env = clean_env(**env)
         self._process: subprocess.Popen[str] | None = None
@@ -94,7 +96,7 @@ class RunningServer(GatewayClient):
     def start(self) -> None:
         """Start the server, or restart it on the same data and ports. Return once it is serving."""
         self._end_process()
-        argv = [sys.executable, "-m", "accord", "up", "--json", "--data", str(self.data)]
+        argv = [*self.python, "-m", "accord", "up", "--json", "--data", str(self.data)]
         port = self.url.rpartition(":")[2] or "0"
         with self._stderr_path.open("a") as stderr:
             self._process = subprocess.Popen(

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -105,3 +106,21 @@ def run_tests(directory: Path, *arguments: str) -> dict[str, list[str]]:
     outcomes = run(directory, program, HOME="/nonexistent")
     assert isinstance(outcomes, dict)
     return outcomes
+
+
+def install_server(directory: Path) -> dict[str, str]:
+    """Make all installed packages readable in ``directory``, and return the environment in which
+    ``find_python`` imports them.
+    """
+    packages = directory / "packages"
+    shutil.copytree(sysconfig.get_path("purelib"), packages, copy_function=_link_or_copy)
+    _copy("accord", packages)
+    subprocess.run(["chmod", "-R", "a+rX", packages / "accord"], check=True)
+    return {"PYTHONPATH": str(packages)}
+
+
+def _link_or_copy(source: str, destination: str) -> None:
+    try:
+        os.link(source, destination)
+    except OSError:  # another file system
+        shutil.copy(source, destination)

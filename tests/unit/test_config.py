@@ -173,7 +173,7 @@ def test_etcd_members_accept_ipv6_addresses_and_host_names():
     ("pool", "role", "reason"),
     [
         ({"name": "Lab"}, "", "lowercase letters"),
-        ({"scaler": "cloud"}, "", "one of local, kubernetes, swarm, none"),
+        ({"scaler": "cloud"}, "", "one of local, kubernetes, swarm, slurm, none"),
         ({"minimum": 2, "maximum": 1}, "", "between 0 and maximum"),
         ({"cooldown": -1}, "", "must not be negative"),
         ({"tasks_per_slot": 0}, "", "at least 1"),
@@ -196,6 +196,25 @@ def test_cluster_scaler_is_rejected_at_single_machine_startup_not_at_load(
     settings = load(None, {"ACCORD_SCALING_POOLS": '[{"name": "lab", "scaler": "swarm"}]'}, {})
     with pytest.raises(Invalid, match="for a cluster"):
         check_single_machine(settings)
+
+
+@pytest.mark.parametrize(
+    ("pool", "reason"),
+    [
+        ({"partition": "gpu"}, 'partition is for scaler = "slurm"'),
+        ({"scaler": "slurm", "time_limit": 60}, "time_limit is in seconds, and must exceed 120"),
+        ({"scaler": "slurm", "sbatch_options": ["--mem", "1G"]}, "one option with its value"),
+        ({"scaler": "slurm"}, "accord up --join"),
+    ],
+)
+def test_invalid_slurm_pool_error_says_what_to_change(pool, reason):
+    with pytest.raises(Invalid, match=reason):
+        check_single_machine(load(None, {}, {"scaling": {"pools": [{"name": "lab", **pool}]}}))
+
+
+def test_a_server_that_can_get_no_executor_is_rejected():
+    with pytest.raises(Invalid, match="Add --join or a pool"):
+        check_single_machine(load(None, {}, {"executor": {"embedded": False}}))
 
 
 def test_a_scaler_without_its_client_says_what_to_install(monkeypatch):

@@ -190,11 +190,8 @@ def embedded_services(
         )
         judicator_spec = _replace(judicator_spec, stop_timeout=stop_timeout)
     # None waits for the judicator, which is the first to be ready and is retried if it is not.
-    return [
-        judicator_spec,
-        executor_service(settings, layout),
-        *_gateway_services(settings, layout),
-    ]
+    executors = [executor_service(settings, layout)] if settings.executor.embedded else []
+    return [judicator_spec, *executors, *_gateway_services(settings, layout)]
 
 
 def _gateway_services(settings: Settings, layout: DataLayout) -> list[ServiceSpec]:

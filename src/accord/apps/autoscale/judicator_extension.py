@@ -69,4 +69,22 @@ def _create_scaler(pool: PoolSettings, settings: Settings) -> Scaler | None:
         from accord.apps.autoscale.scalers.swarm import SwarmScaler
 
         return SwarmScaler(pool, SystemIds())
-    return None
+    return _create_slurm_scaler(pool, settings) if pool.scaler == "slurm" else None
+
+
+def _create_slurm_scaler(pool: PoolSettings, settings: Settings) -> Scaler:
+    from accord.apps.autoscale.scalers.slurm import SlurmScaler
+    from accord.cli.admin.join_tokens import create_executor_join_token
+    from accord.tls.authority import ca_fingerprint, load_authority
+    from accord.tls.credentials import node_directory
+
+    fingerprint = ca_fingerprint(load_authority(node_directory(settings)).certificates)
+    ttl = pool.max_startup_seconds
+    return SlurmScaler(
+        pool,
+        settings,
+        SystemClock(),
+        SystemIds(),
+        cluster_id=fingerprint.hex()[:12],
+        create_token=partial(create_executor_join_token, settings, ttl, reusable=False),
+    )

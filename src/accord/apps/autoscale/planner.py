@@ -182,7 +182,8 @@ def plan_pool(
     timers = _update_timers(record, previous.machine_names, timers, snapshot)
     if (
         snapshot.can_remove_by_name
-        and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now) >= pool.startup_timeout
+        and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now)
+        >= pool.max_startup_seconds
     ):
         # Give up on machines that never appeared.
         snapshot = _replace(snapshot, machines=[m for m in snapshot.machines if m.name])
@@ -375,7 +376,7 @@ def _update_timers(
         if not _has_live_executor(m)
     }
     timed_out = any(
-        m.executor is None and snapshot.now - absent[m.name] >= record.pool.startup_timeout
+        m.executor is None and snapshot.now - absent[m.name] >= record.pool.max_startup_seconds
         for m in snapshot.machines
     )
     empty = [
@@ -421,7 +422,7 @@ def _removal_phases(
     for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
         if (
             name
-            and snapshot.now - since >= record.pool.startup_timeout
+            and snapshot.now - since >= record.pool.max_startup_seconds
             and not machines[name].running
         ):
             phases[name] = RemovalPhase.REMOVED
@@ -588,7 +589,7 @@ def _explain_decision(
         tasks = (
             "1 task waits" if demand.pending_count == 1 else f"{demand.pending_count} tasks wait"
         )
-        reason = f"{tasks}, but the pool cannot grow further."
+        reason = f"{tasks} for a free slot."
     elif desired > max(current, pool.minimum):
         reason = "These executors are busy."
     elif desired > current:

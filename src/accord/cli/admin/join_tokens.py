@@ -102,9 +102,11 @@ def print_join_token(
         print(text)
 
 
-def create_standalone_join_token(settings: Settings) -> str:
-    """Return a reusable token that lets executors join ``accord up`` for one day."""
-    token = _new_join_token(EXECUTOR, _DAY_SECONDS, _judicator_addresses(settings), reusable=True)
+def create_executor_join_token(
+    settings: Settings, ttl: float = _DAY_SECONDS, *, reusable: bool
+) -> str:
+    """Return a token that lets an executor join the judicator with these settings for ``ttl`` seconds."""
+    token = _new_join_token(EXECUTOR, ttl, _judicator_addresses(settings), reusable=reusable)
     return load_authority(node_directory(settings)).sign_join_token(token)
 
 

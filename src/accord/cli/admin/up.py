@@ -52,6 +52,10 @@ def up(
         int | None,
         Option(min=1, help="How many tasks run at the same time. Default: one per core."),
     ] = None,
+    no_executor: Annotated[
+        bool,
+        Option("--no-executor", help="Run no tasks on this machine, such as on a login node."),
+    ] = False,
     join: Annotated[
         bool | None,
         Option(
@@ -97,6 +101,8 @@ def up(
         certificate=certificate and str(certificate.absolute()),
         key=key and str(key.absolute()),
     )
+    if no_executor:
+        overrides["executor"]["embedded"] = False
     if context.args:
         extra = run_with_setting_options(
             context.args,
@@ -139,9 +145,9 @@ def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
     )
     token = ""
     if launcher.settings.judicator.join:
-        from accord.cli.admin.join_tokens import create_standalone_join_token
+        from accord.cli.admin.join_tokens import create_executor_join_token
 
-        token = create_standalone_join_token(launcher.settings)
+        token = create_executor_join_token(launcher.settings, reusable=True)
     if json:
         info = {
             "url": url,

@@ -389,7 +389,7 @@ def test_removal_completes_before_scale_up(lab: Lab) -> None:
     lab.scaler.grow, lab.scaler.remove = growing, removing  # type: ignore[method-assign]
     lab.world.add()
     # It does not start, and another takes its place.
-    lab.pass_time(lab.world.pools[0].startup_timeout + 5)
+    lab.pass_time(lab.world.pools[0].max_startup_seconds + 5)
     assert [operation for _, operation in calls] == ["grow", "remove", "grow"]
     assert calls[1][0] < calls[2][0]
 

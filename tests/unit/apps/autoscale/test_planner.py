@@ -113,7 +113,7 @@ def test_next_pool_gets_the_tasks_while_a_machine_is_late_to_start():
         plan = plan_pool(POOL, record, timers, make_view(machine, now=now, pending={PYTHON: 2}))
         record, timers = plan.record, plan.timers
         left.append(plan.unserved)
-        now += POOL.startup_timeout / 2
+        now += POOL.max_startup_seconds / 2
     assert left == [{}, {}, {PYTHON: 2}, {}]
 
 
@@ -151,7 +151,7 @@ def test_unnamed_machines_count_only_for_a_while_after_the_last_arrival(others_c
         plan = plan_pool(POOL, record, timers, view)
         record, timers = plan.record, plan.timers
         back.append(plan.resume)
-        now += POOL.startup_timeout / 2
+        now += POOL.max_startup_seconds / 2
     assert back == [(), (), taken_back]
 
 
