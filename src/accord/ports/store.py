@@ -154,7 +154,7 @@ class TaskStore(Protocol):
         """Compare-and-swap each task on its ``version``, and increment the stored version.
 
         Tasks succeed independently; False marks a conflict. Writes are group-committed across callers:
-        those that arrive during one commit go into the next.
+        those that arrive during one commit go into the next. A task's spec must not change.
         """
 
     def purge(self, ids: Sequence[TaskId]) -> int:

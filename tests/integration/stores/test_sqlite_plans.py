@@ -77,6 +77,7 @@ QUERIES: dict[str, tuple[str, list[object]]] = {
     "head": (queues.QUEUE_HEAD_SQL, [1]),
     "queued": (queues.COUNT_QUEUED_SQL, ["x", queues.MAX_TASK_ID, 5]),
     "ready": (queues.READY_TASKS_SQL, ["x", "[]", 5]),
+    "ready versions": (queues.READY_VERSIONS_SQL, ["x", "[]", 5]),
     "due": (queues.DUE_TASKS_SQL, [START_TIME, 5]),
     "next due": (queues.NEXT_DUE_SQL, []),
     "to assimilate": (queues.TO_ASSIMILATE_SQL, ["", 5]),

@@ -26,7 +26,7 @@ from accord.core.model.ids import (
 )
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Stage
-from accord.core.model.result import Content, Result, StepResult, Verdict
+from accord.core.model.result import Content, Result, StepResult, Verdict, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import CasePackRef, Dependency, Spec, Step
 from accord.core.model.task import DependencyOutcome, ErrorMask, Task
@@ -652,6 +652,20 @@ class StoreSuite(BatchStoreSuite):
         self.store.purge(list(tasks))
         assert self.store.purge_batch(stored_batch.id)
         assert self.store.usage_by_user() == {}
+
+    def test_a_task_with_a_large_spec_stays_whole_through_every_change(self) -> None:
+        spec = msgspec.structs.replace(task().spec, data=inline_content(bytes(range(256)) * 80))
+        new = task(1, spec=spec, key="k", user=UserName("spec"))
+        self.store.add([new])
+        assert self.store.add([task(2), task(3, spec=spec, key="k", user=new.user)])[1] == new
+        assert self.store.apply([msgspec.structs.replace(new, transition_time=1.0)]) == [True]
+        (stored,) = self.store.due_tasks(1.0, 1)
+        assert (stored.id, stored.version, stored.spec) == (new.id, 2, spec)
+        assert self.store.usage_by_user()[new.user] == len(encode(stored))
+        self.store.purge([new.id, task(2).id])
+        assert self.store.usage_by_user() == {}
+        self.store.add([task(4, transition_time=1.0)])  # it may take the purged task's place
+        assert self.store.due_tasks(1.0, 1) == [task(4, transition_time=1.0)]
 
     def test_space_reports_free_and_total_bytes(self) -> None:
         space = self.store.disk_space()

@@ -19,7 +19,7 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.serialization import Decoder, encode
 from accord.stores.common import CounterDeltas, idle_since, next_version
-from accord.stores.sqlite.database import json_or_null
+from accord.stores.sqlite.database import TASK_DOCUMENT, json_or_null
 
 _read_counters = Decoder(BatchCounters)
 _read_batch = Decoder(Batch)
@@ -55,11 +55,11 @@ HAS_TASKS_SQL = (
     "WHERE batch = ? AND batch IS NOT NULL)"
 )
 BATCH_TASKS_SQL = (
-    "SELECT document FROM tasks INDEXED BY tasks_batch "
+    f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_batch "
     "WHERE batch = ? AND batch IS NOT NULL AND id > ? ORDER BY id LIMIT ?"
 )
 BATCH_TASKS_BY_STATUS_SQL = (
-    "SELECT id, document FROM tasks INDEXED BY tasks_batch_status "
+    f"SELECT id, {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_batch_status "
     "WHERE batch = ? AND batch IS NOT NULL AND status = ? AND id > ? ORDER BY id LIMIT ?"
 )
 

@@ -27,6 +27,10 @@ class TaskCache:
         self._uncommitted: dict[TaskId, int] = {}
         """The version that the current transaction wrote last."""
 
+    @property
+    def is_half_empty(self) -> bool:
+        return self._bytes < MAX_CACHED_BYTES // 2
+
     def get(self, task_ids: Iterable[TaskId]) -> dict[TaskId, Task]:
         """Return those of the tasks that are cached."""
         with self._lock:

@@ -36,6 +36,10 @@ BALLAST_BYTES = 8 << 20
 """The size of the placeholder file that is deleted to free space when the disk is full."""
 MAX_IDLE_READERS = 32
 """Further connections are opened on demand and closed after use."""
+TASK_DOCUMENT = (
+    "coalesce((SELECT CAST(t.document || spec AS BLOB) FROM specs WHERE seq = t.seq), t.document)"
+)
+"""The SQL expression for the whole document of the task in row ``t``. See ``rows.encode_document``."""
 
 
 def translate_error(error: Exception) -> AccordError:

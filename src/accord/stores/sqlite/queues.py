@@ -22,7 +22,7 @@ from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
 from accord.stores.common import StoreClock
 from accord.stores.sqlite.cache import TaskCache
-from accord.stores.sqlite.database import ReaderPool, json_array
+from accord.stores.sqlite.database import TASK_DOCUMENT, ReaderPool, json_array
 from accord.stores.sqlite.rows import decode_task, read_tasks
 from accord.stores.sqlite.writer import GroupCommitWriter
 
@@ -30,7 +30,7 @@ FULL_REFRESH_INTERVAL_SECONDS = 10.0
 """How often the heads of all queues are reread."""
 
 GET_TASKS_SQL = (
-    "SELECT t.document FROM json_each(?) AS wanted "
+    f"SELECT {TASK_DOCUMENT} FROM json_each(?) AS wanted "
     "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value ORDER BY wanted.key"
 )
 QUEUE_ID_SQL = "SELECT id FROM queues WHERE key = ?"
@@ -50,10 +50,14 @@ WITH RECURSIVE heads (head) AS (
 SELECT head FROM heads WHERE head IS NOT NULL
 """
 """Returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``, with one index seek each."""
-READY_TASKS_SQL = (
-    "SELECT -priority, id, document FROM tasks INDEXED BY tasks_ready "
+_FROM_READY_TASKS = (
+    "FROM tasks AS t INDEXED BY tasks_ready "
     f"WHERE queue = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
     "ORDER BY priority DESC, id LIMIT ?"
+)
+READY_TASKS_SQL = f"SELECT -priority, id, {TASK_DOCUMENT} {_FROM_READY_TASKS}"
+READY_VERSIONS_SQL = (
+    f"SELECT json_group_object(id, version) FROM (SELECT id, version {_FROM_READY_TASKS})"
 )
 QUEUE_HEAD_SQL = (
     "SELECT id FROM tasks INDEXED BY tasks_ready WHERE queue = ? ORDER BY priority DESC, id LIMIT 1"
@@ -65,16 +69,16 @@ COUNT_QUEUED_SQL = (
 MAX_TASK_ID = "~"
 """Sorts after every task ID."""
 DUE_TASKS_SQL = (
-    "SELECT document FROM tasks INDEXED BY tasks_due WHERE transition_time <= ? "
+    f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_due WHERE transition_time <= ? "
     "ORDER BY transition_time, id LIMIT ?"
 )
 NEXT_DUE_SQL = "SELECT min(transition_time) FROM tasks WHERE transition_time IS NOT NULL"
 TO_ASSIMILATE_SQL = (
-    "SELECT document FROM tasks INDEXED BY tasks_assimilate WHERE assimilate = 1 AND id > ? "
+    f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_assimilate WHERE assimilate = 1 AND id > ? "
     "ORDER BY id LIMIT ?"
 )
 HELD_TASKS_SQL = (
-    "SELECT t.document FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
+    f"SELECT {TASK_DOCUMENT} FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
     "ON t.id = assignments.task WHERE assignments.executor = ? ORDER BY assignments.task LIMIT ?"
 )
 HELD_VERSIONS_SQL = (
@@ -104,7 +108,10 @@ class SqliteQueueStore(QueueStore):
         self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
         if len(queues) == 1:  # one statement needs no transaction
-            rows = self._readers.fetch_all(READY_TASKS_SQL, *queues, json_array(skip), limit)
+            values = (*queues, json_array(skip), limit)
+            if (cached := self._find_cached(READY_VERSIONS_SQL, *values)) is not None:
+                return cached
+            rows = self._readers.fetch_all(READY_TASKS_SQL, *values)
             return [decode_task(document) for _, _, document in rows]
         with self._readers.snapshot() as db:
             documents = read_claimable(db, queues, limit, skip)
@@ -128,12 +135,17 @@ class SqliteQueueStore(QueueStore):
         return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        if not limit:  # a poll, for which nearly all tasks are cached
-            versions = msgspec.json.decode(self._readers.fetch_all(HELD_VERSIONS_SQL, holder)[0][0])
-            cached = self._cache.get(sorted(versions))
-            if {task.id: task.version for task in cached.values()} == versions:
-                return list(cached.values())
+        # Without a limit it is a poll, for which nearly all tasks are cached.
+        if not limit and (cached := self._find_cached(HELD_VERSIONS_SQL, holder)) is not None:
+            return sorted(cached, key=lambda task: task.id)
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
+
+    def _find_cached(self, versions_query: str, *values: object) -> list[Task] | None:
+        """Return the tasks that a query lists with their versions, or None unless all are cached."""
+        versions = msgspec.json.decode(self._readers.fetch_all(versions_query, *values)[0][0])
+        cached = self._cache.get(versions)
+        is_complete = {task.id: task.version for task in cached.values()} == versions
+        return list(cached.values()) if is_complete else None
 
 
 class QueueHeadCache:

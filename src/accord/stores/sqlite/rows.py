@@ -13,10 +13,11 @@ import msgspec
 from accord.core.lifecycle.status import TaskIndex, index_of
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.serialization import Decoder, encode
+from accord.core.model.spec import Spec
 from accord.core.model.task import NEVER, Task, referenced_blobs
 from accord.stores.common import CounterDeltas
 from accord.stores.sqlite.batches import write_counters
-from accord.stores.sqlite.database import json_array, json_or_null
+from accord.stores.sqlite.database import TASK_DOCUMENT, json_array, json_or_null
 
 _read_task = Decoder(Task)
 
@@ -50,16 +51,42 @@ _MUTABLE_COLUMNS = _COLUMNS[: _COLUMNS.index("user")]
 _STATUS_COLUMN, _BATCH_COLUMN, _USER_COLUMN, _QUEUE_COLUMN = (
     _COLUMNS.index(n) for n in ("status", "batch", "user", "queue")
 )
-DOCUMENT_COLUMN = _COLUMNS.index("document")
+_DOCUMENT_COLUMN = _COLUMNS.index("document")
+_LARGE_SPEC_BYTES = 4096
+"""A spec with more inline content is stored apart from its task. Changing this needs a migration."""
+_SPEC_KEY = encode("spec")
+_INSERT_SPEC_SQL = "INSERT INTO specs SELECT seq, user, ? FROM tasks WHERE id = ?"
 _MAX_ROWS_PER_STATEMENT = 64
 """Statements have 1, 2, 4 … rows, so only a few need to be prepared and cached."""
 
 TaskRow = tuple[Any, ...]
-"""Column values in the order of ``_COLUMNS``."""
+"""Column values in the order of ``_COLUMNS``, followed by the spec if it is stored apart, else None."""
+
+
+def _inline_bytes(spec: Spec) -> int:
+    return sum([content.size for content in spec.contents if content.inline])
+
+
+def encode_document(task: Task) -> tuple[bytes, Spec | None]:
+    """Return a task's document and None, or else its beginning and the large spec that completes it.
+
+    The beginning is a MessagePack map that lacks only its last value.
+    """
+    if _inline_bytes(task.spec) <= _LARGE_SPEC_BYTES:
+        return encode(task), None
+    document = encode(msgspec.structs.replace(task, spec=None))
+    # Only the ID and the user precede the spec, and this is not UTF-8.
+    return document.replace(_SPEC_KEY + encode(None), b"", 1) + _SPEC_KEY, task.spec
+
+
+def document_bytes(row: TaskRow) -> int:
+    """Return the approximate size of a row's whole document."""
+    return len(row[_DOCUMENT_COLUMN]) + (_inline_bytes(row[-1]) if row[-1] else 0)
 
 
 def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
     """Return a task's row. Runs in the caller's thread, to keep this work off the writer."""
+    document, large_spec = encode_document(task)
     return (
         task.id,
         task.version,
@@ -74,7 +101,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         index.summary.dead_letter_group,
         index.points,
         encode(index.summary),
-        encode(task),
+        document,
         task.user,
         task.key,
         task.name.casefold(),
@@ -84,6 +111,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         index.summary.problem_version,
         task.retry_of if index.summary.problem else None,
         index.batch,
+        large_spec,
     )
 
 
@@ -126,15 +154,25 @@ def _insert_all(
     all_rows = [row for rows in calls for row in rows]
     inserted = [seq for chunk in _power_of_two_chunks(all_rows) for seq in _insert_rows(db, chunk)]
     if len(inserted) == len(all_rows):
+        _insert_specs(db, all_rows)
         return [[None] * len(rows) for rows in calls]
     # Some row conflicted. That is rare, so undo the inserts and redo them row by row.
     db.execute(
         "DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(?))", [json_or_null(inserted)]
     )
-    return [
-        [None if _insert_rows(db, [row]) else _conflicting_document(db, row) for row in rows]
-        for rows in calls
-    ]
+    return [[_insert_unless_conflict(db, row) for row in rows] for rows in calls]
+
+
+def _insert_unless_conflict(db: sqlite3.Connection, row: TaskRow) -> bytes | None:
+    if not _insert_rows(db, [row]):
+        return _conflicting_document(db, row)
+    _insert_specs(db, [row])
+    return None
+
+
+def _insert_specs(db: sqlite3.Connection, rows: Sequence[TaskRow]) -> None:
+    if specs := [(encode(row[-1]), row[0]) for row in rows if row[-1]]:
+        db.executemany(_INSERT_SPEC_SQL, specs)
 
 
 def _count_row(deltas: CounterDeltas, row: TaskRow, previous_status: str | None) -> None:
@@ -146,16 +184,17 @@ def _count_row(deltas: CounterDeltas, row: TaskRow, previous_status: str | None)
 
 def _insert_rows(db: sqlite3.Connection, rows: Sequence[TaskRow]) -> range:
     """Insert the rows that do not conflict and return their sequence numbers, which are consecutive."""
-    cursor = db.execute(_insert_sql(len(rows)), _flatten(rows))
+    cursor = db.execute(_insert_sql(len(rows)), _flatten([row[:-1] for row in rows]))
     last = cursor.lastrowid or 0
     return range(last - cursor.rowcount + 1, last + 1)
 
 
 def _conflicting_document(db: sqlite3.Connection, row: TaskRow) -> bytes:
-    values = dict(zip(_COLUMNS, row, strict=True))
-    existing = db.execute("SELECT document FROM tasks WHERE id = :id", values).fetchone()
+    values = dict(zip(_COLUMNS, row[:-1], strict=True))
+    select = f"SELECT {TASK_DOCUMENT} FROM tasks AS t"
+    existing = db.execute(f"{select} WHERE id = :id", values).fetchone()
     if existing is None:
-        by_key = "SELECT document FROM tasks WHERE user = :user AND key = :key"
+        by_key = f"{select} WHERE user = :user AND key = :key"
         existing = db.execute(f"{by_key} AND key IS NOT NULL", values).fetchone()
     return bytes(existing[0])
 

@@ -39,6 +39,7 @@ from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import (
+    TASK_DOCUMENT,
     Ballast,
     ReaderPool,
     check_format,
@@ -60,7 +61,7 @@ _WriteCalls = Sequence[tuple[Sequence[rows.TaskRow], float]]
 """Each caller's rows, and the time of its call."""
 _FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
-ALL_TASKS_SQL = "SELECT document FROM tasks ORDER BY seq"
+ALL_TASKS_SQL = f"SELECT {TASK_DOCUMENT} FROM tasks AS t ORDER BY seq"
 ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
 STORED_BYTES_SQL = "SELECT user, bytes FROM stored_bytes WHERE bytes"
 
@@ -111,7 +112,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         self, prepared: Sequence[tuple[Task, TaskIndex, rows.TaskRow]], written: Sequence[bool]
     ) -> None:
         self._cache.put(
-            (task, len(row[rows.DOCUMENT_COLUMN]))
+            (task, rows.document_bytes(row))
             for (task, _, row), was_written in zip(prepared, written, strict=True)
             if was_written
         )
@@ -203,16 +204,19 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         prepared = rows.prepare_rows(tasks, self._queue_ids.get_id)
         notices = [task_notices(task, index) for task, index, _ in prepared]
         call = ([row for _, _, row in prepared], self.now())
+        # The end of a long batch must not evict the tasks that are claimed next.
+        should_cache = self._cache.is_half_empty
+        insert = self._insert_tasks if should_cache else rows.insert_tasks
 
         def add(db: sqlite3.Connection) -> rows.CommitResult | None:
             if not batches.update_batch(db, batch):
                 return None
-            return (
-                rows.insert_tasks(db, [call])[0] if prepared else rows.CommitResult([], [], set())
-            )
+            return insert(db, [call])[0] if prepared else rows.CommitResult([], [], set())
 
         def on_commit(result: rows.CommitResult | None) -> None:
             if result is not None:
+                if should_cache:
+                    self._remember(prepared, [existing is None for existing in result.outcomes])
                 inserted = [n for n, t in zip(notices, result.outcomes, strict=True) if t is None]
                 self._publish([*inserted, (ChangeNotice(batch=batch.id),)], result)
 

@@ -24,7 +24,7 @@ CREATE TABLE tasks (
   points REAL,                      -- NULL until there is a verdict
   retry_of TEXT,
   summary BLOB NOT NULL,
-  document BLOB NOT NULL
+  document BLOB NOT NULL            -- if the task has a row in specs, that is the document's end
 );
 CREATE UNIQUE INDEX tasks_id ON tasks (id);
 CREATE UNIQUE INDEX tasks_key ON tasks (user, key) WHERE key IS NOT NULL;
@@ -44,6 +44,9 @@ CREATE INDEX tasks_dead ON tasks (dead_letter_group, id, user) WHERE dead_letter
 -- Covers everything that a scoreboard reads.
 CREATE INDEX tasks_problem ON tasks
   (problem, id, user, problem_version, status, points, retry_of, add_time) WHERE problem IS NOT NULL;
+
+-- Large specs. A spec never changes, but an update of tasks rewrites the whole row.
+CREATE TABLE specs (seq INTEGER PRIMARY KEY, user TEXT NOT NULL, spec BLOB NOT NULL);
 
 -- Maps queue keys to integers, which keeps the entries of tasks_ready small.
 CREATE TABLE queues (id INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
@@ -161,7 +164,13 @@ CREATE TRIGGER task_resized AFTER UPDATE OF document ON tasks BEGIN
     WHERE user = new.user;
 END;
 CREATE TRIGGER task_removed AFTER DELETE ON tasks BEGIN
-  UPDATE stored_bytes SET bytes = bytes - length(old.document) WHERE user = old.user;
+  UPDATE stored_bytes SET bytes = bytes - length(old.document)
+      - coalesce((SELECT length(spec) FROM specs WHERE seq = old.seq), 0)
+    WHERE user = old.user;
+  DELETE FROM specs WHERE seq = old.seq;
+END;
+CREATE TRIGGER spec_stored AFTER INSERT ON specs BEGIN
+  UPDATE stored_bytes SET bytes = bytes + length(new.spec) WHERE user = new.user;
 END;
 
 CREATE TRIGGER batch_stored AFTER INSERT ON batches BEGIN
