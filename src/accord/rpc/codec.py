@@ -58,11 +58,16 @@ _VARIABLE_SIZE_MARKERS = {
     0xDE: (2, 0, 2),
     0xDF: (4, 0, 2),
 }
-# MessagePack marker byte -> payload size: nil, booleans, floats, integers, short ext.
-_FIXED_SIZE_MARKERS = {0xC0: 0, 0xC2: 0, 0xC3: 0, 0xCA: 4, 0xCB: 8}
-_FIXED_SIZE_MARKERS.update({0xCC + i: 1 << i for i in range(4)})
-_FIXED_SIZE_MARKERS.update({0xD0 + i: 1 << i for i in range(4)})
-_FIXED_SIZE_MARKERS.update({0xD4 + i: 1 + (1 << i) for i in range(5)})
+# MessagePack marker byte -> (size with the marker, child values), for all other markers.
+_FIXED_SIZE_MARKERS = {
+    **dict.fromkeys((*range(0x80), *range(0xC0, 0xC4), *range(0xE0, 0x100)), (1, 0)),
+    **{0x80 + i: (1, 2 * i) for i in range(16)},  # short map
+    **{0x90 + i: (1, i) for i in range(16)},  # short array
+    **{0xA0 + i: (1 + i, 0) for i in range(32)},  # short str
+    **{0xCA + i: (1 + (4 << i), 0) for i in range(2)},  # float
+    **{0xCC + i: (1 + (1 << i % 4), 0) for i in range(8)},  # unsigned and signed integers
+    **{0xD4 + i: (2 + (1 << i), 0) for i in range(5)},  # short ext
+}
 
 
 def _check_value_count(data: bytes, allowance: int = BASE_VALUE_ALLOWANCE) -> None:
@@ -75,32 +80,21 @@ def _check_value_count(data: bytes, allowance: int = BASE_VALUE_ALLOWANCE) -> No
                 f"A document of this size may hold {max_values} values.", limit=max_values
             )
         try:
-            offset, children = _scan_value(data, offset)
+            size, children = _FIXED_SIZE_MARKERS.get(data[offset]) or _measure_value(data, offset)
         except (IndexError, struct.error):
             raise Corrupt("A document ends too early.") from None
+        offset += size
         seen += 1
         declared += children
 
 
-def _scan_value(data: bytes, offset: int) -> tuple[int, int]:
-    """Return the offset of the next value, and the number of children of this one."""
-    marker = data[offset]
-    if marker < 0x80 or marker >= 0xE0:
-        return offset + 1, 0
-    if marker >= 0xC0:
-        return _scan_extended_value(data, offset, marker)
-    if marker >= 0xA0:
-        return offset + 1 + (marker & 0x1F), 0
-    return offset + 1, (marker & 0x0F) * (2 if marker < 0x90 else 1)
-
-
-def _scan_extended_value(data: bytes, offset: int, marker: int) -> tuple[int, int]:
-    if marker not in _VARIABLE_SIZE_MARKERS:
-        return offset + 1 + _FIXED_SIZE_MARKERS.get(marker, 0), 0
-    width, extra, children_per_item = _VARIABLE_SIZE_MARKERS[marker]
+def _measure_value(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the size and the number of children of a value that has a length field."""
+    width, extra, children_per_item = _VARIABLE_SIZE_MARKERS[data[offset]]
     length = _LENGTH_FORMATS[width].unpack_from(data, offset + 1)[0]
-    start = offset + 1 + width
-    return (start, length * children_per_item) if children_per_item else (start + length + extra, 0)
+    if children_per_item:
+        return 1 + width, length * children_per_item
+    return 1 + width + length + extra, 0
 
 
 MAX_DOCUMENT_BYTES = 1 << 20

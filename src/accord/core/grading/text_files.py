@@ -30,6 +30,7 @@ _ENCODING_BY_PATTERN = (
 _CODE_PAGE_TEXT_PATTERN = re.compile(rb"(?:[\t -\xff]*\r\n)+[\t -\xff]*\r?")
 """Lines in an unknown encoding such as Windows-1252, all of which end with CRLF."""
 _BINARY_CHAR_PATTERN = re.compile("[\0-\x08\x0e-\x19\x1c-\x1f]")
+_ASCII_TEXT_BYTES = b"\t\n\r" + bytes(range(0x20, 0x7F))
 
 
 def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) -> Iterator[bytes]:
@@ -57,6 +58,8 @@ def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) 
 
 def _detect_encoding(head: bytes) -> str | None:
     """Return the encoding of a file that begins with ``head``, or None if it is not text."""
+    if not head.translate(None, _ASCII_TEXT_BYTES):
+        return "utf-8"  # nearly every test file; the patterns take 20 times as long
     marked = (name for mark, name in _ENCODING_BY_MARK if head.startswith(mark))
     unmarked = (name for pattern, name in _ENCODING_BY_PATTERN if pattern.match(head))
     encoding = next(itertools.chain(marked, unmarked), "utf-8")

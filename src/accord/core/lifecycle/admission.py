@@ -529,10 +529,11 @@ def _check_schema_depth(schema: object, field: str) -> None:
     level = [schema]
     for _ in range(_MAX_SCHEMA_DEPTH):
         level = [inner for outer in level for inner in _child_containers(outer)]
-    if level:
-        raise Invalid(
-            f"A schema has at most {_MAX_SCHEMA_DEPTH} levels. Use $ref and $defs.", field=field
-        )
+        if not level:
+            return
+    raise Invalid(
+        f"A schema has at most {_MAX_SCHEMA_DEPTH} levels. Use $ref and $defs.", field=field
+    )
 
 
 def _child_containers(value: object) -> list[object]:
