@@ -33,13 +33,19 @@ from accord.sandbox.launch.mounts import FORK_SERVER_ENV, RUNTIME_DIR
 from accord.sandbox.launch.spawner import MAX_STACK_BYTES
 
 _POLL_INTERVAL_SECONDS = 0.02
-"""The maximum delay before ``stop`` or a timeout is noticed."""
+"""The maximum delay before a killed program's timeout is noticed."""
 _FAST_PATH_WAIT_MS = (5, 25)
 """How long to wait for the exit before monitoring starts: (without cgroups, with cgroups). Most commands
 finish within this time.
 """
 _SAMPLE_INTERVALS_SECONDS = (0.005, 0.02)
 """(At the start of a command that no cgroup limits, otherwise.)"""
+_SLEEPING_CPU_SHARE = 0.1
+"""A program that used less of a CPU since the last sample is sampled less often, if it is far from its
+limits. Each sample wakes this process, which would cost more than the program itself.
+"""
+_MAX_MEMORY_BYTES_PER_SECOND, _MAX_DISK_BYTES_PER_SECOND = 4 << 30, 2 << 30
+"""How fast one CPU is assumed to fill fresh memory, and files."""
 _START_TIMEOUT_SECONDS = 30.0
 _CPU_LIMIT_LEAD_SECONDS = 0.05
 """A program this close to its CPU limit gets this much more wall time, so that the CPU limit is reported."""
@@ -116,7 +122,10 @@ class CommandRun:
         """Memory that the program inherits from the fork server. It counts as the program's own."""
         self._pidfd = -1
         self._started_at = 0.0
-        self._next_sample_at = 0.0
+        self._next_sample_at = self._sampled_at = 0.0
+        self._cpu_count = len(cpus)
+        self._seconds_to_limit = 0.0
+        """The least time in which the program could get from the last sample to a limit other than wall."""
         self._sampled_cpu: float | None = None
         self._killed_at: float | None = None
         self._flush_deadline: float | None = None
@@ -147,7 +156,7 @@ class CommandRun:
                 else None
             )
             self._start(pipes)
-            self._started_at = self._clock.monotonic()
+            self._started_at = self._sampled_at = self._clock.monotonic()
             self._next_sample_at = self._started_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
             output = _OutputLimiter(self._limits.output, self._on_output_exceeded)
             sinks = output.wrap(stdout), output.wrap(stderr)
@@ -219,7 +228,9 @@ class CommandRun:
             self._enforce_limits(self._clock.monotonic(), stop)
 
     def _poll_timeout(self, now: float) -> float:
-        return max(0.0, min(_POLL_INTERVAL_SECONDS, self._next_sample_at - now))
+        if self._killed_at is not None or self._flush_deadline is not None:
+            return _POLL_INTERVAL_SECONDS
+        return max(0.0, self._next_sample_at - now)
 
     def _enforce_limits(self, now: float, stop: threading.Event) -> None:
         if self._killed_at is not None:
@@ -241,8 +252,17 @@ class CommandRun:
         samples_slowly = (
             self._has_cgroup or now - self._started_at >= _SAMPLE_INTERVALS_SECONDS[1] * 10
         )
+        cpu_before = self._sampled_cpu or 0.0
+        self._check_usage()
         interval = _SAMPLE_INTERVALS_SECONDS[samples_slowly]
-        self._next_sample_at = now + interval
+        cpu_used = (self._sampled_cpu or 0.0) - cpu_before
+        if self._has_cgroup and cpu_used < _SLEEPING_CPU_SHARE * (now - self._sampled_at):
+            # Exceeding a limit is still noticed within one ordinary interval.
+            longest = min(interval + self._seconds_to_limit, self._wall_meter.seconds_until_due)
+            interval = max(interval, longest)
+        self._sampled_at, self._next_sample_at = now, now + interval
+
+    def _check_usage(self) -> None:
         if self._sampled_cpu is not None and self._meter.is_idle():  # only time has passed
             self._enforce_wall_limit(self._sampled_cpu)
             return
@@ -251,6 +271,13 @@ class CommandRun:
             file_bytes if self._sandbox.disk_meter.in_memory else 0, shm_bytes
         )
         self._sampled_cpu = sample.cpu
+        free_memory = self._limits.memory - sample.memory - self._preloaded_bytes
+        seconds_on_one_cpu = min(
+            self._limits.cpu - sample.cpu,
+            free_memory / _MAX_MEMORY_BYTES_PER_SECOND,
+            (self._limits.disk - file_bytes) / _MAX_DISK_BYTES_PER_SECOND,
+        )
+        self._seconds_to_limit = seconds_on_one_cpu / self._cpu_count
         if over_disk_limit:
             self._on_limit_exceeded("disk")
         elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:

@@ -137,6 +137,11 @@ class WallMeter:
         """The real time since the command was started."""
         return _now() - self._started_at
 
+    @property
+    def seconds_until_due(self) -> float:
+        """The time until ``sample_if_due`` takes a sample; negative if one is overdue."""
+        return self._sampled_at + self._interval - _now()
+
     @contextlib.contextmanager
     def interacting(self, pipes: tuple[int, int]) -> Iterator[None]:
         """Pair this command with the one at the other end of its pipes, whose waits delay it too."""
@@ -166,7 +171,7 @@ class WallMeter:
 
     def sample_if_due(self, cpu: float) -> float | None:
         """Return the time charged so far, or None if no sample was taken. ``cpu`` is its CPU time."""
-        if _now() < self._sampled_at + self._interval:
+        if self.seconds_until_due > 0:
             return None
         init = _read_thread(self._init_pid, self._init_pid)
         if init is None or _read(f"/proc/{self._init_pid}/task/{self._init_pid}/children") is None:

@@ -1,0 +1,51 @@
+"""A sleeping program is sampled rarely, unless it could exceed a limit in the meantime."""
+
+from __future__ import annotations
+
+import pytest
+
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+from accord.core.model.limits import MIB
+from accord.sandbox.command import CommandRun
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.suites.sandbox_suite import execute, open_sandbox
+from tests.support.uids import FIRST_UID
+
+ROOMY_LIMITS = {"memory": 1024 * MIB, "disk": 1024 * MIB, "cpu": 30.0, "wall": 30.0}
+ORDINARY_SECONDS = 0.03
+"""Just above the interval for a busy program."""
+MAX_SAMPLES = 20
+
+
+@pytest.fixture(scope="module")
+def provider():
+    provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    yield provider
+    provider.close()
+
+
+def longest_interval(provider, monkeypatch, **limits) -> float:
+    """Return the longest planned time between two samples of a sleeping program."""
+    intervals, sample_usage = [0.0], CommandRun._sample_usage
+
+    def record(run: CommandRun, now: float) -> None:
+        sample_usage(run, now)
+        intervals.append(run._next_sample_at - now)
+        if len(intervals) > MAX_SAMPLES or intervals[-1] > ORDINARY_SECONDS:
+            run._kill()
+
+    monkeypatch.setattr(CommandRun, "_sample_usage", record)
+    with open_sandbox(provider) as sandbox:
+        execute(sandbox, "sleep", "30", cpus=1, **ROOMY_LIMITS | limits)
+    return max(intervals)
+
+
+def test_a_sleeping_program_is_sampled_rarely_if_a_cgroup_bounds_it(provider, monkeypatch):
+    has_cgroup = "+cg" in provider.isolation().level
+    assert (longest_interval(provider, monkeypatch) > ORDINARY_SECONDS) is has_cgroup
+
+
+@pytest.mark.parametrize("limit", [{"memory": 32 * MIB}, {"disk": 16 * MIB}, {"wall": 0.3}])
+def test_a_sleeping_program_near_a_limit_is_sampled_often(provider, monkeypatch, limit):
+    assert longest_interval(provider, monkeypatch, **limit) < ORDINARY_SECONDS
