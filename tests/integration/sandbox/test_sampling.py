@@ -21,6 +21,7 @@ MAX_SAMPLES = 20
 @pytest.fixture(scope="module")
 def provider():
     provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+    provider.isolation()  # its self-test must not be recorded
     yield provider
     provider.close()
 
