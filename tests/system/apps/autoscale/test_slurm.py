@@ -17,8 +17,9 @@ from accord.client import Client
 from accord.clock import SystemIds
 from accord.config import NodeSettings, PoolSettings, Settings
 from accord.core.model.errors import Unavailable
-from tests.support import unprivileged
+from tests.support import images, unprivileged
 from tests.support.clock import FakeClock
+from tests.support.command_line import accord
 from tests.support.other_user import needs_root, public_directory
 from tests.support.running_server import RunningServer
 from tests.support.suites.scaler_suite import ScalerSuite
@@ -162,14 +163,19 @@ def start_reading(client):
     return task
 
 
-def test_a_job_runs_the_tasks_and_is_cancelled_when_idle(slurm, server, home):
+def test_a_job_runs_tasks_in_an_image_and_is_cancelled_when_idle(slurm, server, home, tmp_path):
+    with images.run_registry(tmp_path) as registry:
+        reference = images.push_image(images.build_image(tmp_path), registry)
+        arguments = ("env", "create", "sim", "--image", reference)
+        created = accord(server, *arguments, XDG_CACHE_HOME=str(tmp_path))
+    assert created.returncode == 0, created.stderr
     with Client(server.url) as client:
-        task = client.submit(execute="echo hello")
+        task = client.submit(execute=f"cat {images.MARKER_PATH}", environment="sim")
         (job,) = poll_until(lambda: slurm.list_jobs("%j %u %P %a %l %C"), description="a job")
         name, *settings = job.split()
         assert settings == ["nobody", "short", "physics", "10:00", "2"]
         task = client.wait(task.id, timeout=120)
-        assert (task.stdout, task.replicas[0].executor) == ("hello\n", name)
+        assert (task.stdout, task.replicas[0].executor) == (images.MARKER, name)
         poll_until(lambda: not slurm.list_jobs(), 90, description="the job has ended")
         poll_until(lambda: not client.executors(), 60, description="its executor is forgotten")
     assert not list(home[0].glob("tmp.*")), "the job left its data on the node"
