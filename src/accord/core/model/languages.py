@@ -219,7 +219,7 @@ PRESETS: Mapping[str, Preset] = {
                 'exec "${@:1:$#-1}" -XX:SharedArchiveFile="$0/compile.jsa" '
                 f"-cp {HELPER_DIR}/compile.jar Compile",
             ),
-            run=(*_JAVA_COMMAND, "-DONLINE_JUDGE=true", "-cp", ".", "@main.class.txt"),
+            run=(*_JAVA_COMMAND, "-DONLINE_JUDGE=true", "@class.path.txt", "@main.class.txt"),
             probe=("javac", "-version"),
         ),
         Preset(

@@ -1,5 +1,6 @@
 // Compiles every .java file below the work directory, whatever it is called, and writes the name of the class
 // to run to main.class.txt. javac wants a public class in a file of its name, and nobody to ask for main.
+// Jars there are on the class path, which it writes to class.path.txt as an option of java.
 
 import com.sun.source.tree.*;
 import com.sun.source.util.*;
@@ -14,30 +15,38 @@ import javax.tools.*;
 class Compile {
     static final Path HERE = Paths.get("");
     static final List<String> FLAGS =
-        List.of("-d", ".", "-cp", ".", "-proc:none", "-implicit:none", "-Xlint:-options");
+        List.of("-d", ".", "-proc:none", "-implicit:none", "-Xlint:-options");
 
     public static void main(String[] none) throws IOException {
         List<JavaFileObject> sources = new ArrayList<>();
+        String classPath = ".";
         try (Stream<Path> found = Files.walk(HERE)) {
             for (Path path : found.sorted().collect(Collectors.toList())) {
                 boolean own = path.startsWith(".accord");
                 if (!own && path.toString().endsWith(".java") && Files.isRegularFile(path)) {
                     sources.add(new Source(path));
+                } else if (!own && path.toString().endsWith(".jar") && Files.isRegularFile(path)) {
+                    classPath += ":" + path;
                 }
             }
         }
         JavaCompiler compiler = ToolProvider.getSystemJavaCompiler();
-        JavacTask task = (JavacTask) compiler.getTask(null, null, null, FLAGS, null, sources);
+        List<String> flags = new ArrayList<>(FLAGS);
+        flags.addAll(List.of("-cp", classPath));
+        JavacTask task = (JavacTask) compiler.getTask(null, null, null, flags, null, sources);
         Mains mains = new Mains();
         task.addTaskListener(mains);
         if (!task.call()) {
             System.exit(1);
         }
-        if (mains.best == null) {
+        boolean hasJars = !classPath.equals(".");
+        if (mains.best == null && !hasJars) { // a jar may have it, such as that of a test runner
             System.err.println("error: no class has a method: public static void main(String[] args)");
             System.exit(1);
         }
-        Files.writeString(HERE.resolve("main.class.txt"), mains.best);
+        String quoted = classPath.replace("\\", "\\\\").replace("\"", "\\\"");
+        Files.writeString(HERE.resolve("class.path.txt"), "-cp \"" + quoted + "\"");
+        Files.writeString(HERE.resolve("main.class.txt"), Objects.toString(mains.best, "Main"));
     }
 
     /** A file whose public class may have any name. */
