@@ -303,6 +303,10 @@ class Problem(_ApiModel):
     version: int = 0
     statement: str = ""
     """Markdown."""
+    statement_warnings: Sequence[str] = ()
+    """For its teachers: the parts of the statement that the website cannot show."""
+    attachments: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The URL path of each attachment, by name."""
     samples: Sequence[Mapping[str, Any]] = ()
     """Public test cases: name, stdin and expected."""
     groups: Sequence[Mapping[str, Any]] = ()

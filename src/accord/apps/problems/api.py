@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 from flask import Response, request
 from flask_openapi3.models.tag import Tag
+from flask_openapi3.types import ResponseDict
 from pydantic import BaseModel, Field
 
 from accord.apps.problems.client import problem_client
@@ -26,6 +28,7 @@ from accord.apps.problems.model import (
 )
 from accord.apps.problems.policy import teaches_problem
 from accord.apps.problems.scores import Score
+from accord.apps.problems.statement import RenderedStatement, render_statement
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -34,6 +37,7 @@ from accord.core.model.result import Content
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
 from accord.gateway.api.batches import batch_created_response, create_custom_batch
+from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
 from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
@@ -42,6 +46,7 @@ from accord.gateway.api.intake.uploads import (
 )
 from accord.gateway.api.responses import (
     API_PREFIX,
+    MAX_INLINE_OUTPUT_BYTES,
     ApiDocument,
     BatchOut,
     OptionalTime,
@@ -49,16 +54,34 @@ from accord.gateway.api.responses import (
     TaskOut,
     Time,
     json_response,
+    read_content,
     read_text_preview,
 )
 from accord.gateway.api.tasks import task_created_response
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery, QueryModel
 from accord.gateway.http.routing import LazyApiBlueprint
 from accord.ports.store import ScoresQuery
 
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
+_DISPLAYED_TYPES = {
+    "gif": "image/gif",
+    "jpeg": "image/jpeg",
+    "jpg": "image/jpeg",
+    "pdf": "application/pdf",
+    "png": "image/png",
+    "svg": "image/svg+xml",
+    "webp": "image/webp",
+}
+"""By suffix. A problem's other files are only ever sent as bytes to download."""
+_FILE_RESPONSES: ResponseDict = BINARY_RESPONSES | {
+    200: {
+        "description": "The exact bytes.",
+        "content": {"*/*": {"schema": {"type": "string", "format": "binary"}}},
+    }
+}
 
 api = LazyApiBlueprint(
     "problems",
@@ -73,6 +96,12 @@ class ProblemPath(BaseModel):
     """The path parameters that identify a problem."""
 
     problem: str = Field(description="Its name.")
+
+
+class ProblemFilePath(ProblemPath):
+    """A picture or an attachment of a problem."""
+
+    name: str = Field(description="pictures/NAME or attachments/NAME")
 
 
 class SampleOut(BaseModel):
@@ -103,6 +132,8 @@ class ProblemOut(ApiDocument):
             "title",
             "version",
             "statement",
+            "statement_warnings",
+            "attachments",
             "samples",
             "max_score",
             "limits",
@@ -119,6 +150,10 @@ class ProblemOut(ApiDocument):
     version: int
     created: Time
     statement: str = Field(description="Markdown.")
+    statement_warnings: list[str] = Field(
+        description="For its teachers: the parts of the statement that the website cannot show."
+    )
+    attachments: dict[str, str] = Field(description="The URL path of each attachment, by name.")
     samples: list[SampleOut]
     groups: list[GroupOut]
     max_score: float
@@ -278,11 +313,18 @@ def get_editable_problem(name: str) -> ProblemVersion:
 def problem_out(version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
     path = f"{API_PREFIX}/problems/{version.name}"
+    teaches, statement = caller_teaches(version), _read_text(version.statement) or ""
     return ProblemOut.from_sources(
         version,
         title=version.title or version.name,
         version=version.number,
-        statement=_read_text(version.statement) or "",
+        statement=statement,
+        statement_warnings=_statement_warnings(version, statement) if teaches else [],
+        attachments={
+            name.removeprefix("attachments/"): f"{path}/files/{quote(name)}"
+            for name in version.public_files
+            if name.startswith("attachments/")
+        },
         samples=[
             SampleOut(
                 name=sample.name,
@@ -295,7 +337,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         environment=version.environment.name if version.environment else None,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
-        audience=msgspec.to_builtins(version.audience) if caller_teaches(version) else None,
+        audience=msgspec.to_builtins(version.audience) if teaches else None,
         links={
             "self": path,
             "page": f"/problems/{version.name}",
@@ -303,6 +345,21 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
             "scores": f"{path}/scores",
         },
     )
+
+
+def render_problem_statement(version: ProblemVersion, text: str) -> RenderedStatement:
+    """Render a version's statement, whose Markdown is ``text``."""
+    files_url = f"{API_PREFIX}/problems/{version.name}/files"
+    return run_in_thread(lambda: render_statement(text, files_url, frozenset(version.public_files)))
+
+
+def _statement_warnings(version: ProblemVersion, text: str) -> list[str]:
+    warnings = list(render_problem_statement(version, text).warnings) if text else []
+    if version.statement and version.statement.size > MAX_INLINE_OUTPUT_BYTES:
+        warnings.append(
+            f"Only the first {MAX_INLINE_OUTPUT_BYTES >> 10} KiB of the statement are shown."
+        )
+    return warnings
 
 
 def _read_text(content: Content | None) -> str | None:
@@ -331,6 +388,37 @@ def index(query: ProblemsQuery) -> Response:
 def get(path: ProblemPath, query: ReadQuery) -> Response:
     """Read a problem: its statement, samples and rules."""
     return json_response(problem_out(get_visible_problem(path.problem, query.version)))
+
+
+@api.get(
+    "/<problem>/files/<path:name>", responses=_FILE_RESPONSES, operation_id="download_problem_file"
+)
+def download_file(path: ProblemFilePath, query: ReadQuery) -> Response:
+    """Download a picture of a problem's statement, or an attachment."""
+    content = get_visible_problem(path.problem, query.version).public_files.get(path.name)
+    if content is None:
+        raise NotFound(f"The problem {path.problem} has no such file.")
+    media_type = _DISPLAYED_TYPES.get(path.name.rpartition(".")[2].lower())
+    response = download_response(
+        Download(
+            name=path.name.rpartition("/")[2],
+            size=content.size,
+            etag=content.digest,
+            read=partial(read_content, current_services().judicator, content),
+            media_type=media_type or "application/octet-stream",
+        )
+    )
+    response.headers["Cache-Control"] = "private, no-cache"
+    if (
+        media_type == "application/pdf"
+    ):  # browsers isolate their viewer, which needs no sandbox policy
+        response.headers["Content-Disposition"] = "inline"
+        response.headers["Content-Security-Policy"] = "default-src 'none'; frame-ancestors 'none'"
+    elif media_type == "image/svg+xml":  # it may style itself, but never runs a script
+        response.headers["Content-Security-Policy"] = (
+            "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:"
+        )
+    return response
 
 
 # -- changing --------------------------------------------------------------------------------

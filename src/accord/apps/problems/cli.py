@@ -137,6 +137,7 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
         ("languages", ", ".join(problem.languages) or "all"),
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
         ("closes", problem.closes),
+        ("attachments", ", ".join(problem.attachments)),
     ]
     print_fields(facts)
     for heading, text in (("", problem.statement), *_sample_sections(problem)):

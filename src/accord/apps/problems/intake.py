@@ -5,6 +5,7 @@ Problems accept the same short forms as tasks: partial limits, and names in plac
 
 from __future__ import annotations
 
+import io
 import tempfile
 from collections.abc import Iterator, Mapping
 from typing import IO, Any, cast
@@ -117,6 +118,8 @@ class ProblemIntake:
         caps = self._settings.caps
         check_constraints(problem)
         check_paths(problem.files, "files")
+        check_paths(problem.pictures, "pictures")
+        check_paths(problem.attachments, "attachments")
         for language, limits in problem.language_limits.items():
             check_caps(limits, caps, f"language_limits.{language}.")
         has_checker = problem.interactor is not None or isinstance(problem.expected, CustomChecker)
@@ -171,6 +174,7 @@ class ProblemIntake:
             environment=self._resolve_environment(problem),
             created=0.0,
             statement=statement,
+            public_files=self._store_public_files(problem),
             samples=tuple(self._inline_samples(samples)),
             groups=tuple(map(_summarize_group, groups)),
             case_pack=replace(make_pack_ref(tests, pack), samples=len(samples), exam=problem.exam),
@@ -183,6 +187,16 @@ class ProblemIntake:
         step = _placeholder_step(problem)
         check_image(Spec(execute=step, environment=environment, requires=problem.requires))
         return environment
+
+    def _store_public_files(self, problem: Problem) -> dict[str, Content]:
+        """Upload the pictures and attachments as blobs, because every submission reads the version."""
+        files = {
+            f"{kind}/{name}": self._blobs.enqueue(io.BytesIO(file.inline)) if file.inline else file
+            for kind in ("pictures", "attachments")
+            for name, file in getattr(problem, kind).items()
+        }
+        self._blobs.send_contents(files.values())
+        return files
 
     def _read_chunks(self, source: Content) -> Iterator[bytes]:
         """Yield the bytes of content from this request or from an earlier upload."""

@@ -122,7 +122,11 @@ class Problem(ProblemSettings, frozen=True, kw_only=True):
     """A problem as its teacher writes it."""
 
     statement: Content | None = None
-    """The problem statement, as Markdown."""
+    """The problem statement, as Markdown with TeX formulas between dollar signs."""
+    pictures: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """The statement's pictures, by the name under which it refers to them."""
+    attachments: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Files that submitters can download, by name."""
     groups: Annotated[tuple[Group, ...], constraint(minItems=1, maxItems=1_000)]
     """The test case groups, with at most 10,000 test cases in total."""
     check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
@@ -172,6 +176,8 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     created: float
     """Seconds since the epoch."""
     statement: Content | None = None
+    public_files: Mapping[str, Content] = {}
+    """By ``pictures/NAME`` and ``attachments/NAME``."""
     samples: tuple[Case, ...] = ()
     """The sample test cases that are small enough to display."""
     groups: tuple[GroupSummary, ...]
@@ -243,6 +249,7 @@ def build_entry(
     case_pack = version.case_pack
     contents = (
         version.statement,
+        *version.public_files.values(),
         case_pack.pack,
         *(version.environment.contents if version.environment else ()),
         *(c for t in version.samples for c in (t.stdin, t.expected)),

@@ -17,7 +17,6 @@ from accord.apps.problems.forms import read_number
 from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion
 from accord.apps.problems.score_pages import problem_label
 from accord.apps.problems.scores import Score
-from accord.apps.problems.statement import render_statement
 from accord.core.lifecycle.status import TaskQuery, TaskSummary
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ProblemName, TaskId, UserName
@@ -176,10 +175,11 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
     )
     available = languages_out(current_services().judicator.executors())
     newest = next(iter(attempts.items), None)
+    problem = api.problem_out(version)
     return render_template(
         "problem.html",
-        problem=api.problem_out(version),
-        statement=render_statement,
+        problem=problem,
+        statement=api.render_problem_statement(version, problem.statement).html,
         teaches=teaches,
         attempts=attempts,
         own=next(iter(own.items), None),

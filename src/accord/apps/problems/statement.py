@@ -1,122 +1,188 @@
-"""Render problem statements (Markdown with TeX formulas) as safe HTML."""
+"""Render problem statements (Markdown with TeX formulas) as safe HTML with MathML.
+
+cmark-gfm renders the Markdown, nh3 removes everything but harmless HTML, and math-core renders formulas.
+Formulas are taken out first, so that Markdown does not see their underscores and backslashes.
+"""
 
 from __future__ import annotations
 
 import functools
+import posixpath
 import re
-from collections import deque
-from collections.abc import Mapping
+from html import escape
+from typing import NamedTuple
+from urllib.parse import quote, unquote
 
-from markupsafe import Markup, escape
+from markupsafe import Markup
 
-_HEADING_OFFSET = 2
-"""A statement's headings are demoted below those of the page."""
-_HEADING_PATTERN = re.compile("(</?h)([1-6])>")
+_HEADING_OFFSET = 1
+"""A statement's headings are demoted below the title of the page."""
+_MAX_FORMULA_CHARS = 2000
+"""Also bounds the depth of the formula parser's recursion."""
+_MAX_TAGS = 10_000
+"""Parsing deeply nested HTML takes quadratic time."""
+_MAX_REPEATED_CHARS = 8 << 20
+"""An HTML parser repeats each unclosed formatting tag, with its attributes, in all later blocks."""
+
 _FORMULA_PATTERN = re.compile(
-    r"(?P<code>```.*?```|`[^`\n]*`)|(?P<tex>\$\$[^$`]+\$\$|(?<!\\)\$(?! )[^$`\n]+(?<! )\$(?!\d))",
-    re.DOTALL,
+    r"""\$`(?P<quoted>[^`]{1,4000})`\$
+    | (?P<skipped>```.*?```|`[^`\n]*`|\\[\\$])
+    | \$\$(?P<display>(?:[^$`]|\$(?!\$)){1,4000})\$\$
+    | \$(?P<inline>(?!\s)(?:[^$`\\\n]|\\.|\n(?!\n)){1,4000})(?<!\s)\$(?!\d)""",
+    re.DOTALL | re.VERBOSE,
 )
-"""Matches a formula, or a code span so that it is skipped. "$5 or $6" does not match."""
+"""Matches a formula as GitHub writes it, or code so that it is skipped. "$5 or $6" does not match."""
 _PLACEHOLDER_PATTERN = re.compile("\ue000(\\d{1,6})\ue001")
-_TEX_TOKEN_PATTERN = re.compile(r"\\sqrt\[[^\[\]]*\]|\\[a-zA-Z]+|\\.|.", re.DOTALL)
-_SCRIPT_TEMPLATES = {"_": "<sub>{}</sub>", "^": "<sup>{}</sup>"}
-_COMMAND_TEMPLATES = {**dict.fromkeys(("frac", "dfrac", "tfrac"), "{}/{}"), "sqrt": "√({})"}
-_EXTRA_SYMBOLS = {"ne": "≠", "land": "∧", "lor": "\u2228", "neg": "¬", "bmod": "mod", "gcd": "gcd"}
-_BLACKBOARD_BOLD = str.maketrans("CNQRZ", "\u2102\u2115\u211a\u211d\u2124")
-_NESTING_PATTERN = re.compile(r"\{|\\(?:[dt]?frac|sqrt|mathbb)")
-_MAX_FORMULA_CHARS, _MAX_NESTING = 1000, 50
-"""A formula that exceeds either limit is shown as source."""
+_CODE_PATTERN = re.compile(r"(<pre>.*?</pre>|<code>.*?</code>)", re.DOTALL)
+_HEADING_PATTERN = re.compile("(</?h)([1-6])>")
+_TAG_PATTERN = re.compile(r"<([a-z][a-z0-9]*)", re.IGNORECASE)
+_FORMATTING_TAG_PATTERN = re.compile(
+    r"""<(?:[abisu]|big|code|em|font|nobr|small|strike|strong|tt)[\s/]
+    (?:=\s*+(?:"[^"]*"?|'[^']*'?|[^\s>]*)|[^>])*+""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_TEXT_PATTERN = re.compile(r"\\(text(?:rm|it|bf|tt)?|[mh]box)\s*\{([^{}]*)\}")
+_NUMBERING_PATTERN = re.compile(r"\\label\{[^{}]*\}|\\nonumber\b")
+_DEFINITION_PATTERN = re.compile(r"\\(?:[a-z]*def|let|[a-z]*command|Declare[A-Za-z]*)\b")
+
+_TAGS = frozenset(
+    "a b blockquote br caption center code col colgroup dd del details div dl dt em figcaption "  # noqa: SIM905  # shorter
+    "figure font h1 h2 h3 h4 h5 h6 hr i img kbd li ol p pre s samp small span strong sub summary sup "
+    "table tbody td tfoot th thead tr tt u ul var".split()
+)
+_CELL_ATTRIBUTES = {"align", "colspan", "rowspan"}
+_ATTRIBUTES = {
+    "a": {"href", "title"},
+    "font": {"color"},
+    "img": {"alt", "height", "src", "title", "width"},
+    "ol": {"start", "type"},
+    "td": _CELL_ATTRIBUTES,
+    "th": _CELL_ATTRIBUTES,
+}
 
 
-def render_statement(text: str) -> Markup:
-    r"""Render untrusted Markdown as safe HTML, in linear time. cmark-gfm drops raw HTML and script links.
+class RenderedStatement(NamedTuple):
+    """A statement as HTML."""
 
-    >>> render_statement("# Sum\n[a](javascript:alert) <b>b</b>")
-    Markup('<h3>Sum</h3>\n<p><a href="">a</a> <!-- raw HTML omitted -->b<!-- raw HTML omitted --></p>\n')
-    >>> render_statement(r"Up to $n_1 \le 10^{9}$, for $5 or $6, not `$a$`.")
-    Markup('<p>Up to <i>n<sub>1</sub> ≤ 10<sup>9</sup></i>, for $5 or $6, not <code>$a$</code>.</p>\n')
+    html: Markup
+    warnings: tuple[str, ...]
+    """For its author: what is not shown as it was written."""
+
+
+@functools.lru_cache(128)
+def render_statement(
+    text: str, files_url: str = "", files: frozenset[str] = frozenset()
+) -> RenderedStatement:
+    r"""Render untrusted Markdown as safe HTML, in bounded time.
+
+    ``files`` has the paths ``pictures/NAME`` and ``attachments/NAME`` that exist under ``files_url``.
+
+    >>> print(render_statement("# Sum\n<b onclick=a()>$n$</b>, $5 or $6, `$a$`").html.strip())
+    <h2>Sum</h2>
+    <p><b><math><mi>n</mi></math></b>, $5 or $6, <code>$a$</code></p>
     """
-    import cmarkgfm  # only this needs it
+    # Only this needs them.
+    import cmarkgfm
+    import nh3
 
-    formulas: dict[int, str] = {}
+    formulas: dict[int, re.Match[str]] = {}
+    warnings: list[str] = []
 
     def extract_formula(match: re.Match[str]) -> str:
-        if match["code"]:
+        if match["skipped"]:
             return match[0]
-        number = len(formulas)
-        formulas[number] = render_formula(match["tex"].strip("$"))
+        formulas[number := len(formulas)] = match
         return f"\ue000{number}\ue001"
 
-    def restore_formula(match: re.Match[str]) -> str:
-        return formulas.pop(int(match[1]), "")  # pop: forged placeholders must not multiply it
+    def restore_source(placeholder: re.Match[str]) -> str:
+        formula = formulas.pop(int(placeholder[1]), None)  # forged ones must not multiply it
+        return formula[0] if formula else ""
 
-    html = cmarkgfm.github_flavored_markdown_to_html(
-        _FORMULA_PATTERN.sub(extract_formula, text), options=0
+    def restore_mathml(placeholder: re.Match[str]) -> str:
+        if (formula := formulas.pop(int(placeholder[1]), None)) is None:
+            return ""
+        tex = formula["quoted"] or formula["display"] or formula["inline"]
+        try:
+            return render_formula(tex, display=bool(formula["display"]))
+        except ValueError as error:
+            warnings.append(f"The formula {tex[:60]} is shown as TeX: {error}")
+            return f"<code>{escape(tex)}</code>"
+
+    def filter_attribute(_tag: str, name: str, value: str) -> str | None:
+        value = _PLACEHOLDER_PATTERN.sub(restore_source, value).replace("\ue000", "")
+        if name not in ("src", "href"):
+            return value
+        file_name = posixpath.normpath(unquote(value))
+        for path in (f"pictures/{file_name}", f"attachments/{file_name}"):
+            if path in files:
+                return f"{files_url}/{quote(path)}"
+        if name == "href" or value.startswith("data:image/"):
+            return None if value.strip().lower().startswith("data:") else value
+        warnings.append(f"The picture {value[:100]} is not shown. Put it beside the statement.")
+        return None
+
+    html = cmarkgfm.markdown_to_html_with_extensions(
+        _FORMULA_PATTERN.sub(extract_formula, text),
+        cmarkgfm.Options.CMARK_OPT_FOOTNOTES | cmarkgfm.Options.CMARK_OPT_UNSAFE,
+        ["table", "autolink", "strikethrough"],
     )
-    html = _PLACEHOLDER_PATTERN.sub(restore_formula, _HEADING_PATTERN.sub(_demote_heading, html))
-    return Markup(html)  # noqa: S704  # cmark-gfm has dropped raw HTML
+    tag_count, formatting_chars = (
+        html.count("<"),
+        sum(map(len, _FORMATTING_TAG_PATTERN.findall(html))),
+    )
+    if tag_count > _MAX_TAGS or tag_count * formatting_chars > _MAX_REPEATED_CHARS:
+        warning = "The statement is shown as source, because it has too many elements. Shorten it."
+        return RenderedStatement(Markup("<pre>{}</pre>").format(text), (warning,))
+    for tag in sorted({*map(str.lower, _TAG_PATTERN.findall(html))} - _TAGS - {"section"}):
+        warnings.append(f"The HTML element {tag[:100]} is not allowed, and was removed.")
+    html = nh3.clean(
+        html,
+        tags={*_TAGS},
+        attributes=_ATTRIBUTES,
+        attribute_filter=filter_attribute,
+        url_schemes={"data", "http", "https", "mailto"},
+    )
+    html = "".join(
+        _PLACEHOLDER_PATTERN.sub(lambda match: escape(restore_source(match)), part)
+        if index % 2
+        else _PLACEHOLDER_PATTERN.sub(restore_mathml, part)
+        for index, part in enumerate(_CODE_PATTERN.split(_HEADING_PATTERN.sub(_demote, html)))
+    )
+    return RenderedStatement(Markup(html), tuple(dict.fromkeys(warnings)))  # noqa: S704  # sanitized
 
 
-def _demote_heading(match: re.Match[str]) -> str:
-    return f"{match[1]}{min(6, int(match[2]) + _HEADING_OFFSET)}>"
+def _demote(heading: re.Match[str]) -> str:
+    return f"{heading[1]}{min(6, int(heading[2]) + _HEADING_OFFSET)}>"
 
 
-@functools.lru_cache(4096)
-def render_formula(tex: str) -> str:
-    r"""Render the symbols, subscripts and superscripts of untrusted TeX as HTML, in linear time.
+def render_formula(tex: str, *, display: bool = False) -> str:
+    r"""Render untrusted TeX as MathML. Raises ValueError rather than drop a command.
 
-    >>> render_formula(r"\frac{a_i}{2} < \sum_{j=1}^n x^{2^k}")
-    '<i>a<sub>i</sub>/2 &lt; ∑<sub>j=1</sub><sup>n</sup> x<sup>2<sup>k</sup></sup></i>'
+    >>> render_formula(r"\frac{a}{2}")
+    '<math><mfrac><mi>a</mi><mn>2</mn></mfrac></math>'
     """
-    if len(tex) > _MAX_FORMULA_CHARS or len(_NESTING_PATTERN.findall(tex)) > _MAX_NESTING:
-        return f"<code>{escape(tex)}</code>"
-    return f"<i>{_render_group(deque(_TEX_TOKEN_PATTERN.findall(tex)))}</i>"
+    import math_core
+
+    if len(tex) > _MAX_FORMULA_CHARS:
+        raise ValueError(f"it has more than {_MAX_FORMULA_CHARS} characters.")
+    if _DEFINITION_PATTERN.search(tex):  # a macro can double its argument again and again
+        raise ValueError("formulas cannot define commands.")
+    converter = math_core.LatexToMathML(
+        allow_unreliable_rendering=True, fancy_error=False, max_expansions=200
+    )
+    tex = _TEXT_PATTERN.sub(_split_text, _NUMBERING_PATTERN.sub("", tex))
+    try:
+        mathml = converter.convert_with_local_state(tex, displaystyle=display)
+    except math_core.LatexError as error:
+        raise ValueError(str(error).partition(": ")[2]) from error
+    # The content security policy ignores style attributes, so statement.js applies them.
+    return re.sub(r'(<[^<>]*) style="', r'\1 data-style="', mathml)
 
 
-def _render_group(tokens: deque[str]) -> str:
-    """Consume and render tokens up to the closing brace."""
-    parts = []
-    while tokens and (token := tokens.popleft()) != "}":
-        parts.append(_render_token(token, tokens))
-    return "".join(parts)
-
-
-def _render_token(token: str, tokens: deque[str]) -> str:
-    """Render a token and consume its arguments. Unknown commands are dropped."""
-    if token == "{":
-        return _render_group(tokens)
-    if token in _SCRIPT_TEMPLATES:
-        return _SCRIPT_TEMPLATES[token].format(_render_argument(tokens))
-    if not token.startswith("\\"):
-        return str(escape(token))
-    name = token[1:].partition("[")[0]
-    if template := _COMMAND_TEMPLATES.get(name):
-        return template.format(*(_render_argument(tokens) for _ in range(template.count("{}"))))
-    if name == "mathbb":
-        return _render_argument(tokens).translate(_BLACKBOARD_BOLD)
-    return str(escape(_tex_symbols().get(name, "")))
-
-
-def _render_argument(tokens: deque[str]) -> str:
-    while tokens and tokens[0].isspace():
-        tokens.popleft()
-    return _render_token(tokens.popleft(), tokens) if tokens and tokens[0] not in "}_^" else ""
-
-
-@functools.cache
-def _tex_symbols() -> Mapping[str, str]:
-    """Return the symbol for each TeX command, such as ≤ for ``le``.
-
-    Only pylatexenc's table is used, because its parser can take exponential time.
-    """
-    from pylatexenc.latex2text import get_default_latex_context_db
-
-    replacements = {
-        macro.macroname: macro.simplify_repl
-        for macro in get_default_latex_context_db().iter_macro_specs()
-    }
-    return {
-        name: symbol
-        for name, symbol in replacements.items()
-        if isinstance(symbol, str) and "%" not in symbol
-    } | _EXTRA_SYMBOLS
+def _split_text(match: re.Match[str]) -> str:
+    r"""Rewrite ``\mbox{if $x$}`` as ``{\text{if }{x}}``, because math-core has no formulas within text."""
+    command = "text" if match[1].endswith("box") else match[1]
+    parts = enumerate(re.split(r"(?<!\\)\$", match[2]))
+    return (
+        "{" + "".join(f"{{{p}}}" if i % 2 else f"\\{command}{{{p}}}" for i, p in parts if p) + "}"
+    )
