@@ -108,6 +108,13 @@ def log_in() -> Path:
     return session
 
 
+def remove_toolchains() -> None:
+    """Probing them, or compiling the native init, would take minutes."""
+    for name in _OTHER_TOOLCHAINS.split():
+        while path := shutil.which(name):
+            Path(path).unlink()
+
+
 def list_pids(cgroup: Path) -> set[int]:
     return set(map(int, (cgroup / "cgroup.procs").read_text().split()))
 
@@ -249,9 +256,7 @@ def a_container_needs_a_writable_cgroup() -> None:
 def a_server_in_a_login_runs_a_task() -> None:
     from accord.client import Client
 
-    for name in _OTHER_TOOLCHAINS.split():  # probing them would take minutes
-        while path := shutil.which(name):
-            Path(path).unlink()
+    remove_toolchains()
     log_in()
     argv = ["accord", "up", "--json", "--port", "0", "--no-gateway-debug"]
     server = subprocess.Popen(argv, cwd=Path.home(), stdout=subprocess.PIPE)
@@ -264,6 +269,7 @@ def a_server_in_a_login_runs_a_task() -> None:
 
 @case
 def a_run_without_a_server_has_a_cgroup_and_its_limits() -> None:
+    remove_toolchains()
     session = log_in()
     program = Path.home() / "grow.sh"
     program.write_text(f"cat /proc/self/cgroup; {_ALLOCATE.format(200)}")
