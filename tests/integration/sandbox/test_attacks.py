@@ -398,6 +398,7 @@ def test_dangerous_syscalls_are_rejected(sandbox):
         "socket unix": "ok",
         "socket inet6": "ok",
         "prlimit64 of itself": "ok",
+        "sched_setaffinity": "ok",  # skipped: the kernel would reject this empty set
     }
     assert errors == expected
 

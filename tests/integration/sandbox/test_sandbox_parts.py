@@ -87,6 +87,7 @@ def test_only_listed_syscalls_pass_the_filter(machine):
     expected = dict.fromkeys(machine.allowed_calls, ALLOW)
     assert not expected.keys() & set(machine.denied_calls)
     expected |= dict.fromkeys(machine.denied_calls, EPERM) | {machine.fadvise64: SKIP}
+    expected[machine.sched_setaffinity] = SKIP
     expected |= dict.fromkeys((machine.socket, machine.socketpair), EAFNOSUPPORT)
     for number in (*range(1100), 0x3FFF_FFFF):
         assert run_filter(program, machine.audit_arch, number) == expected.get(number, ENOSYS), (

@@ -67,6 +67,7 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     clone: int
     prlimit64: int
     sched_setscheduler: int
+    sched_setaffinity: int
     socket: int
     socketpair: int
     ioctl: int
@@ -103,6 +104,7 @@ X86_64 = Architecture(
     clone=56,
     prlimit64=302,
     sched_setscheduler=144,
+    sched_setaffinity=203,
     socket=41,
     socketpair=53,
     ioctl=16,
@@ -129,7 +131,7 @@ X86_64 = Architecture(
             300,
             212,
         ),  # name_to_handle_at, open_by_handle_at, fanotify_init, lookup_dcookie
-        *(203, 142, 314, 141, 251),  # sched_set*, setpriority, ioprio_set
+        *(142, 314, 141, 251),  # sched_set*, setpriority, ioprio_set
         *(256, 279, 237, 238),  # migrate_pages, move_pages, mbind, set_mempolicy
         *(164, 227, 159, 305),  # settimeofday, clock_settime, adjtimex, clock_adjtime
         *(172, 173, 154, 153, 134, 136, 139, 156, 180),  # iopl … nfsservctl
@@ -153,6 +155,7 @@ AARCH64 = Architecture(
     clone=220,
     prlimit64=261,
     sched_setscheduler=119,
+    sched_setaffinity=122,
     socket=198,
     socketpair=199,
     ioctl=29,
@@ -174,7 +177,7 @@ AARCH64 = Architecture(
         *(104, 294, 105, 273, 106),  # kexec and modules
         *(142, 224, 225, 89, 60, 116),  # reboot, swapon, swapoff, acct, quotactl, syslog
         *(264, 265, 262, 18),  # name_to_handle_at, open_by_handle_at, fanotify_init, lookup_dcookie
-        *(122, 118, 274, 140, 30),  # sched_set*, setpriority, ioprio_set
+        *(118, 274, 140, 30),  # sched_set*, setpriority, ioprio_set
         *(238, 239, 235, 237),  # migrate_pages, move_pages, mbind, set_mempolicy
         *(170, 112, 171, 266),  # settimeofday, clock_settime, adjtimex, clock_adjtime
         *(58, 42, 161, 162),  # vhangup, nfsservctl, sethostname, setdomainname
@@ -226,6 +229,7 @@ def build_filter(
         arch.clone: "clone",
         arch.prlimit64: "prlimit",
         arch.sched_setscheduler: "scheduler",
+        arch.sched_setaffinity: "skip",  # .NET 8 cannot start a thread if it fails
         arch.socket: "socket",
         arch.socketpair: "socket" if has_namespaces else "socketpair",
         arch.ioctl: "ioctl",
