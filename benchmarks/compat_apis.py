@@ -1,9 +1,11 @@
 """Throughput of the SandboxFusion-compatible API for a training job, and its effect on other users.
 
-First, 16 clients repeatedly send ``print(1)``, each time with a different comment, because identical
-programs run only once. The control is two threads that spawn the process directly. On a shared machine,
-only their CPU times are comparable. Then 512 concurrent requests wait for sleeping programs while another
-user loads a page every 50 ms.
+First, 16 clients repeatedly send ``print(1)``. The control is two threads that spawn the process directly. On
+a shared machine, only their CPU times are comparable. Then 512 concurrent requests wait for sleeping programs
+while another user loads a page every 50 ms.
+
+``python -m benchmarks.compat_apis original URL PID`` instead compares the CPU time of a request with that of
+a SandboxFusion server, which must be running on this machine as process PID.
 """
 
 from __future__ import annotations
@@ -32,16 +34,21 @@ DURATION_SECONDS = 10.0
 CONCURRENT_REQUESTS = 512
 ROUNDS = 3
 COMPAT_API_OPTION = "--gateway-compat-apis=sandboxfusion"
-_comment_numbers = itertools.count()
+PROGRAMS = {
+    "python": ("print(1)  # NUMBER", 60),
+    "cpp": ('#include <cstdio>\nint main() { puts("NUMBER"); }', 8),
+}
+"""Each with its requests per round. The number keeps a program out of the compile cache."""
+_program_numbers = itertools.count()
 
 
-def run_code(url: str, code: str, token: str = "") -> dict[str, object]:
+def run_code(url: str, code: str, token: str = "", language: str = "python") -> dict[str, object]:
     """Send one program, as verl does. The timeouts are long enough to always get a result."""
     connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=600)
     headers = {"Content-Type": "application/json"}
     if token:
         headers["Authorization"] = f"Bearer {token}"
-    body = {"code": code, "language": "python", "compile_timeout": 200, "run_timeout": 200}
+    body = {"code": code, "language": language, "compile_timeout": 200, "run_timeout": 200}
     try:
         connection.request("POST", "/run_code", json.dumps(body), headers)
         response = connection.getresponse()
@@ -71,10 +78,10 @@ def spawn_python() -> None:
     subprocess.run([sys.executable, "-c", "print(1)"], check=True, stdout=subprocess.DEVNULL)
 
 
-def descendant_cpu_seconds() -> float:
-    """Return the total CPU time of all descendants of this process."""
-    total = 0.0
-    for process in psutil.Process().children(recursive=True):
+def descendant_cpu_seconds(pid: int | None = None) -> float:
+    """Return the total CPU time of all descendants of this process, or of ``pid`` and its descendants."""
+    total, root = 0.0, psutil.Process(pid)
+    for process in (*root.children(recursive=True), *([root] if pid else [])):
         with suppress(psutil.NoSuchProcess):
             total += sum(process.cpu_times()[:4])  # including reaped children
     return total
@@ -96,9 +103,7 @@ def benchmark_throughput() -> None:
         for number in range(ROUNDS):
             before = measure_call_rate(THREADS, spawn_python)
             cpu_before = descendant_cpu_seconds()
-            api_rate = measure_call_rate(
-                CLIENTS, lambda: run_code(url, f"print(1)  # {next(_comment_numbers)}")
-            )
+            api_rate = measure_call_rate(CLIENTS, lambda: run_code(url, "print(1)"))
             cost = (descendant_cpu_seconds() - cpu_before) / (api_rate * DURATION_SECONDS)
             after = measure_call_rate(THREADS, spawn_python)
             ratios.append(2 * api_rate / (before + after))
@@ -109,6 +114,31 @@ def benchmark_throughput() -> None:
                 flush=True,
             )
     print(f"median ratio {statistics.median(ratios):.2f}")
+
+
+def request_cpu_seconds(url: str, pid: int | None, language: str) -> float:
+    """Return the mean CPU time that a server and its programs spend on a request."""
+    code, count = PROGRAMS[language]
+    codes = [code.replace("NUMBER", str(next(_program_numbers))) for _ in range(count)]
+    before = descendant_cpu_seconds(pid)
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(lambda code: run_code(url, code, language=language), codes))
+    return (descendant_cpu_seconds(pid) - before) / count
+
+
+def benchmark_original(original_url: str, original_pid: int) -> None:
+    with start_server(COMPAT_API_OPTION) as (url, _):
+        servers = {"Accord": (url, None), "SandboxFusion": (original_url, original_pid)}
+        for language in PROGRAMS:
+            for name, server in servers.items():
+                _warmup, *rounds = (
+                    request_cpu_seconds(*server, language) for _ in range(ROUNDS + 1)
+                )
+                each = ", ".join(f"{1000 * seconds:.1f}" for seconds in rounds)
+                print(
+                    f"{language}, {name}: {1000 * statistics.median(rounds):.1f} ms ({each})",
+                    flush=True,
+                )
 
 
 def benchmark_page_latency() -> None:
@@ -140,6 +170,9 @@ def benchmark_page_latency() -> None:
 
 
 def main() -> None:
+    if sys.argv[1:2] == ["original"]:
+        benchmark_original(sys.argv[2], int(sys.argv[3]))
+        return
     selected = sys.argv[1:] or ["rates", "held"]
     for name in selected:
         {"rates": benchmark_throughput, "held": benchmark_page_latency}[name]()

@@ -41,6 +41,9 @@ class Command(NamedTuple):
 _PANELS = ("Programs", "Server", "Clusters", "Attestations")
 _PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
 
+APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
+"""What the apps add to ``accord doctor``."""
+
 KERNEL_COMMANDS = (
     Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
     Command(_PROGRAMS, "map", "accord.cli.user.map:map_"),
@@ -58,7 +61,7 @@ KERNEL_COMMANDS = (
     Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
     Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
     Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
-    Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor"),
+    Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor", {"obj": APP_DOCTOR_CHECKS}),
     Command(_SERVER, "install", "accord.cli.admin.install:install"),
     Command(_SERVER, "health", "accord.cli.admin.up:health"),
     Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
@@ -12,9 +13,11 @@ from werkzeug.exceptions import GatewayTimeout
 
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import Invalid, TooLarge
+from accord.core.model.images import languages_in
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import MIB, MIN_LIMITS
-from accord.core.model.result import Content, Verdict
+from accord.core.model.result import EMPTY_CONTENT, Content, Verdict
+from accord.core.model.spec import Image
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import (
@@ -23,7 +26,7 @@ from accord.core.scheduling.executor import (
     own_executors,
     toolchain_language,
 )
-from accord.gateway.api.intake.uploads import idempotency_key
+from accord.gateway.api.intake.uploads import idempotency_key, new_pending_blobs
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import explain_task, submit_deduplicated, submit_task
 from accord.gateway.http.auth import (
@@ -44,6 +47,7 @@ _POLL_SECONDS = 10.0
 TASK_TTL_SECONDS = 3600.0
 
 _waiting_body_sizes: list[int] = []
+_image_probes: dict[tuple[str, str], list[tuple[str, str]]] = {}
 
 
 def require_authentication() -> None:
@@ -58,6 +62,8 @@ def submit_compat_task(api_name: str, document: Mapping[str, Any], key: str | No
 
 def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str, Any]:
     current_caller().require_role(Role.SUBMITTER)
+    if document.get("language") == "csharp" and _find_image(api_name):
+        document = {**document, "language": None}  # the preset wants Mono, but .NET will do
     return {
         "ttl": TASK_TTL_SECONDS,
         "environment": current_services().settings.gateway.compat_environment(api_name),
@@ -156,15 +162,43 @@ def executor_infos() -> list[ExecutorInfo]:
     return [executor.info for executor in own_executors(current_services().judicator.executors())]
 
 
-def installed_versions(api_name: str) -> dict[str, list[str]]:  # noqa: ARG001
-    """Return the version numbers of each language that an API can run, the default first."""
-    toolchains = [item for info in executor_infos() for item in info.languages.items()]
+def installed_versions(api_name: str) -> dict[str, list[str]]:
+    """Return the version numbers of each language that an API can run, the default first.
+
+    Raises NotFound if the caller lacks the API's environment.
+    """
+    if image := _find_image(api_name):
+        toolchains = _probe_image(api_name, image)
+    else:
+        toolchains = [item for info in executor_infos() for item in info.languages.items()]
     versions: dict[str, list[str]] = {}
     for name, probe_output in sorted(toolchains, key=lambda item: "@" in item[0]):
         known = versions.setdefault(toolchain_language(name), [])
         if (version := extract_version(probe_output) or "0") not in known:
             known.append(version)
     return versions
+
+
+def _find_image(api_name: str) -> Image | None:
+    name = current_services().settings.gateway.compat_environment(api_name)
+    return new_pending_blobs(current_caller().user).environment(name).image if name else None
+
+
+def _probe_image(api_name: str, image: Image) -> list[tuple[str, str]]:
+    """Return each language of an image with its probe's output. The first call runs them in a task."""
+    key, languages = (current_caller().user, image.manifest.digest), languages_in(image)
+    if key not in _image_probes:
+        lines = (
+            f'echo "$({shlex.join(PRESETS[name].probe)} 2>&1 | head -n 1)"' for name in languages
+        )
+        document = {"execute": {"command": "\n".join(lines) or "true"}}
+        result = result_of(wait_for_result(submit_compat_task(api_name, document)))
+        stdout = result.execute.stdout if result and result.execute else EMPTY_CONTENT
+        outputs = (stdout.inline or b"").decode(errors="replace").splitlines()
+        if len(outputs) != len(languages):
+            return [(name, "") for name in languages]
+        _image_probes[key] = list(zip(languages, outputs, strict=True))
+    return _image_probes[key]
 
 
 def build_limits(**limits: float | None) -> dict[str, float]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import pkgutil
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -51,13 +52,15 @@ class MachineCheck(msgspec.Struct, frozen=True):
     remedy: str = ""
 
 
-def doctor(json: Json = False, data: Data = None, config: Config = None) -> None:
+def doctor(
+    context: typer.Context, json: Json = False, data: Data = None, config: Config = None
+) -> None:
     """Check what works on this machine, and how to fix the rest.
 
     The exit code is 1 if Accord cannot run here.
     """
     checks = []
-    for check in run_checks(config, data):
+    for check in run_checks(config, data, context.obj):
         checks.append(check)
         if not json:
             _print_check(check)
@@ -75,15 +78,21 @@ def _print_check(check: MachineCheck) -> None:
         print(f"  {'':12} → {check.remedy}", flush=True)
 
 
-def run_checks(config: Path | None, data: Path | None) -> Iterator[MachineCheck]:
-    """Run all checks, cheapest first. Raises Invalid for a bad configuration."""
+def run_checks(
+    config: Path | None, data: Path | None, app_checks: Sequence[str]
+) -> Iterator[MachineCheck]:
+    """Run all checks, cheapest first. Raises Invalid for a bad configuration.
+
+    ``app_checks`` name functions as ``module:attribute``. If sandboxes work, each gets the settings and
+    yields its checks.
+    """
     settings = load_settings(config, data, {})
     yield _check_python()
     yield _check_disk(Path(settings.data))
     yield _check_port(settings.gateway.host, settings.gateway.port, "site")
     yield _check_program(ETCD, settings.etcd.program)
     yield _check_program(MONGOD, settings.mongodb.program)
-    yield from _check_sandbox(settings)
+    yield from _check_sandbox(settings, app_checks)
 
 
 def _check_program(program: SystemProgram, configured: str) -> MachineCheck:
@@ -132,7 +141,7 @@ def _check_port(host: str, port: int, purpose: str) -> MachineCheck:
     return MachineCheck("port", "ok", f"{port} for the {purpose} is free")
 
 
-def _check_sandbox(settings: Settings) -> Iterator[MachineCheck]:
+def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[MachineCheck]:
     """Check the sandbox and, if it works, each language inside it."""
     from accord.sandbox.diagnose import diagnose
 
@@ -145,6 +154,8 @@ def _check_sandbox(settings: Settings) -> Iterator[MachineCheck]:
         yield MachineCheck(diagnosis.topic, state, diagnosis.detail, diagnosis.remedy)
     if all_ok:
         yield from _check_languages(settings)
+        for target in app_checks:
+            yield from pkgutil.resolve_name(target)(settings)
 
 
 def _check_languages(settings: Settings) -> Iterator[MachineCheck]:

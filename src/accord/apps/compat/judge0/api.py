@@ -17,6 +17,7 @@ from accord.apps.compat.judge0.results import (
     ALL_FIELDS,
     DEFAULT_FIELDS,
     STATUS_DESCRIPTIONS,
+    UNLISTED_FIELDS,
     render_submission,
     status_object,
 )
@@ -247,7 +248,7 @@ def delete(token: str) -> Response:
 
 def _requested_fields() -> tuple[str, ...]:
     fields = tuple(filter(None, request.args.get("fields", "").split(",")))
-    if unknown := [name for name in fields if name not in (*ALL_FIELDS, "*")]:
+    if unknown := [name for name in fields if name not in (*ALL_FIELDS, *UNLISTED_FIELDS, "*")]:
         abort(_error(f"invalid fields: [{', '.join(unknown)}]"))
     return ALL_FIELDS if "*" in fields else fields or DEFAULT_FIELDS
 

@@ -61,11 +61,10 @@ DEFAULT_FIELDS = (
     "message",
     "status",
 )
-_OTHER_FIELDS = (
-    "status_id language exit_code exit_signal wall_time created_at updated_at queued_at started_at "
-    "finished_at queue_host execution_host"
-)
+_OTHER_FIELDS = "status_id language exit_code exit_signal wall_time created_at finished_at"
 ALL_FIELDS = (*Submission.model_fields, *DEFAULT_FIELDS, *_OTHER_FIELDS.split())
+UNLISTED_FIELDS = ("updated_at", "queued_at", "started_at", "queue_host", "execution_host")
+"""They must be asked for by name, because the official client fails on them."""
 _TEXT_FIELDS = ("source_code", "stdin", "expected_output", "stdout", "stderr", "compile_output")
 _LABEL_VALUE_PATTERN = re.compile(r"true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?")
 
@@ -79,7 +78,7 @@ def status_object(status_id: int) -> dict[str, Any]:
 
 
 def render_submission(task: Task, fields: tuple[str, ...], *, in_base64: bool) -> dict[str, Any]:
-    """Return the given fields of ``ALL_FIELDS``. Raises UnicodeDecodeError for binary data without base64."""
+    """Return the given fields. Raises UnicodeDecodeError for binary data without base64."""
     values = _request_fields(task) | _result_fields(task)
     if "language" in fields:
         name = language_name(LANGUAGE_BY_ID[values["language_id"]], installed_versions(API_NAME))

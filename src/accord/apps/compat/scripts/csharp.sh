@@ -7,8 +7,8 @@ if sdk=$(dotnet --list-sdks 2>/dev/null | tail -1) && [[ $sdk ]]; then
     root=${root%/sdk]}
     version=${sdk%% *}
     major=${version%%.*}
-    libraries=("$root"/packs/Microsoft.NETCore.App.Ref/"$major".*/ref/*/*.dll)
-    [[ -e $libraries ]] || libraries=("$root"/shared/Microsoft.NETCore.App/"$major".*/{System,mscorlib,Microsoft.CSharp}*.dll)
+    packs=("$root"/packs/Microsoft.NETCore.App.Ref/"$major".*)
+    libraries=("${packs[-1]}"/ref/*/*.dll)
     printf 'global using System%s;\n' '' .Collections.Generic .IO .Linq .Net.Http .Threading .Threading.Tasks > .accord/usings.cs
     printf '{"runtimeOptions": {"framework": {"name": "Microsoft.NETCore.App", "version": "%s.0.0"}}}' "$major" > main.runtimeconfig.json
     echo 'exec dotnet main.dll "$@"' > .accord/run.sh

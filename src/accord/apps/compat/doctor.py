@@ -1,0 +1,84 @@
+"""The check of ``accord doctor`` for the libraries that code benchmarks assume.
+
+A program that lacks one fails like a wrong one, so a training run would silently learn from it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+from accord.apps.compat.runner import read_script
+from accord.cli.admin.doctor import MachineCheck
+from accord.config import Settings
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB, Limits
+from accord.executor.probe import create_sandbox_provider
+from accord.executor.toolchains import Toolchains, sandbox_env
+from accord.ports.sandbox import Command
+
+_SUBJECT = "benchmarks"
+_SCRIPT = "libraries.sh"
+_TIMEOUT_SECONDS = 60.0
+
+
+def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
+    """Ask the running server's SandboxFusion API, which has its environment; else look on this machine."""
+    url = os.environ.get("ACCORD_URL") or f"http://127.0.0.1:{settings.gateway.port}"
+    place = "in the server's SandboxFusion API"
+    try:
+        output = _run_on_server(url.rstrip("/"))
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        if name := settings.gateway.compat_environment("sandboxfusion"):
+            remedy = (
+                "Start the server, create the environment, and set ACCORD_URL and ACCORD_TOKEN."
+            )
+            detail = f"the environment {name} could not be checked: {error}"
+            yield MachineCheck(_SUBJECT, "warning", detail, remedy)
+            return
+        place, output = "on this machine", _run_locally(settings)
+    if missing := output.splitlines():
+        remedy = "Only code benchmarks need them. As root, run deploy/benchmark-libraries.sh"
+        yield MachineCheck(_SUBJECT, "warning", f"missing {place}: {', '.join(missing)}", remedy)
+    else:
+        yield MachineCheck(_SUBJECT, "ok", f"all libraries that they assume are {place}")
+
+
+def _run_on_server(url: str) -> str:
+    """Return the script's output. Raises OSError, HTTPException or ValueError."""
+    body = {"language": "bash", "code": read_script(_SCRIPT), "run_timeout": _TIMEOUT_SECONDS}
+    headers = {"Content-Type": "application/json", "User-Agent": "accord-doctor"}
+    if token := os.environ.get("ACCORD_TOKEN"):
+        headers["Authorization"] = f"Bearer {token}"
+    request = urllib.request.Request(f"{url}/run_code", json.dumps(body).encode(), headers)  # noqa: S310 - the user's URL
+    try:
+        with urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS) as response:  # noqa: S310
+            result = json.load(response)
+    except urllib.error.HTTPError as error:
+        with error:
+            raise ValueError(json.load(error).get("detail")) from error
+    if result.get("status") != "Success":
+        raise ValueError(result.get("message") or result.get("run_result"))
+    return str(result["run_result"]["stdout"])
+
+
+def _run_locally(settings: Settings) -> str:
+    """Return the script's output. Raises SandboxError."""
+    env = sandbox_env(Toolchains(settings.sandbox.mounts, Path.home()).for_language(None).env)
+    command = Command(argv=("bash", "-c", read_script(_SCRIPT)), env=env, limits=Limits())
+    output = bytearray()
+    with (
+        contextlib.closing(create_sandbox_provider(settings, reuse_self_test=True)) as provider,
+        contextlib.closing(provider.open(0, 16 * MIB)) as sandbox,
+    ):
+        result = sandbox.run(command, output.extend, output.extend, threading.Event())
+    if result.exit_code != 0:
+        raise SandboxError("The libraries of code benchmarks could not be checked. Try again.")
+    return output.decode(errors="replace")
