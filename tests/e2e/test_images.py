@@ -112,7 +112,7 @@ def test_an_image_for_another_architecture_is_refused_or_waits_as_asked(
     assert create("foreign", "--image", foreign, "--platform", f"linux/{other}").returncode == 0
     task = client.get(client.submit(execute="true", environment="foreign").id)
     assert task.status == "pending"
-    assert f"No executor has support for {other} images" in task.raw["explanation"]
+    assert f"No executor has support for {other} images" in client.explain(task.id)
 
 
 def test_a_bad_image_is_refused_before_it_is_uploaded(
@@ -131,3 +131,14 @@ def test_a_bad_image_is_refused_before_it_is_uploaded(
         assert result.returncode != 0
         assert message in result.stderr
     assert "bad" not in [item["name"] for item in client.environments()]
+
+
+def test_submissions_run_in_the_image_that_the_problem_had(
+    create: Create, client: Client, tmp_path: Path
+) -> None:
+    create("grader", "--image", build_image(tmp_path, [entry("offset", "10")]))
+    cases = [{"stdin": f"{number}\n", "expected": f"{number + 10}\n"} for number in range(3)]
+    client.put_problem("in-image", {"environment": "grader", "groups": [{"cases": cases}]})
+    client.delete_environment("grader")
+    program = "read n; echo $((n + $(cat /offset))); echo 99 > /offset"
+    assert client.wait(client.submit_to("in-image", program, language="bash").id).score == 3
