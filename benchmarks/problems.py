@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
-from tests.support.samples import succeeded
+from tests.support.samples import START_TIME, succeeded
 
 from accord.apps.problems.handler import ENTRY_PREFIX, version_key
 from accord.apps.problems.model import GroupSummary, ProblemVersion, build_entry
@@ -32,6 +32,7 @@ from accord.core.model.task import Task
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 from accord.stores.factory import open_storage
+from benchmarks.compat_apis import descendant_cpu_seconds
 from benchmarks.echo import start_server
 
 PROBLEMS, CASES_PER_PROBLEM = 35_000, 20
@@ -96,16 +97,18 @@ def fill_store(data: str, problem_count: int) -> None:
 
 
 def print_latency(name: str, call: Callable[[], object]) -> None:
-    """Print the latency of the first call, and the median and maximum of later calls, in ms."""
+    """Print the latency of the first call and of later calls, and the server's CPU time per call, in ms."""
     start = time.perf_counter()
     call()
     first, times = (time.perf_counter() - start) * 1000, []
+    cpu_before = descendant_cpu_seconds()
     for _ in range(ROUNDS):
         start = time.perf_counter()
         call()
         times.append((time.perf_counter() - start) * 1000)
+    cpu = (descendant_cpu_seconds() - cpu_before) * 1000 / ROUNDS
     summary = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
-    print(f"{name}: {summary}, the first time {first:.0f} ms", flush=True)
+    print(f"{name}: {summary}, the first time {first:.0f} ms; CPU {cpu:.0f} ms", flush=True)
 
 
 def main(problem_count: int) -> None:
@@ -146,7 +149,7 @@ def main(problem_count: int) -> None:
             print_latency("the same as a page", get_page(scores))
             for ranking in ("icpc", "points"):
                 contest = {
-                    "starts": 1,
+                    "starts": START_TIME,
                     "ends": time.time(),
                     "ranking": ranking,
                     "freeze_minutes": 1,

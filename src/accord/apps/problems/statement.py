@@ -42,6 +42,7 @@ _FORMATTING_TAG_PATTERN = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _TEXT_PATTERN = re.compile(r"\\(text(?:rm|it|bf|tt)?|[mh]box)\s*\{([^{}]*)\}")
+_SUBSTACK_PATTERN = re.compile(r"\\substack\{((?:[^{}]|\{[^{}]*\})*)\}")
 _NUMBERING_PATTERN = re.compile(r"\\label\{[^{}]*\}|\\nonumber\b")
 _DEFINITION_PATTERN = re.compile(r"\\(?:[a-z]*def|let|[a-z]*command|Declare[A-Za-z]*)\b")
 
@@ -171,6 +172,7 @@ def render_formula(tex: str, *, display: bool = False) -> str:
         allow_unreliable_rendering=True, fancy_error=False, max_expansions=200
     )
     tex = _TEXT_PATTERN.sub(_split_text, _NUMBERING_PATTERN.sub("", tex))
+    tex = _SUBSTACK_PATTERN.sub(r"{\\begin{subarray}{c}\1\\end{subarray}}", tex)
     try:
         mathml = converter.convert_with_local_state(tex, displaystyle=display)
     except math_core.LatexError as error:

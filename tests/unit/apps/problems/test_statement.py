@@ -21,6 +21,7 @@ from tests.unit.gateway.http.test_auth import ACCEPT_HTML
         (r"$x \pmod{m}$", "<mi>mod</mi>"),
         ("$a_i *\nb_j * c$", "<msub><mi>b</mi><mi>j</mi></msub>"),
         (r"$$\begin{cases}1 & \mbox{if $x$}\end{cases}$$", "</mtext><mi>x</mi>"),
+        (r"$\sum_{\substack{i\\j}}$", "<mtable"),
         ("$`n`$2", "</math>2"),
         ("|a|\n|-|\n|$|x|$|", "<td><math>"),
         ('<table><tr><td colspan="2">$x$</td></tr></table>', '<td colspan="2"><math>'),
