@@ -23,7 +23,8 @@ from accord.apps.problems.model import GroupSummary, ProblemVersion, build_entry
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
 from accord.config import Settings
-from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
+from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.grading.groups import TestGroup
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import encode

@@ -180,7 +180,7 @@ _SCHEMAS_DOCUMENTED_ELSEWHERE = {
     "Edit",
 }
 """Schemas that are described in prose or on their own pages."""
-_PROBLEM_SCHEMAS = ("Problem", "Group", "Audience", "ProblemSubmission")
+_PROBLEM_SCHEMAS = ("Problem", "Group", "IncludedCode", "Runnable", "Audience", "ProblemSubmission")
 
 
 def render_task_fields() -> str:

@@ -39,7 +39,7 @@ from accord.client.model import (
     StoreMember,
     Task,
 )
-from accord.client.problems.kattis import read_package
+from accord.client.problems.package import read_package
 from accord.client.specs import spec
 from accord.client.transport import new_idempotency_key
 

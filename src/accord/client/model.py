@@ -156,6 +156,8 @@ class Task(_ApiModel):
     score: float | None = None
     """Points earned, out of ``max_score``. None without test cases or without a verdict."""
     max_score: float | None = None
+    group_points: Mapping[str, float] = dataclasses.field(default_factory=dict)
+    """For a problem's teachers: the points in each group that was judged, by its position from "0"."""
     problem: str = ""
     """The problem to which it was submitted."""
     problem_version: int | None = None

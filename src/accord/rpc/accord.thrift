@@ -207,6 +207,8 @@ struct Result {
   9: optional double points
   /** A msgpack document of SpilledCases of accord.core. */
   10: optional binary spilled_cases
+  /** The score of each group of the case pack that was judged, by its position from 0. */
+  11: optional map<i32, double> group_points
 }
 
 /** An infrastructure failure that prevented a replica from running. */

@@ -29,6 +29,7 @@ from accord.apps.problems.model import (
 from accord.apps.problems.policy import teaches_problem
 from accord.apps.problems.scores import Score
 from accord.apps.problems.statement import RenderedStatement, render_statement
+from accord.apps.problems.submitted_source import adapt_source, check_source_size
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
@@ -118,9 +119,12 @@ class GroupOut(ApiDocument):
     SOURCES = (GroupSummary,)
 
     name: str
+    parent: str = Field(
+        description="The name of the group that contains it; empty if there is none."
+    )
     sample: bool = Field(description="Whether submitters can see these test cases.")
     points: float = Field(description="The group's total.")
-    case_count: int = Field(description="The number of test cases.")
+    case_count: int = Field(description="The number of its own test cases.")
 
 
 class ProblemOut(ApiDocument):
@@ -546,12 +550,16 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
                 f"{', '.join(SUBMISSION_FIELDS)}.",
                 field=name[:100],
             )
+    document, source_name = adapt_source(document, version)
     new_task = intake.parse(document)
     allowed = version.languages
     if new_task.spec.language is None or (allowed and new_task.spec.language not in allowed):
         hint = f" It takes {', '.join(allowed)}." if allowed else ""
         raise Invalid(f"Name a language that this problem takes.{hint}", field="language")
-    return msgspec.structs.replace(new_task, spec=apply_problem(new_task.spec, version))
+    check_source_size(new_task.spec, version)
+    case_pack = msgspec.structs.replace(version.case_pack, source_name=source_name)
+    spec = apply_problem(msgspec.structs.replace(new_task.spec, case_pack=case_pack), version)
+    return msgspec.structs.replace(new_task, spec=spec)
 
 
 @api.get("/<problem>/submissions", responses={200: PageOut}, operation_id="list_submissions")

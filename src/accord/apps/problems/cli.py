@@ -9,7 +9,8 @@ from typing import Annotated
 from typer import Argument, Exit, Option, Typer
 
 from accord.apps.problems import grading_cli
-from accord.apps.problems.push import Trial, push_package
+from accord.apps.problems.push import push_package
+from accord.apps.problems.trials import Trial
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_FAILURE, CliError
 from accord.cli.options import Json, Language, SearchText, Token, Url, UserFilter, Wait
@@ -35,7 +36,10 @@ ProblemName = Annotated[str, Argument(metavar="NAME", help="The name of the prob
 @app.command()
 def push(
     directory: Annotated[
-        Path, Argument(help="A directory of tests (1.in, 1.ans), or an ICPC or Kattis package.")
+        Path,
+        Argument(
+            help="A directory or zip: tests (1.in, 1.ans), or a Kattis, DOMjudge or Polygon package."
+        ),
     ],
     name: Annotated[
         str | None, Option(help="The name of the problem. Default: the directory name.")
@@ -71,13 +75,18 @@ def push(
     if audience is None and "audience" in package.problem:
         print_progress(f"accord.yaml shows the problem to {package.problem['audience']!r}")
     with connect(url, token) as client:
-        name = name or directory.resolve().name
-        stored, trials = push_package(client, name, package, audience, force=force)
+        name = name or (directory.resolve().name if directory.is_dir() else directory.stem)
+        stored, trials = push_package(
+            client, name, package, audience, force=force, report=print_progress
+        )
         has_submissions = stored and stored.version > 1 and client.scores(name)
     if json and stored:
         print_json(stored.raw)
     elif trials:
         _print_trials(trials)
+    for trial in trials:
+        if trial.warning:
+            print_progress(f"{trial.name}: {trial.warning}")
     if stored is None:
         failed = next(trial for trial in trials if not trial.passed)
         raise CliError(
@@ -95,13 +104,15 @@ def push(
 
 
 def _print_trials(trials: Sequence[Trial]) -> None:
-    columns = ("", "program", "must be", "is", "slowest test")
+    has_scores = any(trial.score not in (None, 0, 1) for trial in trials)
+    columns = ("", "program", "must be", "is", *(["points"] * has_scores), "slowest test")
     rows = [
         (
             "✓" if trial.passed else "✗",
             trial.name,
             trial.expected,
             trial.actual,
+            *(["" if trial.score is None else f"{trial.score:g}"] * has_scores),
             format_seconds(trial.max_cpu_seconds),
         )
         for trial in trials
@@ -188,6 +199,8 @@ def submit(
 def _submit_file(client: Client, problem: str, path: Path, language: str | None) -> Task:
     fields = program_fields(str(path), language, None, None)
     source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
+    if "source" in source_fields and fields["name"]:  # included code may import it by this name
+        source_fields["source"] = {fields["name"]: fields["source"]}
     return client.submit_to(
         problem, language=fields["language"], name=fields["name"], **source_fields
     )

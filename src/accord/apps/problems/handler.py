@@ -43,13 +43,15 @@ from accord.apps.problems.model import (
 )
 from accord.apps.problems.scoreboard import Verdicts
 from accord.apps.problems.scores import select_for_rejudge
+from accord.core.grading.cases import spec_index_of
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
+from accord.core.model.result import CaseResult, Verdict
 from accord.core.model.serialization import Decoder, encode
-from accord.core.model.spec import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS, MAX_CASES
 from accord.core.model.task import Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
@@ -281,7 +283,7 @@ class ProblemHandler(ProblemCalls):
         results = {task_id: result_of(task) for task_id, task in tasks_by_id.items()}
         return Verdicts(
             items={
-                task_id: tuple(case.verdict for case in result.cases)
+                task_id: _verdicts_by_index(result.cases)
                 for task_id, result in results.items()
                 if result and not result.spilled_cases
             }
@@ -319,6 +321,12 @@ class ProblemHandler(ProblemCalls):
         name = f"{version.name}, version {version.number}"
         new = NewBatch(user=version.owner, source=BatchSource.STREAM, name=name)
         return self._batches.create_batch(new).id
+
+
+def _verdicts_by_index(cases: Sequence[CaseResult]) -> tuple[Verdict | None, ...]:
+    """Return the verdicts up to the last test case that ran, with None for those that were skipped."""
+    verdicts = {spec_index_of(cases, n): case.verdict for n, case in enumerate(cases)}
+    return tuple(map(verdicts.get, range(min(MAX_CASES, max(verdicts, default=-1) + 1))))
 
 
 def find_entry(store: KeyValueStore, name: str) -> ProblemEntry | None:

@@ -12,11 +12,20 @@ from typing import IO, Any, cast
 
 import msgspec
 
+from accord.apps.problems.group_tree import order_groups
 from accord.apps.problems.model import Group, GroupSummary, Problem, ProblemSettings, ProblemVersion
-from accord.core.grading.case_pack import TestGroup, TestSet, encode_pack, make_pack_ref
-from accord.core.lifecycle.admission import check_caps, check_image, check_paths, check_task
+from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.grading.groups import GroupRules, TestGroup, full_scores
+from accord.core.lifecycle.admission import (
+    check_caps,
+    check_image,
+    check_paths,
+    check_runnable,
+    check_task,
+)
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, Limits, override_limits
 from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import check_constraints
@@ -34,6 +43,7 @@ from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     convert_document,
+    expand_runnable,
     expand_short_form,
     fill_case_limits,
     fill_redundancy_defaults,
@@ -104,6 +114,8 @@ class ProblemIntake:
                 else overrides
                 for language, overrides in language_limits.items()
             }
+        if isinstance(grader := expanded.get("grader"), dict):
+            expanded["grader"] = expand_runnable(grader, caps, "grader.")
         if isinstance(groups := expanded.get("groups"), list):
             _check_case_count(groups)
             expanded["groups"] = [
@@ -122,6 +134,9 @@ class ProblemIntake:
         check_paths(problem.attachments, "attachments")
         for language, limits in problem.language_limits.items():
             check_caps(limits, caps, f"language_limits.{language}.")
+        _check_included_code(problem)
+        if problem.grader:
+            check_runnable(problem.grader, caps, "grader.")
         has_checker = problem.interactor is not None or isinstance(problem.expected, CustomChecker)
         for number, group in enumerate(problem.groups):
             _check_group(
@@ -134,6 +149,7 @@ class ProblemIntake:
                 spec = Spec(
                     execute=_placeholder_step(problem),
                     cases=group.cases[start : start + MAX_INLINE_CASES],
+                    outputs=(problem.expected.file,) if problem.expected.file else (),
                     check=problem.check,
                     expected=None if problem.interactor else problem.expected,
                     requires=replace(problem.requires, language_version=""),
@@ -144,18 +160,17 @@ class ProblemIntake:
     # -- packing -------------------------------------------------------------------------
 
     def _pack(self, name: ProblemName, problem: Problem) -> ProblemVersion:
-        groups = sorted(problem.groups, key=lambda group: not group.sample)  # samples come first
+        groups = order_groups(problem.groups, has_grader=problem.grader is not None)
         tests = TestSet(
             salt=self._services.ids.random_string().encode(),
             cases=tuple(case for group in groups for case in group.cases),
-            groups=tuple(
-                TestGroup(name=g.name, sample=g.sample, points=g.points, number=len(g.cases))
-                for g in groups
-            ),
+            groups=tuple(map(_to_test_group, groups)),
             check=problem.check,
             expected=problem.expected,
             interactor=problem.interactor,
             files=problem.files,
+            include=problem.include,
+            grader=problem.grader,
         )
         samples = [case for group in groups if group.sample for case in group.cases]
         statement = problem.statement and self._inline_if_small(problem.statement, MAX_INLINE_BYTES)
@@ -176,7 +191,8 @@ class ProblemIntake:
             statement=statement,
             public_files=self._store_public_files(problem),
             samples=tuple(self._inline_samples(samples)),
-            groups=tuple(map(_summarize_group, groups)),
+            groups=_summarize_groups(tests),
+            driver_languages=tuple(name for name, code in problem.include.items() if code.main),
             case_pack=replace(make_pack_ref(tests, pack), samples=len(samples), exam=problem.exam),
         )
 
@@ -248,8 +264,6 @@ def _expand_group(group: Any, execute: Mapping[str, Any], caps: Limits) -> Any:
 
 
 def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:
-    if not group.cases:
-        raise Invalid("A group has no tests. Give one at least.", field=f"{field}.cases")
     for number, case in enumerate(group.cases):
         if needs_expected and case.expected is None:
             raise Invalid(
@@ -259,8 +273,25 @@ def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:
             )
 
 
-def _summarize_group(group: Group) -> GroupSummary:
-    points = sum(case.points for case in group.cases) if group.points is None else group.points
-    return GroupSummary(
-        name=group.name, sample=group.sample, points=points, case_count=len(group.cases)
+def _check_included_code(problem: Problem) -> None:
+    for language, code in problem.include.items():
+        field = f"include.{language[:100]}"
+        if language not in PRESETS:
+            raise Invalid(f"{field}: use one of the languages {', '.join(PRESETS)}.", field=field)
+        check_paths({**problem.files, **code.files}, f"{field}.files")
+        if code.main and code.main not in code.files:
+            raise Invalid(f"{field}.main must be one of its files.", field=f"{field}.main")
+
+
+def _to_test_group(group: Group) -> TestGroup:
+    rules = {name: getattr(group, name) for name in GroupRules.__struct_fields__}
+    return TestGroup(**rules, number=len(group.cases))
+
+
+def _summarize_groups(tests: TestSet) -> tuple[GroupSummary, ...]:
+    return tuple(
+        GroupSummary(
+            name=g.name, parent=g.parent, sample=g.sample, points=points, case_count=g.number
+        )
+        for g, points in zip(tests.groups, full_scores(tests.groups, tests.cases)[1], strict=True)
     )

@@ -26,6 +26,8 @@ from accord.apps.problems.deadlines import (
     merge_schedules,
     schedule_of,
 )
+from accord.core.grading.groups import MAX_GROUPS, GroupRules
+from accord.core.grading.included_code import IncludedCode
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
@@ -43,6 +45,7 @@ from accord.core.model.spec import (
     Name,
     Redundancy,
     Requirements,
+    Runnable,
     Source,
     Spec,
 )
@@ -52,17 +55,11 @@ replace = msgspec.structs.replace
 Command = str | tuple[str, ...]
 
 
-class Group(msgspec.Struct, frozen=True, kw_only=True):
-    """Test cases that are scored together."""
+class Group(GroupRules, frozen=True, kw_only=True):
+    """Test cases and subgroups, its *parts*, that are scored together."""
 
-    name: Annotated[str, constraint(maxLength=128)] = ""
-    """The display name, such as "small numbers"."""
-    sample: bool = False
-    """Show these test cases and their expected outputs to submitters."""
-    points: Annotated[float | None, constraint(minimum=0, maximum=1_000_000)] = None
-    """Points for passing the whole group. By default each test case is scored separately."""
-    cases: tuple[Case, ...]
-    """The test cases."""
+    cases: tuple[Case, ...] = ()
+    """Its own test cases. They are judged before its subgroups."""
 
 
 class Audience(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,6 +84,8 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The resource limits per test case. A test case may override them."""
     language_limits: Annotated[Mapping[str, Limits], constraint(maxProperties=64)] = {}
     """Per-language overrides of the limits."""
+    max_source_bytes: Annotated[int | None, constraint(minimum=1, maximum=1 << 40)] = None
+    """The maximum total size of a submission's files. By default only the server's limit applies."""
     commands: Annotated[Mapping[str, Command], constraint(maxProperties=64)] = {}
     """The command that runs a submission, by language. It may start a driver from the problem's files."""
     show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
@@ -127,7 +126,7 @@ class Problem(ProblemSettings, frozen=True, kw_only=True):
     """The statement's pictures, by the name under which it refers to them."""
     attachments: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
     """Files that submitters can download, by name."""
-    groups: Annotated[tuple[Group, ...], constraint(minItems=1, maxItems=1_000)]
+    groups: Annotated[tuple[Group, ...], constraint(minItems=1, maxItems=MAX_GROUPS)]
     """The test case groups, with at most 10,000 test cases in total."""
     check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
     """The format checks that each output must pass."""
@@ -139,6 +138,10 @@ class Problem(ProblemSettings, frozen=True, kw_only=True):
     """Files placed in the submission's working directory, by relative path."""
     environment: str = ""
     """The name of one of your environments, in which submissions are compiled and run. They can read it."""
+    include: Annotated[Mapping[str, IncludedCode], constraint(maxProperties=64)] = {}
+    """Code that is compiled and run with each submission, by language."""
+    grader: Runnable | None = None
+    """A Kattis grader: a program that decides the verdict and score of the groups with ``grader_args``."""
 
 
 class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,11 +161,12 @@ class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
     """A group without its test cases."""
 
     name: str = ""
+    parent: str = ""
     sample: bool = False
     points: float
     """The group's total."""
     case_count: int
-    """The number of test cases."""
+    """The number of its own test cases."""
 
 
 class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
@@ -181,6 +185,8 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     samples: tuple[Case, ...] = ()
     """The sample test cases that are small enough to display."""
     groups: tuple[GroupSummary, ...]
+    driver_languages: tuple[str, ...] = ()
+    """The languages whose included code has a driver."""
     case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
     environment: Environment | None = None
@@ -347,6 +353,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         command=version.commands.get(language, default_command),
         limits=version.language_limits.get(language, version.limits),
     )
+    source_name = spec.case_pack.source_name if spec.case_pack else ""
     requested_version = spec.requires.language_version
     if version.environment and language == "python":
         requested_version = version.environment.host_python
@@ -358,7 +365,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         else version.requires,
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
-        case_pack=version.case_pack,
+        case_pack=replace(version.case_pack, source_name=source_name),
         environment=version.environment,
     )
 

@@ -107,7 +107,7 @@ class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
     """The latest submissions to a problem, newest first."""
 
     items: Sequence[TaskSummary]
-    verdicts: Mapping[TaskId, Sequence[Verdict]]
+    verdicts: Mapping[TaskId, Sequence[Verdict | None]]
     """Per-case verdicts, if the caller may see them."""
     live: bool
     """True while some have no result yet."""

@@ -99,7 +99,7 @@ def fetch_contest_board(course: Course) -> ContestBoard:
 def fetch_verdicts(board: Scoreboard) -> Verdicts:
     """Return the per-case verdicts of the submissions in a scoreboard."""
     tasks = [score.task for row in board.rows for score in row.scores if score and score.task]
-    by_task: dict[TaskId, tuple[Verdict, ...]] = {}
+    by_task: dict[TaskId, tuple[Verdict | None, ...]] = {}
     for start in range(0, len(tasks), VERDICTS_PAGE_SIZE):
         by_task.update(problem_client().verdicts(tasks[start : start + VERDICTS_PAGE_SIZE]).items)
     return Verdicts(items=by_task)

@@ -32,7 +32,8 @@ class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
 class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
     """The per-case verdicts of submissions, by task."""
 
-    items: Mapping[TaskId, tuple[Verdict, ...]] = {}
+    items: Mapping[TaskId, tuple[Verdict | None, ...]] = {}
+    """None for a test case that was skipped."""
 
 
 def standings(

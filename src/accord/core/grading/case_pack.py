@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -19,10 +19,12 @@ import msgspec
 from accord.core.grading.cases import fieldwise_max
 from accord.core.grading.checks import max_check_seconds
 from accord.core.grading.function_tests import DEFAULT_TESTER
+from accord.core.grading.groups import TestGroup, full_scores, group_ranges, score_limit
+from accord.core.grading.included_code import IncludedCode, include_code
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
-from accord.core.model.result import CaseResult, Content, Verdict, inline_content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import (
     Case,
     CasePackRef,
@@ -30,6 +32,7 @@ from accord.core.model.spec import (
     ExpectedOutput,
     FormatCheck,
     Interactor,
+    Runnable,
     Source,
     Spec,
     contents_in,
@@ -43,19 +46,6 @@ _MAX_HEADER_BYTES = 256 << 20
 _CHUNK_BYTES = 1 << 20
 
 replace = msgspec.structs.replace
-
-
-class TestGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """Consecutive test cases that are scored together."""
-
-    name: str = ""
-    """The display name."""
-    sample: bool = False
-    """True if these test cases, and a program's output for them, are public."""
-    points: float | None = None
-    """The points for passing all of them. If None, each test case is scored separately."""
-    number: int
-    """The number of test cases in the group."""
 
 
 class TestSet(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +65,10 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     """A program that interacts with the submission through pipes and decides the verdict."""
     files: Mapping[str, Content] = {}
     """Files added to the submission, by relative path. They replace its files of the same name."""
+    include: Mapping[str, IncludedCode] = {}
+    """Code that is compiled and run with the submission, by language."""
+    grader: Runnable | None = None
+    """The program that judges the groups with ``grader_args``."""
 
 
 _decode_test_set = serialization.Decoder(TestSet)
@@ -98,18 +92,30 @@ def make_pack_ref(
 ) -> CasePackRef:
     """Return the reference that a task holds to ``tests``, which are stored in the blob ``pack``."""
     case_limits = [case.limits for case in tests.cases if case.limits]
+    points, limit = (
+        full_scores(tests.groups, tests.cases)[0],
+        score_limit(tests.groups, tests.cases),
+    )
+    checks = (*tests.check, tests.expected) if tests.expected else tests.check
     return CasePackRef(
         pack=pack,
         case_count=len(tests.cases),
-        points=max_points(tests),
+        points=points,
+        score_limit=limit if limit > points else None,
         limits=fieldwise_max(case_limits) if case_limits else None,
-        check_seconds=max_check_seconds(
-            (*tests.check, tests.expected) if tests.expected else tests.check, tests.interactor
-        ),
+        check_seconds=max_check_seconds(checks, tests.interactor) + _grader_seconds_per_case(tests),
         interactor_memory=tests.interactor.execute.limits.memory if tests.interactor else 0,
         problem=problem,
         version=version,
     )
+
+
+def _grader_seconds_per_case(tests: TestSet) -> float:
+    if tests.grader is None:
+        return 0.0
+    runs = sum(group.grader_args is not None for group in tests.groups)
+    compile_seconds = tests.grader.compile.limits.wall if tests.grader.compile else 0.0
+    return (compile_seconds + runs * tests.grader.execute.limits.wall) / len(tests.cases)
 
 
 class PackReader:
@@ -166,7 +172,7 @@ def pack_inline_cases(spec: Spec) -> Spec:
     has_blobs = any(
         content is not None and content.inline is None
         for case in spec.cases
-        for content in (case.stdin, case.expected, case.test)
+        for content in (case.stdin, case.expected, case.test, *case.files.values())
     )
     needs_exact_limits = spec.redundancy.delay_bound and any(case.limits for case in spec.cases)
     if not spec.cases or has_blobs or needs_exact_limits:
@@ -182,11 +188,17 @@ def unpack_inline_cases(spec: Spec) -> Spec:
         return spec
     pack = PackReader(lambda offset, size: data[offset : offset + size])
 
-    def load(content: Content | None) -> Content | None:
-        return content and replace(content, inline=pack.read_range(content, 0, content.size))
+    def load(content: Content) -> Content:
+        return replace(content, inline=pack.read_range(content, 0, content.size))
 
     cases = tuple(
-        replace(case, stdin=load(case.stdin), expected=load(case.expected), test=load(case.test))
+        replace(
+            case,
+            stdin=case.stdin and load(case.stdin),
+            expected=case.expected and load(case.expected),
+            test=case.test and load(case.test),
+            files={path: load(content) for path, content in case.files.items()},
+        )
         for case in pack.tests.cases
     )
     return replace(spec, cases=cases, case_pack=None)
@@ -199,10 +211,13 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     """
     if spec.case_pack and spec.case_pack.problem:
         spec = replace(spec, check=(), expected=None, interactor=None, total_timeout=None)
-    source, expected = spec.source, tests.expected or spec.expected
-    if tests.files:
-        source = source or Source()
-        source = replace(source, files={**source.files, **tests.files})
+    if spec.case_pack and (included := tests.include.get(spec.language or "")):
+        included = replace(included, files={**tests.files, **included.files})
+        spec = include_code(spec, included, spec.case_pack.source_name)
+    elif tests.files:
+        source = spec.source or Source()
+        spec = replace(spec, source=replace(source, files={**source.files, **tests.files}))
+    expected = tests.expected or spec.expected
     if expected is None and any(case.expected for case in tests.cases):
         expected = ExpectedLines()
     interactor = tests.interactor or spec.interactor
@@ -210,7 +225,7 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
         interactor = DEFAULT_TESTER
     return replace(
         spec,
-        source=source,
+        outputs=(tests.expected.file,) if tests.expected and tests.expected.file else spec.outputs,
         cases=tests.cases,
         check=tests.check or spec.check,
         expected=expected,
@@ -219,48 +234,10 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     )
 
 
-def groups_of(tests: TestSet) -> tuple[TestGroup, ...]:
-    """Return the groups, or a single group of all test cases if there are none."""
-    return tests.groups or (TestGroup(number=len(tests.cases)),)
-
-
 def sample_indexes(tests: TestSet) -> frozenset[int]:
     """Return the zero-based indexes of the public test cases."""
-    return frozenset(
-        index for group, indexes in _group_ranges(tests) if group.sample for index in indexes
-    )
-
-
-def max_points(tests: TestSet) -> float:
-    """Return the score of a program that passes every test case."""
-    return sum(
-        sum(tests.cases[n].points for n in indexes) if group.points is None else group.points
-        for group, indexes in _group_ranges(tests)
-    )
-
-
-def earned_points(tests: TestSet, results: Sequence[CaseResult]) -> float:
-    """Return the score for ``results``, which cover a prefix of the test cases; the rest score 0.
-
-    A group that is scored as a whole gets the share of its worst test case.
-    """
-    shares = [result.share * (result.verdict is Verdict.OK) for result in results]
-    shares += [0.0] * (len(tests.cases) - len(results))
-    return sum(
-        sum(tests.cases[n].points * shares[n] for n in indexes)
-        if group.points is None
-        else group.points * min((shares[n] for n in indexes), default=0.0)
-        for group, indexes in _group_ranges(tests)
-    )
-
-
-def _group_ranges(tests: TestSet) -> Iterator[tuple[TestGroup, range]]:
-    """Yield each group with the indexes of its test cases, clamped to those that exist."""
-    start = 0
-    for group in groups_of(tests):
-        end = min(start + group.number, len(tests.cases))
-        yield group, range(start, end)
-        start = end
+    ranges = group_ranges(tests.groups, len(tests.cases))
+    return frozenset(index for group, indexes in ranges if group.sample for index in indexes)
 
 
 def _distinct_contents(tests: TestSet) -> dict[Digest, Content]:
@@ -275,7 +252,7 @@ def _strip_inline_bytes(value: Any) -> Any:
     """Return a copy in which every content has only its digest and size."""
     if isinstance(value, Content):
         return replace(value, inline=None) if value.inline else value
-    if isinstance(value, Case):  # by far the most common, so it avoids the generic walk
+    if isinstance(value, Case) and not value.files:  # by far the most common: no generic walk
         stdin, expected = _strip_inline_bytes(value.stdin), _strip_inline_bytes(value.expected)
         return replace(value, stdin=stdin, expected=expected, test=_strip_inline_bytes(value.test))
     if isinstance(value, msgspec.Struct):

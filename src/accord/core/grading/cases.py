@@ -28,6 +28,7 @@ from accord.core.model.spec import (
     Case,
     CasePackRef,
     CustomChecker,
+    ExpectedKattis,
     Interactor,
     Spec,
     Step,
@@ -49,6 +50,8 @@ def spec_for_case(spec: Spec, case: Case) -> Spec:
     step, expected = spec.execute, spec.expected
     stdin = case.test or case.stdin or step.stdin  # a function test is its interactor's input
     step = replace(step, stdin=stdin, limits=case.limits or step.limits)
+    if case.args:
+        step = replace(step, args=(*step.args, *case.args))
     if expected is not None and case.expected is not None:
         expected = replace(expected, text=case.expected)
     interactor = spec.interactor
@@ -56,6 +59,8 @@ def spec_for_case(spec: Spec, case: Case) -> Spec:
         interactor = interactor and _with_args(interactor, case.checker_args)
         if isinstance(expected, CustomChecker):
             expected = _with_args(expected, case.checker_args)
+        elif isinstance(expected, ExpectedKattis):
+            expected = replace(expected, args=(*expected.args, *case.checker_args))
     return replace(spec, execute=step, expected=expected, interactor=interactor, cases=())
 
 
@@ -65,6 +70,23 @@ CheckerT = TypeVar("CheckerT", CustomChecker, Interactor)
 def _with_args(checker: CheckerT, extra_args: tuple[str, ...]) -> CheckerT:
     step: Step = checker.execute
     return replace(checker, execute=replace(step, args=(*step.args, *extra_args)))
+
+
+def find_identical_cases(spec: Spec) -> list[list[int]]:
+    """Return, for each test case, the indexes of all that give the same result, including its own."""
+    # What testlib awards is kept only as a share of the points.
+    needs_points = any(
+        getattr(p, "protocol", "") == "testlib" for p in (spec.expected, spec.interactor)
+    )
+    by_key: dict[object, list[int]] = {}
+    identical = []
+    for index, case in enumerate(spec.cases):
+        files = tuple(case.files.items())
+        contents = (case.stdin, case.expected, case.test, files)
+        key = (contents, case.limits, case.checker_args, case.args)
+        identical.append(by_key.setdefault((key, needs_points and case.points), []))
+        identical[-1].append(index)
+    return identical
 
 
 def max_passes(spec: Spec) -> int:
@@ -140,10 +162,13 @@ def format_points(points: float) -> str:
     return f"{points:.10g}"
 
 
-def deciding_case_index(cases: Sequence[CaseResult]) -> int:
-    """Return the index of the first failed test case, or of the last one if all passed."""
-    failed = (n for n, case in enumerate(cases) if case.verdict is not Verdict.OK)
-    return next(failed, len(cases) - 1)
+def deciding_case_index(cases: Sequence[CaseResult], verdict: Verdict) -> int | None:
+    """Return the index of the first test case with this verdict; for ok, of the last.
+
+    Groups may give a verdict that no test case has. The result is None then.
+    """
+    matching = [n for n, case in enumerate(cases) if case.verdict is verdict]
+    return matching[-1 if verdict is Verdict.OK else 0] if matching else None
 
 
 def make_case_result(
@@ -177,17 +202,22 @@ def combine_case_results(
     steps: Sequence[StepResult],
     stdout: Content,
     stderr: Content,
+    verdict: Verdict | None = None,
 ) -> Result:
     """Combine the results of one or more test cases.
 
-    ``steps`` are their runs. ``stdout`` and ``stderr`` are their concatenated output.
+    ``steps`` are their runs. ``stdout`` and ``stderr`` are their concatenated output. The
+    ``verdict`` defaults to that of the first failed test case.
     """
-    deciding = deciding_case_index(cases)
+    failures = (case.verdict for case in cases if case.verdict is not Verdict.OK)
+    verdict = verdict or next(failures, Verdict.OK)
+    deciding = deciding_case_index(cases, verdict)
+    deciding_step = StepResult(exit_code=0) if deciding is None else steps[deciding]
     execute = StepResult(
-        exit_code=steps[deciding].exit_code,
-        signal=steps[deciding].signal,
-        limit=steps[deciding].limit,
-        exception=steps[deciding].exception,
+        exit_code=deciding_step.exit_code,
+        signal=deciding_step.signal,
+        limit=deciding_step.limit,
+        exception=deciding_step.exception,
         wall_time=sum(step.wall_time for step in steps),
         cpu_time=sum(step.cpu_time for step in steps),
         peak_memory=max(step.peak_memory for step in steps),
@@ -199,10 +229,10 @@ def combine_case_results(
         stderr_truncated=any(step.stderr_truncated for step in steps),
     )
     return Result(
-        verdict=cases[deciding].verdict,
+        verdict=verdict,
         compile=compiled,
         execute=execute,
-        feedback=cases[deciding].feedback,
+        feedback=None if deciding is None else cases[deciding].feedback,
         encoded_cases=encode_cases(limit_total_feedback(cases)),
     )
 
@@ -235,7 +265,7 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
     """Return a result that refers to ``file`` for its test cases, and keeps only some inline, failures
     first.
     """
-    indexed = [replace(case, index=index) for index, case in enumerate(cases)]
+    indexed = [replace(case, index=spec_index_of(cases, n)) for n, case in enumerate(cases)]
     inline = sorted(indexed, key=lambda case: case.verdict is Verdict.OK)[:MAX_INLINE_CASES]
     verdicts = hashlib.sha256(" ".join(case.verdict for case in cases).encode())
     spilled = SpilledCases(

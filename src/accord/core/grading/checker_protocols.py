@@ -283,21 +283,21 @@ def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) ->
         return CheckResult(failure_verdict(check), Feedback(check=check.type, message=message))
     if exit_code != _KATTIS_ACCEPTED:
         return False
-    scores = {
-        path: _float_or_nan(output.feedback_files[path].decode("ascii", "replace"))
-        for path in output.feedback_files
-        if path in _SCORE_PATHS
-    }
-    if not scores:
+    files = output.feedback_files
+    if _SCORE_PATH in files and _MULTIPLIER_PATH in files:
+        return False
+    score_file = files.get(_SCORE_PATH, files.get(_MULTIPLIER_PATH))
+    if score_file is None or not check.checks_correctness:
         return True
-    shares = (
-        _fraction(scores[path], 1.0 if path == _MULTIPLIER_PATH else check.points)
-        for path in scores
-    )
-    return _partial_result(check, min(shares), message)
+    number = _float_or_nan(score_file.decode("ascii", "replace"))
+    if not math.isfinite(number):
+        return False
+    points = number if _SCORE_PATH in files else None
+    share = min(max(number if points is None else _fraction(points, check.points), 0.0), 1.0)
+    feedback = _partial_feedback(check, share, message) if share < 1 else None
+    return CheckResult(Verdict.OK, feedback, share, points)
 
 
-_SCORE_PATHS = (_SCORE_PATH, _MULTIPLIER_PATH)
 _PARSERS = {"accord": _parse_accord, "testlib": _parse_testlib, "kattis": _parse_kattis}
 
 
@@ -307,9 +307,13 @@ def _partial_result(check: Check, share: float, message: str) -> CheckResult | b
         return False
     if share >= 1:
         return True
-    message = message.strip()[:MAX_FEEDBACK_CHARS] or f"The output gets {share:.0%} of the points."
     verdict = Verdict.OK if share > 0 else failure_verdict(check)
-    return CheckResult(verdict, Feedback(check=check.type, message=message), max(share, 0.0))
+    return CheckResult(verdict, _partial_feedback(check, share, message), max(share, 0.0))
+
+
+def _partial_feedback(check: Check, share: float, message: str) -> Feedback:
+    message = message.strip()[:MAX_FEEDBACK_CHARS] or f"The output gets {share:.0%} of the points."
+    return Feedback(check=check.type, message=message)
 
 
 def _fraction(points: float, max_points: float) -> float:

@@ -67,6 +67,8 @@ class CheckResult(NamedTuple):
     feedback: Feedback | None = None
     share: float = 1.0
     """The fraction of the points that the output earns."""
+    points: float | None = None
+    """The points themselves, if a Kattis output validator or a grader gave them."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):

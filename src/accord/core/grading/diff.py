@@ -7,7 +7,8 @@ large ones. Like ``compare``, it must therefore need only Python 3.8.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,13 @@ _CONTEXT_BYTES = 20
 _MAX_LISTED_KEYS = 10
 _BLOCK_BYTES = 1 << 16
 _CHARS_NEEDING_QUOTES = frozenset(" ,:;.")
+_KATTIS_SWITCHES = ("case_sensitive", "space_change_sensitive")
+_KATTIS_TOLERANCES = {
+    "float_tolerance": ("abs", "rel"),
+    "float_absolute_tolerance": ("abs",),
+    "float_relative_tolerance": ("rel",),
+}
+_KATTIS_FLOAT_PATTERN = re.compile(rb"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?")
 
 if TYPE_CHECKING:  # Python 3.8 cannot evaluate these
     Difference = dict[str, str]
@@ -185,6 +193,57 @@ def _diff_numbers(options: Mapping[str, Any], expected: bytes, actual: bytes) ->
     return _first_mismatch(pairs, "word", lambda a, b: compare.tokens_match(a, b, abs_, rel))
 
 
+def parse_kattis_args(args: Sequence[str]) -> dict[str, float]:
+    """Parse the arguments of Kattis's default output validator. Raises ValueError.
+
+    >>> parse_kattis_args(["float_tolerance", "1e-6", "case_sensitive"])
+    {'abs': 1e-06, 'rel': 1e-06, 'case_sensitive': 1}
+    """
+    options: dict[str, float] = {}
+    words = iter(args)
+    for word in words:
+        if word in _KATTIS_SWITCHES:
+            options[word] = 1
+        elif word not in _KATTIS_TOLERANCES:
+            known = ", ".join((*_KATTIS_SWITCHES, *_KATTIS_TOLERANCES))
+            raise ValueError(f"The default validator has no flag {excerpt(word)}. Use {known}.")
+        elif _KATTIS_FLOAT_PATTERN.fullmatch(value := next(words, "").encode(errors="replace")):
+            options.update(dict.fromkeys(_KATTIS_TOLERANCES[word], float(value)))
+        else:
+            raise ValueError(f"{word} must be followed by a number, such as 1e-6.")
+    return options
+
+
+def _diff_kattis(options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
+    """Compare as in "Default output validator specification" of the Kattis problem package format."""
+    flags = parse_kattis_args(options.get("args", ()))
+    has_tolerance = "abs" in flags or "rel" in flags
+
+    def tokens_match(answer: bytes, output: bytes) -> bool:
+        if answer == output or ("case_sensitive" not in flags and answer.lower() == output.lower()):
+            return True
+        if not (has_tolerance and all(map(_KATTIS_FLOAT_PATTERN.fullmatch, (answer, output)))):
+            return False
+        error = abs(float(output) - float(answer))
+        return error <= flags.get("abs", 0) or error <= flags.get("rel", 0) * abs(float(answer))
+
+    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
+    difference = _first_mismatch(pairs, "word", tokens_match)
+    if difference or "space_change_sensitive" not in flags:
+        return difference
+    # Both have the same number of words, so this pairs the whitespace before each word and at the end.
+    gaps = (re.finditer(rb"(\s*)(?:\S+|\Z)", text) for text in (expected, actual))
+    for number, (left, right) in enumerate(zip(*gaps), start=1):  # noqa: B905  # strict= needs Python 3.10
+        if left[1] != right[1]:
+            place = f"before word {number}" if left[0].strip() else "at the end"
+            return make_feedback(
+                f"The whitespace {place} differs",
+                expected=excerpt(left[1]),
+                actual=excerpt(right[1]),
+            )
+    return None
+
+
 def _first_mismatch(
     pairs: Iterator[tuple[bytes | None, bytes | None]],
     unit: str,
@@ -275,6 +334,7 @@ DIFF_FUNCTIONS: Mapping[str, DiffFunction] = {
     "tokens": _diff_tokens,
     "numbers": _diff_numbers,
     "lenient": _diff_lenient,
+    "kattis": _diff_kattis,
     "json": _diff_json,
 }
 """Keyed by the ``type`` of an expected output."""

@@ -89,7 +89,8 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         for n, case in enumerate(result.cases)
     ]
     samples = tuple(case for case in cases if (case.index or 0) < case_pack.samples)
-    decided_by_sample = bool(samples) and cases[deciding_case_index(cases)] in samples
+    deciding = deciding_case_index(cases, result.verdict)
+    decided_by_sample = deciding is not None and cases[deciding] in samples
     show_feedback = decided_by_sample or case_pack.show == SHOW_DIFFERENCES
     hidden = [
         _redact_case(case) for case in cases if case not in samples and case_pack.show != SHOW_SCORE
@@ -98,6 +99,7 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         result,
         execute=result.execute
         and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
+        group_points={},
         output_files={},
         dropped_output_files=(),
         feedback=_public_feedback(result.feedback) if show_feedback else None,

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.grading.cases import count_runs_by_limits, number_of_cases
+from accord.core.grading.groups import MAX_GROUPS, MAX_POINTS
 from accord.core.model.failures import truncate_exception_info
 from accord.core.model.globs import compile_globs
 from accord.core.model.limits import Limits
@@ -75,11 +76,18 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     )
     feedback = sanitize_feedback(result.feedback, result.verdict)
     output_files = _requested_files(result.output_files, spec)
-    points = clamp(result.points or 0.0, spec.case_pack.points) if spec.case_pack else None
+    pack = spec.case_pack
+    points = clamp(result.points or 0.0, pack.score_limit or pack.points) if pack else None
+    group_points = {
+        position: clamp(score, MAX_POINTS)
+        for position, score in result.group_points.items()
+        if pack and 0 <= position < MAX_GROUPS
+    }
     spilled = _sanitize_spilled_cases(result.spilled_cases, run_count)
     cases = _limit_cases(result.encoded_cases, number_of_cases(spec) if executed else 0)
     unchanged = (
         points == result.points
+        and group_points == result.group_points
         and spilled is result.spilled_cases
         and cases is result.encoded_cases
         and compiled is result.compile
@@ -97,6 +105,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         encoded_cases=cases,
         output_files=output_files,
         points=points,
+        group_points=group_points,
         spilled_cases=spilled,
     )
 

@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from accord.core.grading.cases import limits_per_run, max_passes
+from accord.core.grading.diff import parse_kattis_args
 from accord.core.grading.function_tests import check_function_tests
 from accord.core.lifecycle.batch import NewBatch
 from accord.core.model import ids
@@ -29,6 +30,7 @@ from accord.core.model.spec import (
     MAX_INLINE_CASES,
     Case,
     CustomChecker,
+    ExpectedKattis,
     FilesComparator,
     Redundancy,
     RetryRule,
@@ -511,6 +513,12 @@ def _check_output_checks(spec: Spec) -> None:
 def _check_expected(spec: Spec) -> None:
     """Check that there is an expected output to compare with."""
     expected = spec.expected
+    if isinstance(expected, ExpectedKattis):
+        for extra_args in {(), *(case.checker_args for case in spec.cases)}:
+            try:
+                parse_kattis_args((*expected.args, *extra_args))
+            except ValueError as error:
+                raise Invalid(str(error), field="expected.args") from error
     if (
         expected is None
         or expected.text is not None
@@ -562,6 +570,11 @@ def check_cases(cases: Sequence[Case], caps: Limits) -> None:
         _check_single_line(f"{field}.name", case.name, _MAX_LABEL_CHARS)
         if case.limits is not None:
             check_caps(case.limits, caps, f"{field}.")
+        if case.files:
+            check_paths(case.files, f"{field}.files")
+        for name, args in (("args", case.args), ("checker_args", case.checker_args)):
+            for arg in args:
+                _argument_size(f"{field}.{name}", arg)
 
 
 # -- paths and strings -----------------------------------------------------------------------

@@ -538,10 +538,12 @@ def _describe_problem_result(task: Task, result: Result) -> str:
         )
     if not failed_indexes:
         return text
-    feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
-    feedback += _forbidden_call_note(result.execute)
+    verdict, feedback = result.cases[failed_indexes[0]].verdict, ""
+    if verdict is result.verdict:  # otherwise the details belong to a later test case
+        feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
+        feedback += _forbidden_call_note(result.execute)
     first_failed = spec_index_of(result.cases, failed_indexes[0]) + 1
-    return f"{text} The first failed test case is {first_failed} ({_humanize(result.verdict)}).{feedback}"
+    return f"{text} The first failed test case is {first_failed} ({_humanize(verdict)}).{feedback}"
 
 
 def _describe_case_results(task: Task, result: Result, location: str) -> str:
@@ -553,7 +555,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
     text = f"The program was right in {passed} of {_pluralize(total, 'case')}{location}: {points}."
     if result.verdict is Verdict.OK:
         return text
-    first_failed = deciding_case_index(result.cases)
+    first_failed = deciding_case_index(result.cases, result.verdict) or 0
     feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
     feedback += _forbidden_call_note(result.execute)
     skipped_note = " The cases after it were not run." if run_count < total else ""

@@ -198,6 +198,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """Set if there are too many test cases for ``cases``, which then has only some, failures first."""
     points: float | None = None
     """The score, if the test cases are in a pack (``Spec.case_pack``)."""
+    group_points: Mapping[int, float] = {}
+    """The score of each of the pack's groups that was judged, by its position from 0."""
     fetch_time: float = 0.0
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
 

@@ -265,6 +265,13 @@ class ExpectedLenient(_ExpectedOutput, frozen=True, kw_only=True, tag="lenient")
     """
 
 
+class ExpectedKattis(_ExpectedOutput, frozen=True, kw_only=True, tag="kattis"):
+    """The default output validator of Kattis and ICPC problem packages accepts the output."""
+
+    args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """Its arguments, such as case_sensitive, space_change_sensitive or float_tolerance 1e-6."""
+
+
 class ExpectedJson(_ExpectedOutput, frozen=True, kw_only=True, tag="json"):
     """The output is the expected JSON value."""
 
@@ -282,6 +289,7 @@ ExpectedOutput = (
     | ExpectedTokens
     | ExpectedNumbers
     | ExpectedLenient
+    | ExpectedKattis
     | ExpectedJson
     | CustomChecker
 )
@@ -322,7 +330,11 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits | None = None
     """Limits for this test case. Omitted limits are those of the execute step."""
     checker_args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
-    """Extra arguments for the checker or interactor, appended to its own."""
+    """Extra arguments for the checker or interactor, or the kattis comparison, appended to its own."""
+    args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """Extra arguments for the program, appended to its own."""
+    files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Files placed in the working directory for this test case, by relative path."""
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
@@ -337,7 +349,9 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     case_count: int
     """The number of test cases."""
     points: float
-    """The total points of all test cases."""
+    """The full score."""
+    score_limit: float | None = None
+    """The highest possible score, if that is above the full score."""
     limits: Limits | None = None
     """The field-wise maximum of the test cases' own limits."""
     check_seconds: float = 0.0
@@ -358,6 +372,8 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """True if the problem is an exam."""
     reader: UserName = UserName("")
     """The submitter, if they may read the hidden test cases anyway."""
+    source_name: str = ""
+    """The name under which a single source file was submitted. Included code may import it."""
 
 
 # -- scheduling -- ---------------------------------------------------------------------------

@@ -18,15 +18,17 @@ from accord.core.grading.cases import spec_for_case
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import has_confidential_cases
+from accord.core.grading.grader import grader_spec, parse_grader_output
+from accord.core.grading.groups import GraderCall, TestGroup
 from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, ErrorClass, Result, StepResult, Verdict
-from accord.core.model.spec import Spec
+from accord.core.model.spec import Runnable, Spec
 from accord.executor.run.checker import run_checker
-from accord.executor.run.checker_runner import CheckerRunner, RunOutput
+from accord.executor.run.checker_runner import CheckerRequest, CheckerRunner, RunOutput
 from accord.executor.run.context import NO_CASE_CUTOFF, Run
 from accord.executor.run.interactor import Pipes
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
@@ -63,6 +65,10 @@ class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: Path | None = None
     """The prepared work directory; None if the source is written for each test case."""
 
+    @property
+    def groups(self) -> tuple[TestGroup, ...]:
+        return self.test_set.groups if self.test_set else ()
+
 
 class SpilledStream(msgspec.Struct, frozen=True):
     """A test case's stream that is too long for memory."""
@@ -78,6 +84,8 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     result: Result
     share: float
     """The fraction of its points that it earned."""
+    points: float | None = None
+    """The points themselves, if a Kattis output validator gave them."""
     streams: tuple[bytes | SpilledStream, ...] = (b"", b"")
     """stdout and stderr."""
     file_paths: dict[Digest, str] = {}
@@ -96,8 +104,8 @@ def judge(
     points: float = 1.0,
     hidden_index: int | None = None,
     overtime: float = 1.0,
-) -> tuple[Result, float]:
-    """Run the prepared program once and check it. Return its result and the share of ``points`` it earned.
+) -> tuple[Result, CheckResult]:
+    """Run the prepared program once and check it. Return its result, and what it earned of ``points``.
 
     ``hidden_index`` is the test case's index if it is hidden. The streams stay in ``outputs``. Raises if
     the program or a checker cannot be run.
@@ -148,7 +156,7 @@ def judge(
         output_files=files,
         dropped_output_files=dropped,
     )
-    return result, check.share
+    return result, check
 
 
 def _run_function_test(
@@ -254,13 +262,17 @@ def _run_passes(
         run,
         outputs,
         keep_prepared=len(plan.spec.cases) > 1,
-        on_error=partial(_blame_checker_error, run, index) if plan.is_problem else _reraise,
+        on_error=partial(_blame_checker_error, run, f"the output of test case {index + 1}")
+        if plan.is_problem
+        else _reraise,
     )
 
-    def run_pass(spec: Spec) -> tuple[Result, float]:
+    def run_pass(spec: Spec) -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
             _open_prepared(run, workspace, plan)
+            for path, content in case.files.items():
+                workspace.sandbox.write(path, outputs.read(content))
             hidden_index = index if is_hidden else None
             return judge(
                 run,
@@ -277,10 +289,10 @@ def _run_passes(
 
     try:
         spec = spec_for_case(plan.spec, case)
-        result, share = run_pass(spec)
+        result, check = run_pass(spec)
         while result.verdict is Verdict.OK and (stdin := checker.next_input):
             previous = result
-            result, share = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
+            result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
             result = _with_peak_usage(result, previous)
     except BaseException:
         outputs.discard()
@@ -288,11 +300,12 @@ def _run_passes(
     if is_hidden:
         outputs.discard()
         result = replace(result, output_files={}, dropped_output_files=())
-        return CaseOutcome(index=index, result=result, share=share)
+        return CaseOutcome(index=index, result=result, share=check.share, points=check.points)
     return CaseOutcome(
         index=index,
         result=result,
-        share=share,
+        share=check.share,
+        points=check.points,
         streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
         file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},
     )
@@ -328,7 +341,16 @@ def _with_peak_usage(result: Result, previous: Result) -> Result:
     return replace(result, execute=replace(result.execute, **peak_usage))
 
 
-def _blame_checker_error(run: Run, index: int, error: Invalid) -> CheckResult:
+def run_grader(run: Run, grader: Runnable, call: GraderCall) -> CheckResult:
+    """Judge a group with the problem's grader, in a sandbox. Raises if it cannot be run."""
+    request = CheckerRequest(spec=grader_spec(grader, call), files={})
+    try:
+        return parse_grader_output(call, run_checker(run, request, keep_prepared=True))
+    except Invalid as error:
+        return _blame_checker_error(run, "the results of a group", error)
+
+
+def _blame_checker_error(run: Run, subject: str, error: Invalid) -> CheckResult:
     """Handle the failure of a problem's checker, which was validated when the problem was created.
 
     So the host is blamed first and the replica retried; if the checker fails again, the output is blamed.
@@ -337,7 +359,7 @@ def _blame_checker_error(run: Run, index: int, error: Invalid) -> CheckResult:
         raise SandboxError("The problem's checker cannot be run on this executor.") from error
     replicas = run.assignment.task.replicas
     if not any(replica.error_class is ErrorClass.CHECKER_FAIL for replica in replicas):
-        message = f"The checker failed on the output of test case {index + 1}."
+        message = f"The checker failed on {subject}."
         raise CheckerFailed(message) from error
     return checker_failure_result(error)
 
@@ -380,6 +402,8 @@ def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) ->
     if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
         return ""
     if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
+        return ""
+    if any(case.files for case in spec.cases):
         return ""
     return (
         "numpy"

@@ -2,7 +2,8 @@
 
 The program is compiled once, and each test case gets a clean sandbox with a copy of the prepared work
 directory. The task's own slot runs them in order (``run_cases``), and lends chunks of them to idle slots
-(``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing.
+(``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing:
+the result of a test case that turns out to be skipped is dropped.
 """
 
 from __future__ import annotations
@@ -14,15 +15,17 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.grading.case_pack import earned_points
 from accord.core.grading.cases import (
     combine_case_results,
     encode_case_results,
+    find_identical_cases,
     make_case_result,
     max_passes,
     spill_case_results,
 )
+from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import starts_confidential
+from accord.core.grading.groups import GraderCall, Scorer, share_of
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
@@ -43,6 +46,7 @@ from accord.executor.run.case import (
     create_case_workspace,
     load_cases,
     run_case,
+    run_grader,
 )
 from accord.executor.run.checker import CHECKER_SNAPSHOT_PREFIX
 from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReason
@@ -107,8 +111,11 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
 
 
 def _run_released_cases(run: Run, workspace: Workspace, plan: CasePlan, queue: CaseQueue) -> None:
-    while (index := queue.take()) is not None:
-        queue.record(_try_case(run, workspace, plan, index))
+    while (work := queue.take()) is not None:
+        if isinstance(work, GraderCall):
+            queue.record_grade(_try_grader(run, plan, work))
+        else:
+            queue.record(_try_case(run, workspace, plan, work))
 
 
 def _switch_to_confidential(run: Run, workspace: Workspace) -> None:
@@ -122,7 +129,7 @@ def _switch_to_confidential(run: Run, workspace: Workspace) -> None:
 
 
 def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
-    """Run test cases that another slot has lent, until one is no longer needed. Never raises."""
+    """Run test cases that another slot has lent, until the rest may no longer be needed. Never raises."""
     outcomes: list[CaseOutcome] = []
     run.started = True
     try:
@@ -135,7 +142,7 @@ def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
                 seconds = sum(map(_wall_seconds, outcomes))
                 if (
                     not report.outcomes
-                    or _ends_task(plan.spec, outcomes[-1].result.verdict)
+                    or _may_skip_cases(plan, outcomes[-1].result.verdict)
                     or _exceeds_total_timeout(plan.spec, seconds)
                 ):
                     return replace(report, outcomes=tuple(outcomes))
@@ -156,6 +163,23 @@ def _try_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> Chu
     if run.cleanup_error is not None:
         return ChunkReport(failure=internal_failure(run.cleanup_error))
     return report
+
+
+def _try_grader(run: Run, plan: CasePlan, call: GraderCall) -> CheckResult | Failure:
+    grader = plan.test_set.grader if plan.test_set else None
+    if grader is None:
+        return internal_failure("A group needs a grader, but the test cases have none.")
+    try:
+        return run_grader(run, grader, call)
+    except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
+        return failure_from(run, error)
+
+
+def _may_skip_cases(plan: CasePlan, verdict: Verdict) -> bool:
+    return verdict is not Verdict.OK and (
+        plan.spec.stop_at_failure
+        or any(group.stop_at_failure or group.require_pass for group in plan.groups)
+    )
 
 
 def _ends_task(spec: Spec, verdict: Verdict) -> bool:
@@ -184,7 +208,8 @@ def _needs_snapshot(plan: CasePlan) -> bool:
 class CaseQueue:
     """Hands out a task's test cases, lowest index first, and collects their outcomes. Thread-safe.
 
-    Confidential test cases are held back until all samples have finished.
+    Confidential test cases are held back until all samples have finished. Test cases that are skipped, or
+    identical to one that was handed out, are left out.
     """
 
     def __init__(self, run: Run, plan: CasePlan, merger: CaseMerger) -> None:
@@ -192,11 +217,12 @@ class CaseQueue:
         self._plan = plan
         self._merger = merger
         self._changed = threading.Condition()
-        indexes = range(len(plan.spec.cases))
-        first_held = len(indexes) if run.is_confidential else plan.first_confidential
-        self._held = indexes[first_held:]
-        self._pending = list(indexes[:first_held])
+        self._case_count = count = len(plan.spec.cases)
+        self._first_held = count if run.is_confidential else min(count, plan.first_confidential)
+        self._pending = list(range(self._first_held))
         """A heap."""
+        self._handed_out: set[int] = set()
+        """The first index of each set of identical test cases of which one runs or has run."""
         self._loans = 0
         self.failure: Failure | None = None
         """The first failure that kept a test case from running."""
@@ -204,35 +230,50 @@ class CaseQueue:
     @property
     def has_pending(self) -> bool:
         with self._changed:
+            while self._pending and not self._is_needed(self._pending[0]):
+                heapq.heappop(self._pending)
             return bool(self._pending) and self._run.control.needs_case(self._pending[0])
 
     @property
     def has_held_cases(self) -> bool:
-        return bool(self._held) and self._run.control.needs_case(self._held[0])
+        return not self._merger.is_done and self._run.control.needs_case(self._first_held)
+
+    def _is_needed(self, index: int) -> bool:
+        is_handed_out = self._merger.identical_cases[index][0] in self._handed_out
+        return index >= self._merger.position and not is_handed_out
+
+    def _hand_out(self) -> int:
+        index = heapq.heappop(self._pending)
+        self._handed_out.add(self._merger.identical_cases[index][0])
+        return index
+
+    def _grader_call(self) -> GraderCall | None:
+        return self._merger.grader_call if self._run.control.needs_case(0) else None
 
     def release_held_cases(self) -> None:
         """Make the confidential test cases pending. Call it after ``take`` has returned None."""
         with self._changed:
-            self._pending, self._held = list(self._held), range(0)
+            self._pending = list(range(self._first_held, self._case_count))
+            self._first_held = self._case_count
 
-    def take(self) -> int | None:
-        """Return a test case for the task's own slot, or None when all have finished.
+    def take(self) -> int | GraderCall | None:
+        """Return a test case or a run of the grader for the task's own slot, or None when all have finished.
 
         If none is pending, wait for the lent ones: those that were preempted must be rerun.
         """
         with self._changed:
-            while not self.has_pending and self._loans:
+            while not (self.has_pending or self._grader_call()) and self._loans:
                 self._run.context.clock.wait(self._changed, None)
-            index = heapq.heappop(self._pending) if self.has_pending else None
+            work = self._grader_call() or (self._hand_out() if self.has_pending else None)
             has_more = self.has_pending
         if has_more:
             self._run.observer.offer_cases(self)
-        return index
+        return work
 
     def lend(self, slots: int) -> CaseChunk | None:
         with self._changed:
             size = min(_MAX_CHUNK_CASES, max(1, len(self._pending) // (_CHUNKS_PER_SLOT * slots)))
-            indexes = tuple(heapq.heappop(self._pending) for _ in range(size) if self.has_pending)
+            indexes = tuple(self._hand_out() for _ in range(size) if self.has_pending)
             if not indexes:
                 return None
             self._loans += 1
@@ -244,7 +285,10 @@ class CaseQueue:
         self.record(decoded)
         with self._changed:
             for index in {*chunk.indexes} - {outcome.index for outcome in decoded.outcomes}:
-                heapq.heappush(self._pending, index)
+                identical = self._merger.identical_cases[index]
+                self._handed_out.discard(identical[0])
+                for released in (other for other in identical if other < self._first_held):
+                    heapq.heappush(self._pending, released)
             self._loans -= 1
             self._changed.notify()
 
@@ -258,11 +302,24 @@ class CaseQueue:
                 self._merger.add(outcome)
             except OSError as error:
                 failure = failure or failure_from(self._run, error)
-        if (cutoff := self._merger.timeout_index) is not None:
-            self._cancel_from(cutoff)
+        self._cancel_unneeded(failure)
+
+    def record_grade(self, grade: CheckResult | Failure) -> None:
+        """Merge the outcome of a run of the grader."""
+        failure = grade if isinstance(grade, Failure) else None
+        if isinstance(grade, CheckResult):
+            try:
+                self._merger.add_grade(grade)
+            except OSError as error:
+                failure = failure_from(self._run, error)
+        self._cancel_unneeded(failure)
+
+    def _cancel_unneeded(self, failure: Failure | None) -> None:
         if failure is not None:
             self.failure = self.failure or failure
             self._cancel_from(0)
+        elif self._merger.is_done and self._merger.merged_end < self._case_count:
+            self._cancel_from(self._merger.merged_end)
 
     def _cancel_from(self, index: int) -> None:
         with self._changed:
@@ -273,7 +330,7 @@ class CaseQueue:
 
 
 class CaseMerger:
-    """Combines finished test cases into the task's streams, files and result. ``add`` is thread-safe."""
+    """Combines finished test cases into the task's streams, files and result. Adding is thread-safe."""
 
     def __init__(self, run: Run, plan: CasePlan, outputs: Outputs) -> None:
         self._settings = run.context.settings
@@ -281,44 +338,90 @@ class CaseMerger:
         self._outputs = outputs
         self._streams = outputs.open_streams()
         self._lock = threading.Lock()
+        cases = plan.spec.cases
+        self._scorer = Scorer(plan.groups, cases, stop_at_failure=plan.spec.stop_at_failure)
+        # Submitters who repeat a test case of their own want to see it run again.
+        self.identical_cases = (
+            find_identical_cases(plan.spec) if plan.is_problem else [[n] for n in range(len(cases))]
+        )
+        """For each test case, the indexes of all that share one run."""
+        self.merged_end = 0
+        """The index after the last merged test case."""
         self._unmerged: dict[int, CaseOutcome] = {}
-        """Finished test cases that wait for an earlier one, by index."""
+        """Finished test cases that wait for an earlier one, by their first identical test case."""
+        self._reusable: dict[int, CaseOutcome] = {}
+        """Merged test cases that stand for later ones too, likewise."""
+        self._timed: set[int] = set()
+        """The runs that the total times include, likewise."""
+        self._grader_feedback: Feedback | None = None
+        """Why the grader failed, if it did."""
         self._results: list[CaseResult] = []
         self._steps: list[StepResult] = []
         self._output_files: dict[str, Content] = {}
         self._dropped_paths: list[str] = []
         self._wall_seconds = 0.0
-        self.timeout_index: int | None = None
-        """The first test case for which the task's ``total_timeout`` left no time."""
+
+    @property
+    def position(self) -> int:
+        """Every test case before this index has been merged or skipped."""
+        return self._scorer.position
+
+    @property
+    def is_done(self) -> bool:
+        return self._scorer.needs is None
+
+    @property
+    def grader_call(self) -> GraderCall | None:
+        """The run of the grader that merging waits for, if any."""
+        needs = self._scorer.needs
+        return needs if isinstance(needs, GraderCall) else None
 
     def add(self, outcome: CaseOutcome) -> None:
-        """Merge a test case once all earlier ones are merged. Raises OSError."""
+        """Merge a test case once all earlier ones are merged or skipped. Raises OSError."""
         with self._lock:
-            self._unmerged[outcome.index] = outcome
-            results = self._results
-            while self._needs_next_case() and len(results) in self._unmerged:
-                self._merge(self._unmerged.pop(len(results)))
-                is_late = _exceeds_total_timeout(self._plan.spec, self._wall_seconds)
-                if is_late and self._needs_next_case():
-                    self._merge_timeout()
+            self._unmerged[self.identical_cases[outcome.index][0]] = outcome
+            self._merge_ready()
 
-    def _needs_next_case(self) -> bool:
-        spec, results = self._plan.spec, self._results
-        has_failed = results and _ends_task(spec, results[-1].verdict)
-        return len(results) < len(spec.cases) and self.timeout_index is None and not has_failed
+    def add_grade(self, grade: CheckResult) -> None:
+        """Continue with the result of ``grader_call``. Raises OSError."""
+        with self._lock:
+            self._grader_feedback = self._grader_feedback or grade.feedback
+            self._scorer.advance(grade)
+            self._merge_ready()
 
-    def _merge_timeout(self) -> None:
-        index = self.timeout_index = len(self._results)
+    def _merge_ready(self) -> None:
+        while isinstance(index := self._scorer.needs, int):
+            if _exceeds_total_timeout(self._plan.spec, self._wall_seconds):
+                self._merge_timeout(index)
+                continue
+            identical = self.identical_cases[index]
+            outcome = self._unmerged.pop(identical[0], None) or self._reusable.get(identical[0])
+            if outcome is None:
+                return
+            if len(identical) > 1:
+                self._reusable[identical[0]] = _without_outputs(outcome)
+            if outcome.index != index:
+                self._discard_files(outcome)
+                outcome = replace(_without_outputs(outcome), index=index)
+            check = CheckResult(outcome.result.verdict, None, outcome.share, outcome.points)
+            self._merge(outcome, share_of(self._plan.spec.cases[index], check))
+            self.merged_end = index + 1
+            self._scorer.advance(check)
+
+    def _merge_timeout(self, index: int) -> None:
         message = f"The earlier test cases used up the {self._plan.spec.total_timeout:g} s of total_timeout."
         result = Result(
             verdict=Verdict.TIME_LIMIT,
             execute=StepResult(limit="wall"),
             feedback=Feedback(check="total_timeout", message=message),
         )
-        self._merge(CaseOutcome(index=index, result=result, share=0.0))
+        self._merge(CaseOutcome(index=index, result=result, share=0.0), 0.0)
+        self.merged_end = index  # so that its own run is cancelled too
+        self._scorer.stop_at_failure = True
+        self._scorer.advance(CheckResult(result.verdict))
 
     def discard_unmerged(self) -> None:
-        """Delete the files of the test cases that were not needed after all."""
+        """Delete the files of the test cases that ran but turned out to be skipped."""
         for outcome in self._unmerged.values():
             self._discard_files(outcome)
 
@@ -326,7 +429,11 @@ class CaseMerger:
         """Return the task's result. Raises OSError."""
         results, tests = self._results, self._plan.test_set
         streams = map(self._outputs.finish_stream, STREAM_NAMES)
-        result = combine_case_results(compiled, results, self._steps, *streams)
+        stdout, stderr = streams
+        verdict, points, _ = self._scorer.grade
+        if self._grader_feedback:
+            verdict, points = Verdict.WRONG_ANSWER, 0.0
+        result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
             result = spill_case_results(result, results, file)
@@ -334,10 +441,12 @@ class CaseMerger:
             result,
             output_files=self._output_files,
             dropped_output_files=tuple(self._dropped_paths),
-            points=earned_points(tests, results) if tests else None,
+            feedback=self._grader_feedback or result.feedback,
+            points=points if tests else None,
+            group_points=self._scorer.group_points,
         )
 
-    def _merge(self, outcome: CaseOutcome) -> None:
+    def _merge(self, outcome: CaseOutcome, share: float) -> None:
         step, ranges = outcome.result.execute or StepResult(), {}
         for name, merged, stream in zip(STREAM_NAMES, self._streams, outcome.streams, strict=True):
             start = merged.size
@@ -349,9 +458,12 @@ class CaseMerger:
                     merged.append(chunk)
             ranges[name] = start, merged.size
         self._merge_output_files(outcome)
-        self._results.append(
-            make_case_result(outcome.result, outcome.share, **ranges, runs=outcome.runs)
-        )
+        case = make_case_result(outcome.result, share, **ranges, runs=outcome.runs)
+        follows_skip = outcome.index != len(self._results)
+        self._results.append(replace(case, index=outcome.index) if follows_skip else case)
+        if (first := self.identical_cases[outcome.index][0]) in self._timed:
+            step = replace(step, wall_time=0.0, cpu_time=0.0, bytes_written=0)
+        self._timed.add(first)
         self._steps.append(step)
         self._wall_seconds += step.wall_time
         self._discard_files(outcome)
@@ -393,6 +505,11 @@ class CaseMerger:
         for digest, file in outcome.file_paths.items():
             if self._outputs.blob_paths.get(digest) != Path(file):
                 Path(file).unlink(missing_ok=True)
+
+
+def _without_outputs(outcome: CaseOutcome) -> CaseOutcome:
+    result = replace(outcome.result, output_files={}, dropped_output_files=())
+    return replace(outcome, result=result, streams=(b"", b""), file_paths={})
 
 
 def _read_stream(stream: bytes | SpilledStream) -> Iterator[bytes]:

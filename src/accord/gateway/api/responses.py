@@ -344,6 +344,9 @@ class TaskOut(ApiDocument):
     )
     score: float | None = Field(description="The points earned over all test cases.")
     max_score: float | None
+    group_points: dict[int, float] | None = Field(
+        description="For a problem's teachers: the points in each judged group, by its position from 0."
+    )
     problem: str | None = Field(description="The problem to which it was submitted.")
     problem_version: int | None = Field(
         description="The version of the problem that it is graded against."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from accord.client import Client
 from tests.support.command_line import accord
+from tests.support.packages import case_files, write_files
 from tests.support.running_server import RunningServer
 
 TWO_PASS_VALIDATOR = """
@@ -124,7 +126,7 @@ def test_a_validator_gets_the_constants_and_the_arguments_of_each_group(server, 
         path.write_text(text)
     result = run_problem_command(server, "push", str(tmp_path), "--name", "groups")
     assert result.returncode == 0, result.stdout + result.stderr
-    assert "accepted/same.py   accepted  accepted" in result.stdout
+    assert "accepted/same.py  accepted  accepted" in result.stdout
 
 
 TWO_PASS_INTERACTOR = """\
@@ -158,6 +160,63 @@ def test_multi_pass_interactor_runs_submission_twice(server, tmp_path):
     result = run_problem_command(server, "push", str(tmp_path / "talk"))
     assert result.returncode == 0, result.stderr + result.stdout
     assert "accepted/double.py" in result.stdout
+
+
+GRADER = """import sys
+scores = [float(word) for word in sys.stdin.read().split()[1::2]]
+print("AC", sum(scores) * int(sys.argv[1]))
+"""
+SCORING_VALIDATOR = """import sys
+words = sys.stdin.read().split()
+if not words:
+    sys.exit(43)
+open(sys.argv[3] + "score.txt", "w").write(words[0])
+sys.exit(42)
+"""
+
+
+def test_a_zipped_package_is_scored_by_its_validator_and_its_grader(server, client, tmp_path):
+    files = {
+        **case_files("secret/a/1", "secret/a/2", "secret/b/1"),
+        "problem.yaml": "type: scoring\nvalidation: custom score\n",
+        "data/secret/a/testdata.yaml": "grading: custom\ngrader_flags: '10'\n",
+        "graders/grader.py": GRADER,
+        "output_validators/score.py": SCORING_VALIDATOR,
+        "submissions/accepted/three.py": "print(3)",
+    }
+    archive = shutil.make_archive(
+        str(tmp_path / "graded"), "zip", write_files(tmp_path / "p", files)
+    )
+    result = run_problem_command(server, "push", archive)
+    assert "graded version 1: 3 tests, 63 points" in result.stdout, result.stderr
+    better, skipping = (
+        client.wait(client.submit_to("graded", source, language="python").id, 60)
+        for source in ("print(4)", "print('' if 'a/1' in input() else 4)")
+    )
+    assert (better.verdict, better.score) == ("ok", 84)
+    assert (skipping.verdict, skipping.score) == ("ok", 4)
+    assert [(case.number, case.verdict) for case in skipping.cases] == [
+        (1, "wrong_answer"),
+        (3, "ok"),
+    ]
+
+
+def test_included_drivers_run_with_submissions_that_keep_their_names(server, client, tmp_path):
+    echo = "def echo(text):\n    return text\n"
+    files = {
+        **case_files("secret/1"),
+        "problem.yaml": "name: Echo\n",
+        "include/python3/main.py": "from echo import echo\nprint(echo(input()))\n",
+        "include/c/main.c": "int echo(void);\nint main(void) { while (echo()); }\n",
+        "submissions/accepted/echo.py": echo,
+        "submissions/accepted/any.c": "#include <stdio.h>\nint echo() { return putchar(getchar()) > 10; }",
+    }
+    root = write_files(tmp_path / "driven", files)
+    result = run_problem_command(server, "push", str(root))
+    assert result.returncode == 0, result.stdout + result.stderr
+    sources = (echo, {"echo.py": "from lib import *", "lib.py": echo}, {"other.py": echo})
+    tasks = [client.submit_to("driven", source, language="python") for source in sources]
+    assert [client.wait(task.id, 60).verdict for task in tasks] == ["ok", "ok", "runtime_error"]
 
 
 def test_corrected_version_is_rejudged_and_can_be_rolled_back(server, directory, tmp_path):

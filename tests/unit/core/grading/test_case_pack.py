@@ -10,9 +10,10 @@ import pytest
 from accord.core.grading import case_pack
 from accord.core.grading.case_pack import PackReader
 from accord.core.grading.cases import spec_for_case
+from accord.core.grading.groups import TestGroup as Group
 from accord.core.model.errors import Corrupt
 from accord.core.model.limits import Limits
-from accord.core.model.result import CaseResult, Content, Verdict, inline_content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import (
     Case,
     CasePackRef,
@@ -121,18 +122,10 @@ def test_pack_ref_summarizes_count_points_and_limits():
     assert ref.limits == Limits(wall=60.0, memory=1 << 30)
 
 
-def test_group_scores_all_or_nothing():
-    groups = (
-        case_pack.TestGroup(name="samples", sample=True, number=1),
-        case_pack.TestGroup(name="all", points=10.0, number=2),
-    )
-    tests = make_test_set(groups=groups)
-    ok, wrong = CaseResult(verdict=Verdict.OK), CaseResult(verdict=Verdict.WRONG_ANSWER)
+def test_pack_knows_its_samples_and_full_score():
+    tests = make_test_set(groups=(Group(sample=True, number=1), Group(points=10.0, number=2)))
     assert case_pack.sample_indexes(tests) == {0}
-    assert case_pack.max_points(tests) == 11
-    assert case_pack.earned_points(tests, [ok, ok, ok]) == 11
-    assert case_pack.earned_points(tests, [ok, ok, wrong]) == 1
-    assert case_pack.earned_points(tests, [wrong, ok]) == 0  # the third was not run
+    assert pack_ref(tests).points == 11
 
 
 def test_submission_cannot_override_the_checks_of_a_problem():

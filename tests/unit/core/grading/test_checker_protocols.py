@@ -69,7 +69,7 @@ def test_full_points_mean_accepted():
     assert check_result("testlib", 7, "points 10 all", points=10) is None
     assert check_result("testlib", 7, "points 12 more than there are", points=10) is None
     assert check_result("kattis", 42) is None
-    assert check_result("kattis", 42, score="10", points=10) is None
+    assert check_result("kattis", 42, score="12", points=10) == CheckResult(Verdict.OK, points=12)
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_full_points_mean_accepted():
         (43, {}, ("wrong_answer", "The output validator rejected the output.", 1)),
         (42, {"score": "2.5"}, ("ok", "The output gets 25% of the points.", 0.25)),
         (42, {"score_multiplier": "0.5", "judgemessage": "slow"}, ("ok", "slow", 0.5)),
-        (42, {"score": "0"}, ("wrong_answer", "The output gets 0% of the points.", 0)),
+        (42, {"score": "0"}, ("ok", "The output gets 0% of the points.", 0)),
     ],
 )
 def test_kattis_validator_output_is_parsed(code, files, expected):
@@ -96,6 +96,8 @@ def test_kattis_validator_output_is_parsed(code, files, expected):
         ("kattis", 0, "", {}),
         ("kattis", 1, "Traceback", {}),
         ("kattis", 42, "", {"score": "many"}),
+        ("kattis", 42, "", {"score": "inf"}),
+        ("kattis", 42, "", {"score": "1", "score_multiplier": "1"}),
         ("accord", 1, "wrong answer", {}),
     ],
 )

@@ -30,11 +30,11 @@ WRONG = CaseResult(verdict=Verdict.WRONG_ANSWER, exit_code=7, feedback=FEEDBACK)
 RIGHT = CaseResult(verdict=Verdict.OK, exit_code=0)
 
 
-def redacted_result(cases: list[CaseResult], show: str) -> Result:
+def redacted_result(cases: list[CaseResult], show: str, verdict: Verdict | None = None) -> Result:
     """Return what a submitter sees of these results. The first two test cases are samples."""
     steps = [make_step_result(exit_code=case.exit_code) for case in cases]
     full_result = spill_case_results(
-        combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT),
+        combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT, verdict),
         cases,
         inline_content(b"secret"),
     )
@@ -63,3 +63,10 @@ def test_a_sample_that_failed_is_shown() -> None:
     result = redacted_result([RIGHT, WRONG] + [RIGHT] * 148, SHOW_SCORE)
     assert [case.index for case in result.cases] == [1, 0]
     assert result.feedback == result.cases[0].feedback == FEEDBACK
+
+
+def test_a_failed_sample_does_not_disclose_the_hidden_case_that_decides_the_verdict() -> None:
+    crashed = CaseResult(verdict=Verdict.RUNTIME_ERROR, exit_code=42)
+    result = redacted_result([WRONG, RIGHT, crashed], SHOW_TESTS, Verdict.RUNTIME_ERROR)
+    assert result.execute is not None
+    assert (result.verdict, result.execute.exit_code) == (Verdict.RUNTIME_ERROR, None)

@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from accord.config import Settings
-from accord.core.grading.case_pack import TestGroup as Group
 from accord.core.grading.case_pack import TestSet as CaseSet
 from accord.core.grading.case_pack import encode_pack, make_pack_ref
+from accord.core.grading.groups import TestGroup as Group
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.result import Failure, Result, Verdict, inline_content
@@ -222,6 +222,24 @@ def test_the_total_timeout_ends_the_cases_with_a_time_limit(slots: Slots) -> Non
     run_result = result(slots.end())
     assert [case.verdict for case in run_result.cases] == ["ok", "ok", "time_limit"]
     assert run_result.verdict == "time_limit"
+
+
+def test_a_lent_case_of_a_failed_group_does_not_count(slots: Slots) -> None:
+    first = threading.Event()
+    acts = {b"%d" % n: ScriptedProgram(echo_stdin=True) for n in range(4)}
+    slots.provider.acts["cat"] = by_input(acts | {b"0": ScriptedProgram(until=first)})
+    cases = tuple(Case(stdin=inline_content(name), expected=inline_content(name)) for name in acts)
+    tests = CaseSet(cases=cases, groups=(Group(number=3, stop_at_failure=True), Group(number=1)))
+    pack = inline_content(b"".join(encode_pack(tests, lambda _: ())))
+    slots.assign(1, execute=make_step(command=("cat",)), case_pack=make_pack_ref(tests, pack))
+    poll_until(lambda: len(slots.provider.runs) == len(acts))
+    first.set()
+    run_result = result(slots.end())
+    assert [(case.index, case.verdict) for case in run_result.cases] == [
+        (None, "wrong_answer"),
+        (3, "ok"),
+    ]
+    assert (run_result.points, run_result.group_points) == (1, {0: 0, 1: 1})
 
 
 def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:

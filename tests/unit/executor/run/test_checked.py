@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from accord.core.grading import case_pack, checks
+from accord.core.grading.groups import TestGroup as Group
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError, Starved
@@ -31,6 +32,7 @@ from accord.core.model.spec import (
     ExpectedLines,
     JsonFormat,
     RegexFormat,
+    Runnable,
     Source,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
@@ -287,8 +289,8 @@ def packed_spec(bench: Bench, problem: str = "", **changes: Any) -> dict[str, An
 
 
 SAMPLE_FIRST = (
-    case_pack.TestGroup(sample=True, number=1),
-    case_pack.TestGroup(number=2, points=10.0),
+    Group(sample=True, number=1),
+    Group(number=2, points=10.0),
 )
 
 
@@ -298,6 +300,33 @@ def test_packed_cases_run_like_inline_cases(bench):
     assert [case.verdict for case in outcome.cases] == ["ok", "wrong_answer", "ok"]
     assert outcome.execute.stdout.inline == b"123"
     assert outcome.points == 2
+
+
+def test_skipped_and_identical_cases_of_a_problem_do_not_run(bench):
+    right, wrong, other = make_case(b"1", b"1"), make_case(b"2", b"?"), make_case(b"3", b"3")
+    groups = (Group(sample=True, number=1), Group(number=4, stop_at_failure=True), Group(number=3))
+    cases = (right, right, wrong, make_case(b"4", b"4"), other, wrong, other, right)
+    outcome = result(run(bench, **packed_spec(bench, "sums", cases=cases, groups=groups)))
+    assert len(bench.provider.runs) == 3
+    assert [case.index for case in outcome.cases] == [None, None, None, 5, 6, 7]
+    assert outcome.group_points == {0: 1, 1: 1, 2: 2}
+    assert outcome.execute is not None
+    assert outcome.execute.stdout.inline == b"1"
+
+
+def test_a_case_brings_its_own_arguments_and_files(bench):
+    case = Case(args=("-n",), files={"in.txt": inline_content(b"7")})
+    run(bench, **packed_spec(bench, cases=(case, Case())))
+    first, second = bench.provider.sandboxes
+    assert (first.commands[0].argv, "in.txt" in first.files) == (("cat", "-n"), True)
+    assert (second.commands[0].argv, "in.txt" in second.files) == (("cat",), False)
+
+
+def test_a_grader_that_fails_is_the_problems_fault(bench):
+    bench.provider.acts["./grade"] = ScriptedProgram(stdout=b"JE 0")
+    grader = Runnable(execute=make_step(command=("./grade",)))
+    spec = packed_spec(bench, "sums", groups=(Group(number=3, grader_args=()),), grader=grader)
+    assert failure(run(bench, **spec)).error_class is ErrorClass.CHECKER_FAIL
 
 
 def late(seconds: float, **changes: Any) -> ScriptedProgram:
@@ -334,7 +363,7 @@ def test_a_problems_borderline_case_runs_again(bench, problem, programs, verdict
     ],
 )
 def test_test_files_from_windows_are_normalized(bench, problem, stdin, received):
-    groups = (case_pack.TestGroup(sample=True, number=1),)
+    groups = (Group(sample=True, number=1),)
     spec = packed_spec(bench, problem, cases=(make_case(stdin, stdin),), groups=groups)
     outcome = result(run(bench, **spec))
     assert outcome.execute is not None

@@ -17,7 +17,7 @@ _CONTEXT_LINES = 3
 """Shown before the first difference."""
 _MAX_ROWS = 25
 _MAX_LINE_CHARS = 400
-_TOKEN_BASED_TYPES = ("tokens", "numbers")
+_TOKEN_BASED_TYPES = ("tokens", "numbers", "kattis")
 
 LineParts = tuple[str, str, str]
 """A line split into common prefix, differing middle and common suffix."""

@@ -1,0 +1,102 @@
+"""What reading a problem package gives. All of it is plain data and paths."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+VERDICT_CODES = ("AC", "WA", "TLE", "RTE")
+
+Interval = tuple[float | None, float | None]
+"""The lowest and the highest value, both included. None is no bound."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Expectation:
+    """One requirement on the results of an example submission. Verdicts are from ``VERDICT_CODES``."""
+
+    label: str
+    """The requirement in words, such as "wrong answer"."""
+    scope: Sequence[str] | None = None
+    """The names of the test cases that it concerns. None for all."""
+    groups: Sequence[str] = ()
+    """The groups that ``score`` concerns. If empty, it concerns the total."""
+    permitted: Sequence[str] = VERDICT_CODES
+    """Every test case must have one of these verdicts."""
+    required: Sequence[str] = VERDICT_CODES
+    """At least one test case must have one of these verdicts."""
+    overall: Sequence[str] = VERDICT_CODES
+    """The submission as a whole must have one of these verdicts."""
+    score: Interval = (None, None)
+    full_score: bool | None = None
+    """Whether it should get the full score. A deviation is only a warning."""
+    message: str = ""
+    """A part of the validator's message for at least one test case."""
+    time_bound: str = ""
+    """``lower`` if the time limit must leave it a margin, ``upper`` if it must exceed it by a margin."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ExampleSubmission:
+    """A submission included in a package to validate its test cases."""
+
+    name: str
+    """Such as ``accepted/fast.py``."""
+    path: Path
+    """A file or a directory."""
+    language: str | None = None
+    """Under Accord's name, if Accord has one. None if the file names decide."""
+    entrypoint: str = ""
+    """The file with which a directory's program starts, if the package names it."""
+    expectations: Sequence[Expectation] = ()
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ExampleOutput:
+    """An output that the problem's checker must accept or reject."""
+
+    case: Mapping[str, Any]
+    """The test case, as in the API."""
+    output: Path
+    is_valid: bool = True
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Timing:
+    """How the time limit relates to the times of the example submissions."""
+
+    multiplier: float = 5.0
+    """The time limit as a multiple of the slowest submission that must be fast enough."""
+    safety_margin: float = 2.0
+    """The multiple of the time limit that submissions which must be too slow should exceed."""
+    resolution: float = 1.0
+    """A derived time limit is a multiple of this many seconds."""
+    strict_multiplier: bool = False
+    """True if a given time limit that leaves less than ``multiplier`` is an error."""
+    strict_margin: bool = False
+    """True if missing ``safety_margin`` is an error rather than a warning."""
+
+    def time_limit(self, slowest: float) -> float:
+        """Derive the time limit from the time of the slowest submission, both in seconds."""
+        steps = math.ceil(round(slowest * self.multiplier / self.resolution, 9))
+        return round(max(1, steps) * self.resolution, 9)
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ProblemPackage:
+    """A problem loaded from a directory or an archive."""
+
+    problem: Mapping[str, Any]
+    """The API document. Content may be given as a ``Path``. Without ``limits.cpu``, that is derived."""
+    programs: Sequence[ExampleSubmission] = ()
+    outputs: Sequence[ExampleOutput] = ()
+    notes: Sequence[str] = ()
+    """Warnings about ignored parts of the package."""
+    timing: Timing = Timing()
+    score_ranges: Mapping[str, Interval] = dataclasses.field(default_factory=dict)
+    """The scores that a group may give, by its name."""
+    judge_all_cases: bool = False
+    """True if the expectations concern even the test cases that follow a failure."""

@@ -1,0 +1,115 @@
+"""Typed access to the YAML files of a problem package. Every error names the file and the key."""
+
+from __future__ import annotations
+
+import difflib
+import math
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any
+
+
+def load_yaml(path: Path) -> dict[str, Any]:
+    """Safely load a YAML mapping; a missing file gives an empty one. Raises ValueError if it is invalid."""
+    import yaml
+
+    if not path.is_file():
+        return {}
+    try:
+        document = yaml.safe_load(path.read_text(encoding="utf-8"))
+    except yaml.MarkedYAMLError as error:
+        line = error.problem_mark.line + 1 if error.problem_mark else 1
+        raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        raise ValueError(f"{path} is not valid YAML: {error}.") from error
+    if document is None or isinstance(document, dict):
+        return {str(key): value for key, value in (document or {}).items()}
+    raise ValueError(f"{path} must be a YAML mapping, such as name: Two sums.")
+
+
+class Settings:
+    """A mapping from a file. A key without a value counts as missing. The getters raise ValueError."""
+
+    def __init__(self, values: Mapping[Any, Any], location: str) -> None:
+        self.values = {str(key): value for key, value in values.items() if value is not None}
+        self.location = location
+
+    @classmethod
+    def load(cls, path: Path) -> Settings:
+        return cls(load_yaml(path), str(path))
+
+    def __contains__(self, key: str) -> bool:
+        return key in self.values
+
+    def error(self, key: str, message: str) -> ValueError:
+        """Return the error "FILE: KEY MESSAGE."."""
+        return ValueError(f"{self.location}: {key} {message}.")
+
+    def reject_unknown(self, known: Collection[str]) -> None:
+        """Raise ValueError for the first key that is not among ``known``."""
+        for key in self.values:
+            if key not in known:
+                raise self.error(key, f"is not a key of this format. {suggest(key, known)}")
+
+    def section(self, key: str) -> Settings:
+        """Return a nested mapping."""
+        value = self.values.get(key, {})
+        if not isinstance(value, Mapping):
+            raise self.error(key, "must be a mapping of keys to values")
+        return Settings(value, f"{self.location}, {key}")
+
+    def text(self, key: str, default: str = "") -> str:
+        value = self.values.get(key, default)
+        if isinstance(value, list | dict):
+            raise self.error(key, "must be a single value")
+        return str(value)
+
+    def choice(self, key: str, choices: Collection[str], default: str) -> str:
+        if (value := self.text(key, default)) not in choices:
+            raise self.error(key, f"must be one of {', '.join(choices)}, not {value}")
+        return value
+
+    def words(self, key: str, choices: Collection[str] | None = None) -> tuple[str, ...]:
+        """Return the items of a list, or the words of a string.
+
+        >>> settings = Settings({"a": "custom score", "b": ["x y", 1]}, "problem.yaml")
+        >>> settings.words("a"), settings.words("b"), settings.words("c")
+        (('custom', 'score'), ('x y', '1'), ())
+        """
+        value = self.values.get(key, [])
+        items = value if isinstance(value, list) else self.text(key).split()
+        if any(isinstance(item, list | dict) for item in items):
+            raise self.error(key, "must be a list of strings")
+        for word in map(str, items):
+            if choices is not None and word not in choices:
+                raise self.error(key, f"cannot contain {word}. {suggest(word, choices)}")
+        return tuple(map(str, items))
+
+    def number(self, key: str, default: float = 0.0, *, minimum: float = 0.0) -> float:
+        """Return a finite number of at least ``minimum``."""
+        if key not in self:
+            return default
+        try:
+            value = float(self.text(key))
+        except ValueError:
+            value = math.nan
+        if not minimum <= value < math.inf:
+            raise self.error(key, f"must be a number of at least {minimum:g}, not {self.text(key)}")
+        return value
+
+    def interval(self, key: str) -> tuple[float | None, float | None]:
+        """Return two numbers, or one number twice. An infinite or missing bound is None."""
+        words = self.words(key) or ("-inf", "inf")
+        try:
+            low, high = map(float, words * 2 if len(words) == 1 else words)
+        except ValueError:
+            low = high = math.nan
+        if not low <= high:
+            raise self.error(key, "must be the lowest and the highest score, such as 0 100")
+        return None if math.isinf(low) else low, None if math.isinf(high) else high
+
+
+def suggest(word: str, known: Collection[str]) -> str:
+    """Return advice on an unknown word, without a final period."""
+    matches = difflib.get_close_matches(word, known, 1)
+    return f"Change it to {matches[0]}, or remove it" if matches else f"Use {', '.join(known)}"
