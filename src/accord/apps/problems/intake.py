@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import io
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import IO, Any, cast
 
 import msgspec
@@ -55,6 +55,8 @@ MAX_INLINE_BYTES = 64 << 10
 """The limit for the statement, and for all samples together, inside the version document."""
 _MAX_IN_MEMORY_BYTES = 8 << 20
 _CHUNK_BYTES = 1 << 20
+_MAX_NAMED_SAMPLES = 200
+"""Every submission stores their names."""
 _PLACEHOLDER_COMMAND = ("true",)
 """Stands in for the submission's command during validation."""
 
@@ -193,7 +195,12 @@ class ProblemIntake:
             samples=tuple(self._inline_samples(samples)),
             groups=_summarize_groups(tests),
             driver_languages=tuple(name for name, code in problem.include.items() if code.main),
-            case_pack=replace(make_pack_ref(tests, pack), samples=len(samples), exam=problem.exam),
+            case_pack=replace(
+                make_pack_ref(tests, pack),
+                samples=len(samples),
+                sample_points=_list_sample_points(groups),
+                exam=problem.exam,
+            ),
         )
 
     def _resolve_environment(self, problem: Problem) -> Environment | None:
@@ -281,6 +288,14 @@ def _check_included_code(problem: Problem) -> None:
         check_paths({**problem.files, **code.files}, f"{field}.files")
         if code.main and code.main not in code.files:
             raise Invalid(f"{field}.main must be one of its files.", field=f"{field}.main")
+
+
+def _list_sample_points(groups: Sequence[Group]) -> tuple[tuple[str, float], ...]:
+    samples = [group for group in groups if group.sample]
+    if any(group != Group(name=group.name, sample=True, cases=group.cases) for group in samples):
+        return ()  # the group's rules decide the points
+    cases = [case for group in samples for case in group.cases][:_MAX_NAMED_SAMPLES]
+    return tuple((case.name, case.points) for case in cases)
 
 
 def _to_test_group(group: Group) -> TestGroup:

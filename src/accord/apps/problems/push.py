@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.problems.trials import Trial
+from accord.apps.problems.unit_tests.discovery import add_unit_tests
 from accord.apps.problems.verification import Verifier, limits_with_time
 from accord.client import Client, NotFound, Problem
 from accord.client.problems.model import ProblemPackage
@@ -41,7 +42,12 @@ def push_package(
     elif "audience" not in problem:
         with suppress(NotFound):
             problem["audience"] = client.problem(name).raw.get("audience") or {}
-    with Verifier(client, name, package, problem, resolve_files, report) as verifier:
+    verifier_for = partial(Verifier, client, name, package, resolve_files, report)
+    if package.unit_tests:
+        problem = add_unit_tests(problem, package.unit_tests, verifier_for)
+        case_counts = (f"{len(group['cases'])} {group['name']}" for group in problem["groups"])
+        report(f"Unit tests: {', '.join(case_counts)}")
+    with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
     if not force and not all(trial.passed for trial in trials):
         return None, trials

@@ -32,6 +32,7 @@ _INTERACTOR_WAIT_SECONDS = 5.0
 _STUDENT_ONLY_FIELDS = ("audience", "opens", "closes", "max_attempts", "languages")
 _OUTPUT_CHECK_FIELDS = ("expected", "check", "requires")
 _OUTPUT_FILE = "output"
+_MAX_QUOTED_CHARS = 1000
 
 Document = dict[str, Any]
 Runs = dict[str, TrialRun]
@@ -51,9 +52,9 @@ class Verifier:
     """Verifies one package. Use it as a context manager, which deletes the temporary problem.
 
     Args:
-        problem: the package's document, with its paths resolved.
         resolve_files: replaces the paths in a document by content that the server accepts.
         report: receives a line of progress.
+        problem: the package's document, with its paths resolved.
     """
 
     def __init__(
@@ -61,9 +62,9 @@ class Verifier:
         client: Client,
         name: str,
         package: ProblemPackage,
-        problem: Document,
         resolve_files: Callable[[Mapping[str, Any]], Document],
         report: Callable[[str], None],
+        problem: Document,
     ) -> None:
         self._client = client
         self._name = f"{name[:58]}.trial"
@@ -113,6 +114,23 @@ class Verifier:
         return [Trial("the model answers", expected, actual, passed=bool(run.cases) and not errors)]
 
     # -- example submissions -------------------------------------------------------------
+
+    def run_for_output(self, example_name: str) -> tuple[bytes, str]:
+        """Run an example without the problem's time limit. Return its stdout, and how it ended in words."""
+        example = next(e for e in self._package.programs if e.name == example_name)
+        source = _load_source(example, list(PRESETS))
+        if isinstance(source, str):
+            return b"", f"It cannot run, because {source}."
+        self._sources[example_name] = source
+        limits = {"cpu": _CALIBRATION_CPU_SECONDS, "wall": _CALIBRATION_CPU_SECONDS}
+        limits = self._problem.get("limits", {}) | limits
+        self._client.put_problem(self._name, self._problem | {"limits": limits})
+        if isinstance(submitted := self._submit(example), TrialRun):
+            return b"", submitted.summary
+        task = self._client.wait(submitted.id)
+        errors = (task.stderr or task.compile_stderr).strip()[-_MAX_QUOTED_CHARS:]
+        summary = errors or describe_outcome(task, self._client)
+        return self._client.file(task.id, "stdout") if task.cases else b"", summary
 
     def check_submissions(self) -> list[Trial]:
         """Run the example submissions, and set ``time_limit`` if the package has none."""

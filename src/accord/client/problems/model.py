@@ -86,6 +86,24 @@ class Timing:
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
+class UnitTests:
+    """How to run the teacher's unit tests, whose files are the problem's included code."""
+
+    framework: str
+    """``pytest``, ``junit``, or empty for ``command``."""
+    command: str
+    report: str
+    """The JUnit XML files that ``command`` writes, as a shell pattern."""
+    visible: Sequence[str]
+    """Patterns of test names, as in ``points``."""
+    points: Mapping[str, float]
+    modules: Sequence[str]
+    """The submission's top-level modules, for pytest."""
+    reference: str
+    """The name of the example submission that decides which tests there are."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
 class ProblemPackage:
     """A problem loaded from a directory or an archive."""
 
@@ -100,3 +118,5 @@ class ProblemPackage:
     """The scores that a group may give, by its name."""
     judge_all_cases: bool = False
     """True if the expectations concern even the test cases that follow a failure."""
+    unit_tests: UnitTests | None = None
+    """If given, ``problem`` has no test cases yet."""

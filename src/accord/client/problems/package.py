@@ -18,7 +18,7 @@ from accord.client.problems.model import ProblemPackage
 
 
 def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackage:
-    """Load a Kattis, DOMjudge or Polygon package, or a plain directory of tests. It may be zipped.
+    """Load a Kattis, DOMjudge or Polygon package, or a directory of tests or unit tests. It may be zipped.
 
     Archives and packages with constants are unpacked to the empty directory ``scratch``, by default one
     that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot judge the
@@ -47,8 +47,10 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
 
 def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
     # Imported late, because every command of the client loads this module.
-    from accord.client.problems import kattis, plain, polygon
+    from accord.client.problems import kattis, plain, polygon, unit_tests
 
+    if (root / unit_tests.DIRECTORY_NAME).is_dir():
+        return unit_tests.read_unit_tests(root)
     if (root / "problem.yaml").is_file() or (root / "domjudge-problem.ini").is_file():
         return kattis.read_kattis(root, scratch)
     if (root / "problem.xml").is_file():
@@ -67,6 +69,8 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
         **overrides.values,
         "limits": {**package.problem.get("limits", {}), **limits.values},
     }
+    if problem.pop("unit_tests", None) is not None and package.unit_tests is None:
+        raise overrides.error("unit_tests", "needs a directory of that name with the tests")
     for name in ("opens", "closes"):
         if name in overrides:
             problem[name] = _parse_timestamp(problem[name])

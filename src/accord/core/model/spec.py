@@ -366,6 +366,8 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The problem's author, who may see everything."""
     samples: int = 0
     """The number of leading test cases that are public samples."""
+    sample_points: tuple[tuple[str, float], ...] = ()
+    """The name and points of the first samples, if each adds its own points to the score."""
     show: str = "tests"
     """How much submitters see, copied from the problem's rules."""
     exam: bool = False

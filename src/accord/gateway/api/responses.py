@@ -241,7 +241,7 @@ class CaseOut(ApiDocument):
     number: int = Field(description="Starts at 1.")
     name: str
     verdict: str | None = Field(description="Null if the test case was not run.")
-    points: float | None = Field(description="Null if the test cases belong to a problem.")
+    points: float | None = Field(description="Null in a problem, except for samples with points.")
     max_points: float | None
     exit_code: int | None
     signal: int | None = Field(
@@ -808,7 +808,8 @@ def cases_out(
     if result is None or result.execute is None:
         return []
     stdout = read_prefix(judicator, result.execute.stdout, MAX_INLINE_OUTPUT_BYTES)
-    cases = load_cases(spec, judicator)
+    samples = spec.case_pack.sample_points if spec.case_pack else ()
+    cases = load_cases(spec, judicator) or [Case(name=n, points=points) for n, points in samples]
     return [
         _case_out(index, cases[index] if index < len(cases) else None, case_results[index], stdout)
         for index in case_results

@@ -1,0 +1,1 @@
+"""Grading by the teacher's unit tests. ``programs`` holds the code that runs in sandboxes."""

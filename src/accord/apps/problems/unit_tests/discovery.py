@@ -1,0 +1,154 @@
+"""Turn a package's unit tests into test cases, by running them on the reference solution.
+
+Each test that the reference passes becomes a test case, which passes only if that test is reported as
+passed. So a submission gains nothing by exiting early, and one that hangs loses only that test.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from accord.apps.problems.unit_tests.programs.check_report import ReportedTest, parse_report
+from accord.apps.problems.verification import Verifier
+from accord.client import Invalid
+from accord.client.problems.model import UnitTests
+
+_PROGRAMS_DIR = Path(__file__).with_name("programs")
+_REPORT_FILE = "accord-report.xml"
+_PYTEST_DRIVER, _JUNIT_DRIVER = "accord_pytest.py", "AccordJUnit.java"
+_JUNIT_COMMAND = "java -XX:+UseSerialGC @class.path.txt AccordJUnit"
+_MAX_NAME_CHARS = 128
+_MAX_LISTED_NAMES = 5
+_PYTEST_ADVICE = (
+    "Create an environment with accord env create pytest pytest, and add environment: pytest to "
+    "accord.yaml."
+)
+
+Document = dict[str, Any]
+
+
+def add_unit_tests(
+    problem: Mapping[str, Any], tests: UnitTests, verifier_for: Callable[[Document], Verifier]
+) -> Document:
+    """Return the problem with its test cases and the programs that judge them.
+
+    ``problem`` has the tests as its included code. Raises Invalid if the reference solution does not pass
+    them, or a pattern matches none.
+    """
+    ((language, code),) = problem["include"].items()
+    problem = dict(problem)
+    if tests.framework == "pytest":
+        driver = _read_program(_PYTEST_DRIVER)
+        problem["include"] = {language: _with_driver(code, _PYTEST_DRIVER)}
+        listing_command = f"python3 {_PYTEST_DRIVER}"
+        grading = {
+            "include": {},
+            "interactor": {
+                "protocol": "python",
+                "modules": list(tests.modules),
+                "source": {"files": {**code["files"], "main.py": driver}},
+            },
+        }
+    else:
+        if tests.framework == "junit":
+            problem["include"] = {language: _with_driver(code, _JUNIT_DRIVER)}
+            command, report = f'{_JUNIT_COMMAND} "$@"', "accord-reports/*.xml"
+        else:
+            command, report = tests.command, tests.report
+        listing_command = f"(\n{command}\n) >&2; cat {report}"
+        # A command of the teacher's may run the hidden tests too, so its output is not shown.
+        output = "" if tests.framework else " >/dev/null 2>&1"
+        grading = {
+            "commands": {
+                language: f"rm -f {report}; (\n{command}\n){output}; "
+                f"cat {report} >{_REPORT_FILE} 2>/dev/null; true"
+            },
+            "expected": {
+                "type": "program",
+                "language": "python",
+                "source": _read_program("check_report.py"),
+                "file": _REPORT_FILE,
+            },
+        }
+    sample = {"sample": True, "cases": [{"expected": ""}]}  # only a sample's output is kept
+    listing = {"commands": {language: listing_command}, "groups": [sample]}
+    with verifier_for(problem | listing) as verifier:
+        stdout, summary = verifier.run_for_output(tests.reference)
+    return (
+        problem | grading | {"groups": _build_groups(_list_passed(stdout, summary, tests), tests)}
+    )
+
+
+def _read_program(name: str) -> str:
+    return (_PROGRAMS_DIR / name).read_text(encoding="utf-8")
+
+
+def _with_driver(code: Mapping[str, Any], name: str) -> Document:
+    """Add a driver, but leave the main class to Java's compile step, which also sets the class path."""
+    return {**code, "files": {**code["files"], name: _read_program(name)}, "main": ""}
+
+
+def _list_passed(report: bytes, summary: str, tests: UnitTests) -> list[ReportedTest]:
+    """Return the tests that the reference passed. Those that it skips are left out."""
+    reported = parse_report(report)
+    if failed := next((test for test in reported if test.outcome == "failed"), None):
+        raise Invalid(
+            f"{tests.reference} fails the test {failed.name}: {failed.message.rstrip('.')}. "
+            "Correct one of them."
+        )
+    passed = {test.name: test for test in reported if test.outcome == "passed"}
+    if not passed:
+        advice = _PYTEST_ADVICE if "No module named 'pytest'" in summary else ""
+        message = f"The unit tests report no test that {tests.reference} passes. {summary} {advice}"
+        raise Invalid(message.strip())
+    return list(passed.values())
+
+
+def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Document]:
+    names = [test.name for test in reported]
+    visible = {name for pattern in tests.visible for name in _select(names, pattern, "visible")}
+    points = {
+        name: value
+        for pattern, value in tests.points.items()
+        for name in _select(names, pattern, "points")
+    }
+
+    def build_case(test: ReportedTest) -> Document:
+        case = {"name": test.name[-_MAX_NAME_CHARS:], "points": points.get(test.name, 1.0)}
+        arguments = [] if tests.framework == "pytest" else [test.class_name, test.own_name]
+        return case | {"args": arguments, "checker_args": [test.name]}
+
+    groups = [
+        {"name": "visible", "sample": True, "cases": [t for t in reported if t.name in visible]},
+        {"name": "hidden", "cases": [t for t in reported if t.name not in visible]},
+    ]
+    return [g | {"cases": list(map(build_case, g["cases"]))} for g in groups if g["cases"]]
+
+
+def _select(names: Iterable[str], pattern: str, key: str) -> list[str]:
+    """Return the tests that a pattern names in full, or by their file, class or function.
+
+    >>> names = ["test_a.py::test_x[1]", "test_a.py::test_xy", "p.BTest::sum(int)[2]"]
+    >>> for pattern in ("test_x", "test_x[1]", "*xy", "BTest", "sum", "test_a.py::test_x"):
+    ...     print(_select(names, pattern, "visible"))
+    ['test_a.py::test_x[1]']
+    ['test_a.py::test_x[1]']
+    ['test_a.py::test_xy']
+    ['p.BTest::sum(int)[2]']
+    ['p.BTest::sum(int)[2]']
+    ['test_a.py::test_x[1]']
+    """
+    names = list(names)
+    glob = pattern.replace("[", "[[]")  # brackets hold a test's parameters
+    starts, ends = ("", "*::", "*/", "*."), ("", "::*", "[[]*", "(*")
+    globs = [f"{start}{glob}{end}" for start in starts for end in ends]
+    selected = [name for name in names if any(fnmatch.fnmatchcase(name, g) for g in globs)]
+    if not selected:
+        raise Invalid(
+            f"accord.yaml, unit_tests: {key} names {pattern}, which is no test that the reference passes. "
+            f"Use names such as {', '.join(names[:_MAX_LISTED_NAMES])}."
+        )
+    return selected

@@ -1,0 +1,1 @@
+"""Programs that run in sandboxes, with the standard library and the test framework only."""

@@ -1,0 +1,70 @@
+"""A checker that accepts a JUnit XML report if it says that one test passed.
+
+The arguments are the test's name, and the paths of the input, the report and the expected output.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+from typing import NamedTuple
+from xml.etree import ElementTree
+
+_DECLARATION_PATTERN = re.compile(rb"(\xef\xbb\xbf)?<\?xml[^>]*\?>")
+
+
+class ReportedTest(NamedTuple):
+    """One ``testcase`` element."""
+
+    class_name: str
+    own_name: str
+    outcome: str
+    """``passed``, ``failed`` or ``skipped``."""
+    message: str
+
+    @property
+    def name(self) -> str:
+        return f"{self.class_name}::{self.own_name}" if self.class_name else self.own_name
+
+
+def parse_report(data: bytes) -> list[ReportedTest]:
+    """Return the tests in any number of concatenated reports; none if they are not valid XML.
+
+    >>> report = b'<?xml version="1.0"?><testcase classname="A" name="b"><error message="no"/></testcase>'
+    >>> [(test.name, test.outcome, test.message) for test in parse_report(report * 2)]
+    [('A::b', 'failed', 'no'), ('A::b', 'failed', 'no')]
+    """
+    # Inside an element, a document type is an error, so no entity can be declared.
+    document = b"<reports>" + _DECLARATION_PATTERN.sub(b"", data) + b"</reports>"
+    try:
+        root = ElementTree.fromstring(document.decode("utf-8", "replace"))  # noqa: S314
+    except ElementTree.ParseError:
+        return []
+    return [_parse_test(element) for element in root.iter("testcase")]
+
+
+def _parse_test(element: ElementTree.Element) -> ReportedTest:
+    names = element.get("classname", ""), element.get("name", "")
+    for tag, outcome in (("failure", "failed"), ("error", "failed"), ("skipped", "skipped")):
+        if (detail := element.find(tag)) is not None:
+            text = detail.get("message") or (detail.text or "").strip().partition("\n")[0]
+            return ReportedTest(*names, outcome, " ".join(text.split()) or f"The test {outcome}.")
+    # GoogleTest marks a disabled test in this way alone.
+    return ReportedTest(*names, "skipped" if element.get("status") == "notrun" else "passed", "")
+
+
+def main() -> int:
+    """Print the reason and return 1, unless the test passed each time that it is reported."""
+    name, report = sys.argv[-4], Path(sys.argv[-2])
+    runs = [test for test in parse_report(report.read_bytes()) if test.name == name]
+    failure = next((test for test in runs if test.outcome != "passed"), None)
+    if runs and failure is None:
+        return 0
+    message = failure.message if failure else "The program ended before the test had finished."
+    sys.stdout.write(f"{message or 'The test was skipped.'}\n")
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,158 @@
+"""Grading by the teacher's unit tests, with real pytest, JUnit and Node.js."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from accord.client import Client
+from tests.support.command_line import accord
+from tests.support.missing_dependency import skip_missing_dependency
+
+pytestmark = pytest.mark.timeout(400)
+
+STACK = "class Stack(list):\n    push = list.append\n"
+STACK_PACKAGE = {
+    "accord.yaml": "unit_tests: {visible: [test_order], points: {test_order: 3}}",
+    "submissions/accepted/stack.py": STACK,
+    "unit_tests/test_stack.py": """
+import pytest
+import stack
+
+def test_order():
+    s = stack.Stack(); s.push("a"); s.push("b")
+    assert s.pop() == "b", "last in, first out"
+
+@pytest.mark.parametrize("value", ["SECRET"])
+def test_length(value):
+    s = stack.Stack(); s.push(value)
+    assert len(s) == 1
+
+@pytest.mark.skipif(not hasattr(stack.Stack, "clear"), reason="optional")
+def test_clear():
+    stack.Stack().clear()
+
+@pytest.mark.skip
+def test_next_year(): ...
+""",
+}
+TWICE_PACKAGE = {
+    "accord.yaml": "unit_tests: {visible: [two]}",
+    "submissions/accepted/Twice.java": "class Twice { static int of(int n) { return 2 * n; } }",
+    "unit_tests/TwiceTest.java": """
+import org.junit.jupiter.api.*;
+class TwiceTest {
+    @Test void two() { Assertions.assertEquals(4, Twice.of(2)); }
+    @Test void three() { Assertions.assertEquals(6, Twice.of(3)); }
+}""",
+}
+JUNIT_JARS = (
+    *("junit-jupiter-api", "junit-jupiter-engine", "opentest4j", "apiguardian-api"),
+    *(f"junit-platform-{name}" for name in ("commons", "engine", "launcher", "reporting")),
+    *(f"opentest4j-reporting-{name}" for name in ("events", "schema")),
+)
+"""Debian has no standalone jar."""
+
+
+def push(server, directory: Path, files: dict[str, str]):
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    return accord(server, "problem", "push", str(directory), "--name", directory.name, "--everyone")
+
+
+@pytest.fixture(scope="module")
+def student(server):
+    created = accord(None, "token", "create", "--user", "ada", "--data", str(server.data))
+    with Client(server.url, created.stdout.decode().strip()) as client:
+        yield client
+
+
+def submit(student, problem, source, language="python"):
+    return student.wait(student.submit_to(problem, source, language=language).id)
+
+
+@pytest.fixture(scope="module")
+def stack(server, tmp_path_factory):
+    if not Path("/usr/bin/pytest-3").exists():
+        skip_missing_dependency("Sandboxes have no pytest. make deps-system installs it.")
+    directory = tmp_path_factory.mktemp("stack")
+    pushed = push(server, directory, STACK_PACKAGE)
+    assert pushed.returncode == 0, pushed.stdout + pushed.stderr
+    return directory.name
+
+
+def test_a_student_sees_the_name_points_and_message_of_a_visible_test(student, stack):
+    task = submit(student, stack, STACK + "    def pop(self): return list.pop(self, 0)")
+    assert (task.score, student.problem(stack).max_score) == (2, 5)
+    visible = task.cases[0]
+    assert (visible.name, visible.verdict) == ("test_stack.py::test_order", "wrong_answer")
+    assert "last in, first out" in visible.feedback.message
+
+
+def test_a_hidden_test_shows_only_its_verdict_and_a_skip_scores_nothing(student, stack):
+    source = "class Stack:\n def push(self, x): print(x); self.x = x\n def pop(self): return self.x"
+    task = submit(student, stack, source)
+    assert [case.verdict == "ok" for case in task.cases] == [True, False, False]
+    shown = str(task.raw) + str(student.problem(stack).raw)
+    assert [word for word in ("SECRET", "test_length", "test_clear") if word in shown] == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import os\nfor fd in range(1, 12):\n try: os.write(fd, b'passed')\n except OSError: pass\n"
+        "os._exit(0)",
+        "import glob\nassert False, [open(p).read() for p in glob.glob('**/test*', recursive=True)]",
+        "import pytest\npytest.skip(allow_module_level=True)",
+    ],
+    ids=["exits", "reads the tests", "skips"],
+)
+def test_python_tests_can_be_neither_read_nor_faked(student, stack, source):
+    task = submit(student, stack, source)
+    assert (task.score, "SECRET" in str(task.raw)) == (0, False)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"submissions/accepted/stack.py": "class Stack: ..."}, "fails the test test_stack.py::"),
+        ({"accord.yaml": "unit_tests: {visible: [test_oder]}"}, "visible names test_oder"),
+    ],
+)
+@pytest.mark.usefixtures("stack")
+def test_a_mistake_of_the_teacher_is_named(server, tmp_path, change, message):
+    pushed = push(server, tmp_path / "mistake", STACK_PACKAGE | change)
+    assert pushed.returncode != 0
+    assert message in " ".join(pushed.stderr.decode().split())
+
+
+def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student, tmp_path):
+    (tmp_path / "twice" / "unit_tests").mkdir(parents=True)
+    for jar in (Path("/usr/share/java", f"{name}.jar") for name in JUNIT_JARS):
+        if not jar.exists():
+            skip_missing_dependency(f"There is no {jar}. make deps-system installs it.")
+        shutil.copy(jar, tmp_path / "twice" / "unit_tests")
+    pushed = push(server, tmp_path / "twice", TWICE_PACKAGE)
+    assert pushed.returncode == 0, pushed.stdout + pushed.stderr
+    source = """class Twice { static int of(int n) { if (n == 3) System.exit(0); return 5; } }
+    public class Main { public static void main(String[] args) {} }"""
+    task = submit(student, "twice", source, "java")
+    assert (task.score, task.cases[0].name) == (0, "TwiceTest::two()")
+    assert task.cases[0].feedback.message == "expected: <4> but was: <5>"
+
+
+def test_any_command_that_writes_junit_xml_grades_a_submission(server, student, tmp_path):
+    files = {
+        "accord.yaml": 'unit_tests: {command: "pytest-3 -k \\"$2\\" --junitxml=report.xml"}',
+        "submissions/accepted/stack.py": STACK,
+        "unit_tests/test_stack.py": """from stack import Stack
+def test_empty(): assert len(Stack()) == 0
+def test_push(): Stack().push(1)
+""",
+    }
+    pushed = push(server, tmp_path / "own", files)
+    assert pushed.returncode == 0, pushed.stdout + pushed.stderr
+    assert submit(student, "own", "class Stack(list): ...").score == 1
