@@ -349,8 +349,12 @@ class Client(CourseMethods):
 
     def languages(self) -> Sequence[str]:
         """Return the languages that at least one executor can run now."""
+        return list(self.language_details())
+
+    def language_details(self) -> Mapping[str, Mapping[str, Any]]:
+        """Return the same by name, each with the ``architecture`` and the versions of its ``executors``."""
         languages = self._http.json("GET", "/api/v1/languages", idempotent=True)["items"]
-        return [language["name"] for language in languages if language["executors"]]
+        return {language["name"]: language for language in languages if language["executors"]}
 
     def credit(self) -> Mapping[str, Mapping[str, float]]:
         """Return the credit of ``users`` and of the ``owners`` of executors. Only administrators see all."""

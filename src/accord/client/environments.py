@@ -27,7 +27,7 @@ from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 from accord.client.api import Client
-from accord.client.errors import AccordClientError
+from accord.client.errors import AccordClientError, Forbidden
 
 LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
@@ -57,7 +57,13 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
     """
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")
-    all_executors = [executor for executor in client.executors() if not executor.raw.get("public")]
+    try:
+        all_executors = [e for e in client.executors() if not e.raw.get("public")]
+    except Forbidden:  # teachers and students see only a summary
+        python = client.language_details().get("python", {})
+        versions = " ".join(python.get("executors", {}).values())
+        is_missing = bool(python) and f" {version}." not in f" {versions}."
+        return PythonTarget(version, python.get("architecture") or _LOCAL_MACHINE, is_missing)
     executors = [
         executor for executor in all_executors if executor.state == "online"
     ] or all_executors

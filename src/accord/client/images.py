@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.client.api import Client
-from accord.client.errors import AccordClientError
+from accord.client.errors import AccordClientError, Forbidden
 from accord.client.image_layers import ImageFiles, open_layer
 
 _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
@@ -81,7 +81,10 @@ def _choose_architectures(client: Client, target: str) -> list[str]:
                 f"The platform must be linux/amd64 or linux/arm64, not {target!r}."
             )
         return [match[1]]
-    systems = [str(e.raw.get("os", "")) for e in client.executors() if not e.raw.get("public")]
+    try:
+        systems = [str(e.raw.get("os", "")) for e in client.executors() if not e.raw.get("public")]
+    except Forbidden:  # teachers and students see only a summary
+        systems = [language["architecture"] for language in client.language_details().values()]
     machines = Counter(system.rpartition(" ")[2] for system in systems).most_common()
     known = [_ARCHITECTURES[machine] for machine, _ in machines if machine in _ARCHITECTURES]
     return known or [_ARCHITECTURES.get(platform.machine().lower(), "amd64")]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import statistics
 from collections.abc import Mapping
 from typing import Literal
 from urllib.parse import quote
@@ -89,6 +90,7 @@ class LanguageOut(BaseModel):
     file: str = Field(description="The file name given to a single-file source.")
     compiled: bool = Field(description="Whether its programs have a compile step.")
     executors: dict[str, str] = Field(description="The language's version on each online executor.")
+    architecture: str = Field(description="That of most of them, such as x86_64. Empty if none.")
 
 
 class LanguagesOut(BaseModel):
@@ -280,6 +282,12 @@ def languages_out(all_executors: list[Executor]) -> list[LanguageOut]:
                 for e in online
                 if (versions := language_versions(e.info.languages, preset.name))
             },
+            architecture=_most_common_architecture(online, preset.name),
         )
         for preset in PRESETS.values()
     ]
+
+
+def _most_common_architecture(executors: list[Executor], language: str) -> str:
+    systems = (e.info.os for e in executors if language_versions(e.info.languages, language))
+    return statistics.mode([system.rpartition(" ")[2] for system in systems] or [""])
