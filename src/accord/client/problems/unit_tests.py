@@ -32,6 +32,7 @@ _OTHER_TEST_ENTRIES = (
     "secret",
     "include",
 )
+_IMPORT_MAIN_PATTERN = re.compile(rb"^\s*(import|from)\s+main\b", re.MULTILINE)
 _REPORT_PATTERN = re.compile(r"[\w*.][\w*./-]*")
 
 
@@ -107,13 +108,11 @@ def _choose_framework(settings: Settings, language: str) -> str:
 
 
 def _find_modules(reference: ExampleSubmission, tests: Mapping[str, Path]) -> Sequence[str]:
-    """Return the reference's top-level modules. A single file that no test names is ``main``."""
+    """Return the reference's top-level modules, or ``main`` if the tests call its only one so."""
     names = sorted(set(_list_top_level_modules(list_files(reference.path))))
-    if len(names) != 1:
-        return names
-    pattern = re.compile(rf"""(\b(import|from)\s+|["']){names[0]}\b""".encode())
     sources = (path.read_bytes() for path in tests.values() if path.suffix == ".py")
-    return names if any(pattern.search(source) for source in sources) else ["main"]
+    imports_main = any(_IMPORT_MAIN_PATTERN.search(source) for source in sources)
+    return ["main"] if imports_main and len(names) <= 1 else names
 
 
 def _list_top_level_modules(files: Mapping[str, Path]) -> Iterator[str]:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from accord.client import Client
+from accord.client.environments import detect_target
 from tests.support.command_line import accord
 from tests.support.missing_dependency import skip_missing_dependency
 
@@ -84,6 +85,14 @@ def stack(server, tmp_path_factory):
     return directory.name
 
 
+def test_a_teacher_can_create_the_environment(server):
+    arguments = ("--user", "grace", "--role", "teacher", "--data", str(server.data))
+    token = accord(None, "token", "create", *arguments).stdout.decode().strip()
+    with Client(server.url, token) as teacher, Client(server.url) as administrator:
+        assert detect_target(teacher) == detect_target(administrator)
+        assert detect_target(teacher, "3.99").needs_interpreter
+
+
 def test_a_student_sees_the_name_points_and_message_of_a_visible_test(student, stack):
     task = submit(student, stack, STACK + "    def pop(self): return list.pop(self, 0)")
     assert (task.score, student.problem(stack).max_score) == (2, 5)
@@ -127,6 +136,14 @@ def test_a_mistake_of_the_teacher_is_named(server, tmp_path, change, message):
     pushed = push(server, tmp_path / "mistake", STACK_PACKAGE | change)
     assert pushed.returncode != 0
     assert message in " ".join(pushed.stderr.decode().split())
+
+
+@pytest.mark.usefixtures("stack")
+def test_the_tests_may_import_the_submission_as_main(server, student, tmp_path):
+    test = "from main import Stack\ndef test_empty(): assert len(Stack()) == 0"
+    files = {"submissions/accepted/stack.py": STACK, "unit_tests/test_stack.py": test}
+    assert push(server, tmp_path / "as-main", files).returncode == 0
+    assert submit(student, "as-main", STACK).score == 1
 
 
 def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student, tmp_path):

@@ -7,6 +7,7 @@ passed. So a submission gains nothing by exiting early, and one that hangs loses
 from __future__ import annotations
 
 import fnmatch
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -44,6 +45,9 @@ def add_unit_tests(
         driver = _read_program(_PYTEST_DRIVER)
         problem["include"] = {language: _with_driver(code, _PYTEST_DRIVER)}
         listing_command = f"python3 {_PYTEST_DRIVER}"
+        if len(tests.modules) == 1 and tests.reference.endswith(".py"):  # under the tests' name
+            copy = ["cp", "-n", Path(tests.reference).name, f"{tests.modules[0]}.py"]
+            listing_command = f"{shlex.join(copy)} 2>/dev/null; {listing_command}"
         grading = {
             "include": {},
             "interactor": {
@@ -121,11 +125,13 @@ def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Do
         arguments = [] if tests.framework == "pytest" else [test.class_name, test.own_name]
         return case | {"args": arguments, "checker_args": [test.name]}
 
-    groups = [
-        {"name": "visible", "sample": True, "cases": [t for t in reported if t.name in visible]},
-        {"name": "hidden", "cases": [t for t in reported if t.name not in visible]},
+    visible_cases = [build_case(test) for test in reported if test.name in visible]
+    hidden_cases = [build_case(test) for test in reported if test.name not in visible]
+    groups: list[Document] = [
+        {"name": "visible", "sample": True, "cases": visible_cases},
+        {"name": "hidden", "cases": hidden_cases},
     ]
-    return [g | {"cases": list(map(build_case, g["cases"]))} for g in groups if g["cases"]]
+    return [group for group in groups if group["cases"]]
 
 
 def _select(names: Iterable[str], pattern: str, key: str) -> list[str]:
