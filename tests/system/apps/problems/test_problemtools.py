@@ -140,7 +140,7 @@ def generate_package(rng: random.Random) -> dict[str, str]:
 def compare_with_problemtools(server: RunningServer, directory: Path, seed: int) -> None:
     root = write_files(directory / "generated", generate_package(random.Random(seed)))
     output = run_verifyproblem(directory, "-t10", str(root))
-    verdicts = re.findall(r"accepted/(\d\.py) \(.*?\) (?:OK:|got) (\w+)", output)
+    verdicts = re.findall(r"accepted/(\d\.py) \(.*?\) (?:OK:|got) (\w+) [(\[]", output)
     # Only the final table has the score of a rejected program, rounded to an integer.
     scores = dict(re.findall(r"^ +(\d\.py) .* (\d+) +[\d.]+s *$", output, flags=re.MULTILINE))
     assert len(verdicts) == PROGRAM_COUNT, output
