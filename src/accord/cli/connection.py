@@ -39,6 +39,12 @@ def connect(url: str | None, token: str | None) -> Iterator[Client]:
         yield client
 
 
+def wait_through_outages(client: Client, seconds: float) -> None:
+    """Make the client's requests outlast a restart of the server, and tell the user when they wait."""
+    message = f"the server does not respond; waiting up to {seconds:g} s for it (--reconnect)"
+    client.tolerate_outages(seconds, lambda: print_error(message))
+
+
 def resolve_dependency_ids(client: Client, fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return submission fields with the ids in ``after`` expanded. Raises CliError for an unknown id."""
     after = [

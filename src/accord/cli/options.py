@@ -115,6 +115,16 @@ Url = Annotated[
 Token = Annotated[
     str | None, Option(envvar="ACCORD_TOKEN", help="Your API token, if the server requires one.")
 ]
+Reconnect = Annotated[
+    float,
+    Option(
+        envvar="ACCORD_RECONNECT_SECONDS",
+        min=0,
+        metavar="SECONDS",
+        help="How long to wait for a server that has stopped responding, as during a restart.",
+    ),
+]
+DEFAULT_RECONNECT_SECONDS = 3600.0
 Json = Annotated[bool, Option("--json", help="Print JSON.")]
 Data = Annotated[
     Path | None,

@@ -61,6 +61,15 @@ class Client(CourseMethods):
         """Close all connections. Idempotent."""
         self._http.close()
 
+    def tolerate_outages(
+        self, seconds: float, on_outage: Callable[[], None] = lambda: None
+    ) -> None:
+        """Retry requests for this long while the server is down, but at least the default nine seconds.
+
+        ``on_outage`` is called when a request goes on waiting beyond those.
+        """
+        self._http.outage_seconds, self._http.on_outage = seconds, on_outage
+
     def submit(
         self,
         source: Source | None = None,
@@ -143,17 +152,18 @@ class Client(CourseMethods):
         shared_document: dict[str, Any] = self._http.offload_strings(document)
         return shared_document
 
-    def upload(self, file: str | Path | IO[bytes]) -> dict[str, str]:
+    def upload(self, file: str | Path | IO[bytes], *, sha256: str = "") -> dict[str, str]:
         """Upload a file of any size and return a reference to it: ``{"sha256": …}``.
 
         The reference is accepted wherever content is: as a source or source file, ``stdin``, an expected
         output, or a zip for ``data``. Content that the server already has is not sent again, and an
-        interrupted upload resumes. An upload that no task references is deleted after a day.
+        interrupted upload resumes. An upload that no task references is deleted after a day. Pass ``sha256``
+        if you know it, so that the file is read only once.
         """
         if not isinstance(file, str | Path):
-            return {"sha256": self._http.upload(file)}
+            return {"sha256": self._http.upload(file, sha256)}
         with Path(file).open("rb") as stream:
-            return {"sha256": self._http.upload(stream)}
+            return {"sha256": self._http.upload(stream, sha256)}
 
     def run(
         self,

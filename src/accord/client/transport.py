@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 RETRY_DELAYS_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
 """About nine seconds in total, to outlast a restart of the gateway."""
+_OUTAGE_RETRY_SECONDS = 2.0
 LONG_POLL_SECONDS = 30.0
 """How long the gateway may hold one request that waits for a result."""
 
@@ -74,6 +75,19 @@ class Transport:
         self.url = url.rstrip("/")
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._timeout = timeout
+        self.outage_seconds = 0.0
+        """How long requests are retried, if that is longer than ``RETRY_DELAYS_SECONDS``."""
+        self.on_outage: Callable[[], None] = lambda: None
+
+    def _retry_delays(self) -> Iterator[float]:
+        """Yield the seconds to wait before each retry of one request."""
+        yield from RETRY_DELAYS_SECONDS
+        waited = sum(RETRY_DELAYS_SECONDS)
+        if waited < self.outage_seconds:
+            self.on_outage()
+        while waited < self.outage_seconds:
+            yield _OUTAGE_RETRY_SECONDS
+            waited += _OUTAGE_RETRY_SECONDS
 
     @functools.cached_property
     def _pool(self) -> GatewayPool:
@@ -109,7 +123,7 @@ class Transport:
         ``extra_time`` is added to the timeout, in seconds. Raises an AccordClientError unless the status
         is 2xx or ``expected``.
         """
-        for delay in RETRY_DELAYS_SECONDS if idempotent else ():
+        for delay in self._retry_delays() if idempotent else ():
             try:
                 return self._request_once(method, path, extra_time, expected, options)
             except (Unreachable, Unavailable):
@@ -144,17 +158,20 @@ class Transport:
         target = f"{path}?{_encode_query(params)}" if params else path
         return self._pool.request(method, target, all_headers, content, self._timeout + extra_time)
 
-    def upload(self, content: IO[bytes]) -> str:
+    def upload(self, content: IO[bytes], digest: str = "") -> str:
         """Upload the rest of a file, unless the gateway has it already. Return its SHA-256."""
         origin = content.tell()
-        hasher = hashlib.sha256()
-        while chunk := content.read(_CHUNK_BYTES):
-            hasher.update(chunk)
-        digest, size = hasher.hexdigest(), content.tell() - origin
+        if not digest:
+            hasher = hashlib.sha256()
+            while chunk := content.read(_CHUNK_BYTES):
+                hasher.update(chunk)
+            digest = hasher.hexdigest()
+        size = content.seek(0, os.SEEK_END) - origin
         path = f"/api/v1/blobs/{digest}"
-        previous_offset, attempt = -1, 0
+        previous_offset, delays = -1, self._retry_delays()
         while (offset := self._upload_offset(path)) is not None:
-            attempt = attempt + 1 if offset <= previous_offset else 0
+            if offset > previous_offset:
+                delays = self._retry_delays()
             previous_offset = offset
             # If only the response was lost, resend the last byte: a range cannot be empty.
             start = max(0, min(offset, size - 1))
@@ -162,9 +179,9 @@ class Transport:
             try:
                 self._upload_from(path, content, start, size)
             except (Unreachable, Unavailable):
-                if attempt >= len(RETRY_DELAYS_SECONDS):
+                if (delay := next(delays, None)) is None:
                     raise
-                self.sleep(RETRY_DELAYS_SECONDS[attempt])
+                self.sleep(delay)
             else:
                 break
         return digest
@@ -234,19 +251,20 @@ class Transport:
         self, resume: Callable[[], Iterator[T]], is_last: Callable[[T], bool]
     ) -> Iterator[T]:
         """Yield the items of a stream up to the last one, calling ``resume`` after each disconnect."""
-        attempt = 0
+        delays = self._retry_delays()
         while True:
             try:
                 for item in resume():
-                    attempt = 0
+                    delays = self._retry_delays()
                     yield item
                     if is_last(item):
                         return
             except (Unreachable, Unavailable):
-                if attempt >= len(RETRY_DELAYS_SECONDS):
+                if (delay := next(delays, None)) is None:
                     raise
-            self.sleep(RETRY_DELAYS_SECONDS[min(attempt, len(RETRY_DELAYS_SECONDS) - 1)])
-            attempt += 1
+                self.sleep(delay)
+            else:
+                self.sleep(next(delays, RETRY_DELAYS_SECONDS[-1]))
 
     def download(self, path: str, file: IO[bytes], **options: Any) -> None:
         """Write a response of any size to a file. Raises an AccordClientError."""

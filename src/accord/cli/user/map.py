@@ -21,9 +21,9 @@ from typing import Annotated, Any, BinaryIO
 import msgspec
 from typer import Argument, Exit, Option
 
-from accord.cli.connection import connect, resolve_dependency_ids
+from accord.cli.connection import connect, resolve_dependency_ids, wait_through_outages
 from accord.cli.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError, print_error
-from accord.cli.options import Quiet, Token, Url
+from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Quiet, Reconnect, Token, Url
 from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.batch import default_batch_name
@@ -139,6 +139,7 @@ def map_(
     output_dir: OutputDirectory = None,
     force: Force = False,
     quiet: Quiet = False,
+    reconnect: Reconnect = DEFAULT_RECONNECT_SECONDS,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -176,6 +177,7 @@ def map_(
     task = build_base_task(command, options)
     source = ArgumentReader(explicit_arguments)
     with connect(url, token) as client:
+        wait_through_outages(client, reconnect)
         batch_fields = resolve_dependency_ids(client, batch_level_fields(options))
         batch_fields |= {
             "name": options.name or default_batch_name(command),
@@ -435,13 +437,15 @@ class InFlightJobs:
         """Cancel the batch and return a message that describes the outcome."""
         if "tasks" not in self._create_request:
             return "cancelled before the first job"
+        self._client.tolerate_outages(0)
         try:
             # If creation was interrupted, repeating it with the idempotency key finds the batch.
             batch = self._batch or self._client.create_batch(**self._create_request)
             self._client.cancel_batch(batch.id)
             batch = self._client.wait_batch(batch.id, CANCEL_TIMEOUT_SECONDS)
         except (AccordClientError, TimeoutError) as error:
-            return f"jobs may still run: {error}"
+            where = f" in batch {self._batch.id}" if self._batch else ""
+            return f"jobs may still run{where}: {error}"
         already_finished = batch.finished_count - batch.counts.get("cancelled", 0)
         return f"cancelled batch {batch.id}; jobs that had ended before: {already_finished}"
 

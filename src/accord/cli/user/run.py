@@ -18,9 +18,14 @@ from urllib.parse import urlsplit
 
 from typer import Argument, Exit
 
-from accord.cli.connection import connect, is_reachable, resolve_dependency_ids
+from accord.cli.connection import (
+    connect,
+    is_reachable,
+    resolve_dependency_ids,
+    wait_through_outages,
+)
 from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, CliError, print_error
-from accord.cli.options import Token, Url
+from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Reconnect, Token, Url
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.download import (
@@ -30,7 +35,16 @@ from accord.cli.user.download import (
     check_download_options,
     save_requested_files,
 )
-from accord.client import DEFAULT_URL, AccordClientError, Client, Conflict, Event, Task
+from accord.client import (
+    DEFAULT_URL,
+    AccordClientError,
+    Client,
+    Conflict,
+    Event,
+    Task,
+    Unavailable,
+    Unreachable,
+)
 from accord.client.links import check_link
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.languages import (
@@ -76,6 +90,7 @@ def run(
     options: TaskOptions,
     output_dir: OutputDirectory = None,
     force: Force = False,
+    reconnect: Reconnect = DEFAULT_RECONNECT_SECONDS,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -128,10 +143,17 @@ def run(
                 raise finish(task, finished, _report(task, finished, describe_verdict(task)))
     with connect(url, token) if has_server else _start_temporary_server() as client:
         task = client.submit(**resolve_dependency_ids(client, fields))
-        exit_code = follow_task(client, task.id)
-        if patterns and exit_code != EXIT_INTERRUPTED:
-            task = client.get(task.id)
-        raise finish(task, client, exit_code)
+        wait_through_outages(client, reconnect if has_server else 0)
+        try:
+            exit_code = follow_task(client, task.id)
+            if patterns and exit_code != EXIT_INTERRUPTED:
+                task = client.get(task.id)
+            raise finish(task, client, exit_code)
+        except (Unreachable, Unavailable) as error:
+            message = (
+                f"{error.message} Task {task.id} is not lost. See it later: accord show {task.id}"
+            )
+            raise CliError(message, EXIT_UNAVAILABLE) from error
 
 
 def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dict[str, Any]:
@@ -419,6 +441,7 @@ def follow_task(client: Client, task_id: str) -> int:
 
 
 def _cancel_and_wait(client: Client, task_id: str) -> None:
+    client.tolerate_outages(0)
     try:
         client.cancel(task_id)
         client.wait(task_id, 10.0)
