@@ -267,7 +267,11 @@ class BatchStore(Protocol):
         """
 
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
-        """Return batches that are neither closed nor meant to stay open, and unchanged since ``before``."""
+        """Return batches that are neither closed nor meant to stay open, and unchanged since ``before``.
+
+        A batch with an ``idle_timeout`` is included if that ends before ``SUBMISSION_IDLE_TIMEOUT_SECONDS``
+        after ``before``.
+        """
 
     def batch_tasks(
         self,

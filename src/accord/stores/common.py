@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
-from accord.core.lifecycle.batch import Batch
+from accord.core.lifecycle.batch import SUBMISSION_IDLE_TIMEOUT_SECONDS, Batch
 from accord.core.lifecycle.status import (
     OPEN_STATUSES,
     TaskIndex,
@@ -43,6 +43,9 @@ def next_version(record: Versioned) -> Versioned:
 
 def idle_since(batch: Batch) -> float | None:
     """Return the timestamp that ``stale_batches`` compares, or None if the batch cannot go stale."""
+    if batch.closed is None and batch.idle_timeout is not None:
+        # Shifted, so that one index and one cutoff serve every timeout.
+        return batch.last_added_at + batch.idle_timeout - SUBMISSION_IDLE_TIMEOUT_SECONDS
     return batch.last_added_at if batch.closed is None and not batch.stays_open else None
 
 

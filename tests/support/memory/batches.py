@@ -10,6 +10,7 @@ import msgspec
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery, due_thresholds
 from accord.core.lifecycle.status import Status, TaskIndex
 from accord.core.model.ids import BatchId, UserName
+from accord.stores.common import idle_since
 
 Delta = tuple[BatchId, Status]
 
@@ -100,12 +101,9 @@ class Batches:
 
     def stale(self, before: float) -> list[Batch]:
         """Return open batches unchanged since ``before``, least recently changed first."""
-        batches = [
-            batch
-            for batch in self._by_id.values()
-            if batch.closed is None and not batch.stays_open and batch.last_added_at < before
-        ]
-        return sorted(batches, key=lambda batch: (batch.last_added_at, batch.id))
+        times = [(idle_since(batch), batch.id) for batch in self._by_id.values()]
+        stale = sorted((since, id_) for since, id_ in times if since is not None and since < before)
+        return [self._by_id[id_] for _, id_ in stale]
 
     def search(self, query: BatchQuery) -> Iterator[BatchId]:
         """Those that match, newest first."""

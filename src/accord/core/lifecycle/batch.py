@@ -75,6 +75,8 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
     """The reduce task, which receives the batch's results as its data."""
     stays_open: bool = False
     """True if tasks may be added until the batch is explicitly closed."""
+    idle_timeout: float | None = None
+    """An open batch is closed once nothing, not even an empty list, was added for this many seconds."""
     on_finish: Assimilation | None = None
     """The assimilator to notify when the batch ends."""
 
@@ -95,6 +97,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     cushion: int = DEFAULT_CUSHION
     reduce: NewTask | None = None
     stays_open: bool = False
+    idle_timeout: float | None = None
     on_finish: Assimilation | None = None
     on_finish_notified: bool = False
     """True once ``on_finish`` has been notified."""
@@ -331,6 +334,11 @@ def explain_batch(view: BatchView) -> str:
 
 
 def _explain_receiving(view: BatchView) -> str:
+    if view.batch.idle_timeout is not None:
+        return (
+            f"{_describe_progress(view)} Its submitter may add more tasks. The batch is closed if "
+            f"the submitter is silent for {view.batch.idle_timeout:g} seconds."
+        )
     if view.batch.stays_open:
         return (
             f"{_describe_progress(view)} The batch is open, so more tasks can be added. "

@@ -129,6 +129,7 @@ class CreateQuery(QueryModel):
     label: list[str] = Field(default=[], description="key:value; may be repeated.")
     reduce: str | None = Field(default=None, description="The reduce task, as JSON.")
     open: bool = False
+    idle_timeout: float | None = None
     assimilate: str | None = Field(default=None, description="An assimilator's name, or JSON.")
     after: str | None = Field(default=None, description="The id of a task or batch, or JSON.")
     on_finish: str | None = Field(
@@ -332,8 +333,9 @@ def _fields_from_query(query: CreateQuery) -> dict[str, Any]:
     fields["labels"] = parse_labels(query.label)
     if query.reduce is not None:
         fields["reduce"] = parse_json_parameter(query.reduce, "reduce")
-    if query.on_finish is not None:
-        fields["on_finish"] = query.on_finish
+    for name in ("on_finish", "idle_timeout"):
+        if (value := getattr(query, name)) is not None:
+            fields[name] = value
     for name in ("assimilate", "after"):
         if (text := getattr(query, name)) is not None:
             fields[name] = parse_json_parameter(text, name) if text.startswith(("{", "[")) else text

@@ -63,6 +63,9 @@ class Health(BaseModel):
         description="'busy' if requests are pending in the proxy."
     )
     version: str | None = None
+    caps: dict[str, int | float] | None = Field(
+        default=None, description="The highest limits that a task may request."
+    )
     judicator: JudicatorOut | None = None
     proxy: ProxyLoad | None = None
 
@@ -117,6 +120,7 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     except Unauthenticated:
         return json_response(state)
     state.version = __version__
+    state.caps = msgspec.structs.asdict(current_services().settings.caps)
     if caller.sees_machines:
         state.judicator, state.proxy = judicator_out(judicator_status), proxy
     response = json_response(state)

@@ -51,7 +51,7 @@ from accord.ports.store import TaskStore
 MAX_TASKS_PER_STEP = 500
 """Limited so that no batch delays the others."""
 BATCH_PAGE_SIZE = 200
-STALE_CHECK_INTERVAL_SECONDS = 60.0
+STALE_CHECK_INTERVAL_SECONDS = 10.0
 MAX_REDUCE_INPUT_BYTES = 256 << 20
 """The limit for the results passed to a reduce task, whose working directory is in memory."""
 

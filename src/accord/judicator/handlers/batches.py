@@ -187,7 +187,8 @@ class BatchHandler(BatchCalls):
         self, batch: Batch, new_tasks: Sequence[NewTask], *, close: bool
     ) -> tuple[Batch, Sequence[Task]]:
         closing = close and batch.closed is None
-        if not new_tasks and not closing:
+        is_heartbeat = batch.idle_timeout is not None and batch.closed is None
+        if not (new_tasks or closing or is_heartbeat):
             return batch, ()
         now = self._store.now()
         total = batch.total + len(new_tasks)

@@ -217,6 +217,18 @@ def test_interrupted_submission_is_closed_after_an_idle_hour(world: JudicatorHar
     assert world.judicator.batch(open_batch.id).status is BatchStatus.RECEIVING
 
 
+def test_open_batch_is_closed_once_its_submitter_is_silent(world: JudicatorHarness) -> None:
+    batch = world.judicator.create_batch(make_batch(stays_open=True, idle_timeout=20))
+    for _ in range(3):
+        world.clock.advance(15)
+        world.work()
+        assert world.judicator.batch(batch.id).status is BatchStatus.RECEIVING
+        world.judicator.extend_batch(batch.id, 0, [], False)
+    world.clock.advance(31)
+    world.work()
+    assert world.judicator.batch(batch.id).status is BatchStatus.DONE
+
+
 # -- retries -----------------------------------------------------------------------------
 
 

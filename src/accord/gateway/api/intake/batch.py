@@ -41,7 +41,15 @@ from accord.core.model.parameters import (
 )
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.serialization import check_constraints, constraint
-from accord.core.model.spec import MAX_INLINE_CASES, Assimilation, Labels, Name, Spec, contents_in
+from accord.core.model.spec import (
+    MAX_INLINE_CASES,
+    YEAR_SECONDS,
+    Assimilation,
+    Labels,
+    Name,
+    Spec,
+    contents_in,
+)
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask, Scalar
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
@@ -95,6 +103,8 @@ class BatchFields(msgspec.Struct, frozen=True, kw_only=True):
     """The reduce task, which runs on the results once all other tasks are done."""
     open: bool = False
     """True if more tasks will be added."""
+    idle_timeout: Annotated[float | None, constraint(minimum=1, maximum=YEAR_SECONDS)] = None
+    """Close an open batch once nothing, not even an empty list, was added for this many seconds."""
     assimilate: str | Assimilation | None = None
     """The default assimilator for the batch's tasks."""
     after: _AfterField | None = None
@@ -199,6 +209,7 @@ class BatchParser:
             fingerprint=fingerprint,
             reduce=self._parse_reduce_task(head.reduce) if head.reduce else None,
             stays_open=head.open,
+            idle_timeout=head.idle_timeout,
             on_finish=webhook_assimilation(head.on_finish) if head.on_finish else None,
         )
         check_batch(new_batch)

@@ -242,7 +242,7 @@ class BatchWriter:
         tasks = [task for task, _ in self._buffer]
         if self.batch is None:
             self.batch = self._open_batch()
-        if tasks or close:
+        if tasks or close or self.batch.idle_timeout is not None:
             self.batch = self._extend(self.batch, tasks, close=close)
         self.stored_count += len(tasks)
         self.next_index += len(tasks) if self.next_index >= 0 else 0
