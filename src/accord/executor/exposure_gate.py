@@ -68,6 +68,15 @@ class ExposureGate:
             self._revoke(holder)
             self._admit_waiting()
 
+    def is_in_the_way(self, holder: GatePass) -> bool:
+        """Return whether a waiting run conflicts with the holder's admission."""
+        with self._changed:
+            exposure = holder.exposure
+            return exposure is not None and (
+                any(are_conflicting(exposure, other) for other, _ in self._waiting.values())
+                or self._conflicts_elsewhere(exposure, self._clock.monotonic())
+            )
+
     def _revoke(self, holder: GatePass) -> None:
         exposure, holder.exposure = holder.exposure, None
         if exposure is not None:

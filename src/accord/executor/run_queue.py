@@ -76,7 +76,11 @@ class RunQueue:
 
     def can_help(self, job: Job) -> bool:
         """Return whether a free slot may run test cases of a running job."""
-        return not self.waiting and self._fits(self._in_use.plus(job.resources))
+        return not self.waiting and self.has_room_for(job)
+
+    def has_room_for(self, job: Job) -> bool:
+        """Return whether a job like this one would fit beside the running ones."""
+        return self._fits(self._in_use.plus(job.resources))
 
     def start_helper(self, job: Job) -> Activity:
         helper = Activity(job)

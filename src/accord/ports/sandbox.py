@@ -57,6 +57,10 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """
     on_start: Callable[[], None] | None = None
     """Called once the sandbox has been asked to start the program."""
+    responses: int | None = None
+    """A pipe that the program gets as descriptor 3, instead of ``record_crash``. The caller closes it."""
+    on_running: Callable[[LapStarter], None] | None = None
+    """For a program that serves several tasks: receives the function that divides its run into laps."""
     overtime: float = 1.0
     """The program is killed only at this multiple of its time limits. ``limit`` is reported as usual."""
     processors: int = 0
@@ -98,6 +102,14 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """Up to 64 KiB of what it wrote to descriptor 3. Untrusted."""
     modified_image: bool = False
     """True if the sandbox's image has been written to. Snapshots do not include such changes."""
+
+
+LapStarter = Callable[[Limits], CommandResult | None]
+"""Gives a running program new ``cpu``, ``wall`` and ``output`` limits that count from now. Thread-safe.
+
+Delivers its pending output, and returns its total times and the peak memory of the lap that ends. Returns
+None if it has ended or exceeded a limit: ``Sandbox.run`` then returns soon.
+"""
 
 
 class OutputFile(msgspec.Struct, frozen=True, kw_only=True):

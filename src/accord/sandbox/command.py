@@ -19,6 +19,8 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 
+import msgspec
+
 from accord import syscalls
 from accord.core.model.errors import SandboxError, Starved
 from accord.core.model.limits import Limits
@@ -135,6 +137,10 @@ class CommandRun:
         self._done_frame: SandboxFrame | None = None
         self._poll = select.poll()
         self._handlers: dict[int, Callable[[int], None]] = {}
+        self._lap_lock = threading.Lock()
+        """Keeps ``_start_lap``, which another thread calls, apart from the supervision."""
+        self._lap_peak_memory = 0
+        self._is_over = False
 
     def __call__(
         self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
@@ -160,6 +166,8 @@ class CommandRun:
             self._next_sample_at = self._started_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
             output = _OutputLimiter(self._limits.output, self._on_output_exceeded)
             sinks = output.wrap(stdout), output.wrap(stderr)
+            if self._command.on_running is not None:
+                self._command.on_running(partial(self._start_lap, pipes, output, sinks))
             if pipes.stdin >= 0 or not self._wait_for_quick_exit():
                 self._watch_output(pipes, sinks)
                 if feeder:
@@ -171,9 +179,33 @@ class CommandRun:
         except ConnectionBroken as error:
             raise InitExited(str(error)) from error
         finally:
+            with self._lap_lock:
+                self._is_over = True
             if self._pidfd >= 0:
                 os.close(self._pidfd)
             pipes.close()
+
+    def _start_lap(
+        self, pipes: _Pipes, output: _OutputLimiter, sinks: Sequence[OutputSink], limits: Limits
+    ) -> CommandResult | None:
+        """See ``LapStarter``."""
+        with self._lap_lock:
+            if self._is_over or self._done_frame is not None:
+                return None
+            self._drain_output(pipes, sinks)
+            self._wall_meter.request_sample()
+            self._sample_usage(self._clock.monotonic())
+            if self._exceeded_limits or self._killed_at is not None:
+                self._kill()
+                return None
+            cpu, wall = self._sampled_cpu or 0.0, self._wall_meter.last_charged
+            self._limits = msgspec.structs.replace(
+                self._limits, cpu=cpu + limits.cpu, wall=wall + limits.wall
+            )
+            self._wall_meter.set_limit(self._limits.wall)
+            output.remaining_bytes = limits.output
+            peak_memory, self._lap_peak_memory = self._lap_peak_memory, 0
+            return CommandResult(wall_time=wall, cpu_time=cpu, peak_memory=peak_memory)
 
     @property
     def wiped(self) -> bool:
@@ -186,8 +218,9 @@ class CommandRun:
         """Ask the init to start the process."""
         command = self._command
         # Parsed by guest/init.py and guest/native_init.c; keep the three in sync.
+        has_fd_3 = command.record_crash or command.responses is not None
         header = b"%d %d %d %d %d" % (
-            *(len(command.argv), len(command.env), self._wipe_mode, command.record_crash),
+            *(len(command.argv), len(command.env), self._wipe_mode, has_fd_3),
             _FAST_PATH_WAIT_MS[self._has_cgroup] - 1,
         )
         connection = self._sandbox.connection
@@ -220,12 +253,14 @@ class CommandRun:
 
     def _poll_once(self, stop: threading.Event) -> None:
         now = self._clock.monotonic()
-        for fd, _ in self._poll.poll(max(1, math.ceil(self._poll_timeout(now) * 1000))):
-            handler = self._handlers.get(fd)
-            if handler is not None:
-                handler(fd)
-        if self._done_frame is None:
-            self._enforce_limits(self._clock.monotonic(), stop)
+        events = self._poll.poll(max(1, math.ceil(self._poll_timeout(now) * 1000)))
+        with self._lap_lock:
+            for fd, _ in events:
+                handler = self._handlers.get(fd)
+                if handler is not None:
+                    handler(fd)
+            if self._done_frame is None:
+                self._enforce_limits(self._clock.monotonic(), stop)
 
     def _poll_timeout(self, now: float) -> float:
         if self._killed_at is not None or self._flush_deadline is not None:
@@ -278,6 +313,7 @@ class CommandRun:
             (self._limits.disk - file_bytes) / _MAX_DISK_BYTES_PER_SECOND,
         )
         self._seconds_to_limit = seconds_on_one_cpu / self._cpu_count
+        self._lap_peak_memory = max(self._lap_peak_memory, sample.memory)
         if over_disk_limit:
             self._on_limit_exceeded("disk")
         elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:
@@ -554,7 +590,7 @@ class _OutputLimiter:
     """Applies one byte limit to stdout and stderr combined, and drops the excess."""
 
     def __init__(self, max_bytes: int, on_exceeded: Callable[[], None]) -> None:
-        self._remaining_bytes = max_bytes
+        self.remaining_bytes = max_bytes
         self._on_exceeded = on_exceeded
         self.truncated: list[bool] = []
 
@@ -563,8 +599,8 @@ class _OutputLimiter:
         self.truncated.append(False)
 
         def write(data: bytes) -> None:
-            allowed = data[: self._remaining_bytes]
-            self._remaining_bytes -= len(allowed)
+            allowed = data[: self.remaining_bytes]
+            self.remaining_bytes -= len(allowed)
             if allowed:
                 sink(allowed)
             if len(allowed) < len(data):
@@ -606,6 +642,8 @@ class _Pipes:
             # Non-blocking, because the pipe is read only after the program has exited.
             self._record_fd, record_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
             self.child_fds.append(record_write)
+        elif command.responses is not None:
+            self.child_fds.append(os.dup(command.responses))
         for stream in self.output_fds:
             os.set_blocking(stream, False)
 

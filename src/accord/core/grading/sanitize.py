@@ -139,7 +139,7 @@ def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> Sp
 
 def _requested_files(files: Mapping[str, Content], spec: Spec) -> Mapping[str, Content]:
     """Return the files that match ``outputs``. Each test case's files are in their own directory."""
-    if not files:
+    if not files or spec.warm_worker:  # a warm worker chooses its own files
         return files
     matches = compile_globs(spec.outputs)
     has_cases = number_of_cases(spec) > 0

@@ -102,6 +102,11 @@ def check_batch(new_batch: NewBatch) -> None:
     _require(
         1 <= new_batch.cushion <= MAX_CUSHION, "cushion", f"must be between 1 and {MAX_CUSHION}"
     )
+    _require(
+        new_batch.idle_timeout is None or (new_batch.stays_open and new_batch.idle_timeout > 0),
+        "idle_timeout",
+        "must be positive, and needs open: true",
+    )
     inline_size = sum(
         len(format_value(value))
         for axis in new_batch.axes
@@ -161,6 +166,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     check_image(spec)
     _check_public(spec)
     _check_live_input(spec)
+    _check_warm_worker(spec)
     _check_replica_counts(spec.redundancy)
     _check_delay_bound(spec)
     check_function_tests(spec)
@@ -378,6 +384,27 @@ def _check_live_input(spec: Spec) -> None:
         if value:
             raise Invalid(
                 f"A task with live_input cannot have {field}. Leave out one of them.", field=field
+            )
+
+
+def _check_warm_worker(spec: Spec) -> None:
+    """Check that a task for a warm worker has no input or output besides its request and response."""
+    if not spec.warm_worker:
+        return
+    conflicting_fields = {
+        "compile": spec.compile,
+        "execute.stdin": spec.execute.stdin,
+        "live_input": spec.live_input,
+        "outputs": spec.outputs,
+        "cases": spec.cases or spec.case_pack,
+        "check": spec.check,
+        "expected": spec.expected,
+        "interactor": spec.interactor,
+    }
+    for field, value in conflicting_fields.items():
+        if value:
+            raise Invalid(
+                f"A task with warm_worker cannot have {field}. Leave out one of them.", field=field
             )
 
 

@@ -539,6 +539,10 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """The name of an environment, as of submission: an image to run in, or Python packages in /env."""
     live_input: bool = False
     """Accept input while the program runs, from the task's page or through the API."""
+    warm_worker: Annotated[str, constraint(maxLength=100)] = ""
+    """Makes the program a warm worker with this name: it may stay alive to serve your next task that
+    differs only in its source files.
+    """
     network: bool = False
     """Let the programs use the network. The administrator must allow it."""
     public: bool = False

@@ -25,6 +25,7 @@ from accord.executor.run.cases import run_cases
 from accord.executor.run.context import Run, StopReason
 from accord.executor.run.failures import failure_from, internal_failure
 from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
+from accord.executor.run.warm_worker import WarmWorkerHolder
 from accord.executor.run.workspace import Workspace
 from accord.ports.reports import FinishedReplica
 
@@ -41,16 +42,22 @@ class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
     """False if a sandbox could not be cleaned up."""
 
 
-def run_replica(run: Run) -> RunOutcome:
-    """Run the replica and clean up. Never raises: errors become a Failure."""
+def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
+    """Run the replica and clean up. Never raises: errors become a Failure.
+
+    A warm worker stays alive in ``warm``, if that is given.
+    """
     start, outputs = (
         run.context.clock.monotonic(),
         Outputs(run, read_input=partial(_read_input, run)),
     )
     end: Result | Failure
     try:
-        has_cases = number_of_cases(run.assignment.task.spec)
-        result = run_cases(run, outputs) if has_cases else _run_once(run, outputs)
+        spec = run.assignment.task.spec
+        if spec.warm_worker:
+            result = (warm or WarmWorkerHolder()).run(run, outputs, keep=warm is not None)
+        else:
+            result = run_cases(run, outputs) if number_of_cases(spec) else _run_once(run, outputs)
         end = replace(result, fetch_time=(run.first_phase_at or start) - start)
     except Exception as error:  # noqa: BLE001 - every error becomes the run's outcome
         end = failure_from(run, error)

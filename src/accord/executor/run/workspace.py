@@ -161,6 +161,12 @@ class Workspace:
             )
         self._run.control.attach(self._sandbox)
 
+    def hand_over(self, run: Run) -> None:
+        """Make the open sandbox that of a later run, so that stopping that run kills it."""
+        self._run.control.detach(self.sandbox)
+        self._run = run
+        run.control.attach(self.sandbox)
+
     def clean_up(self) -> None:
         """Close the sandbox, if one is open. Never raises: a failure sets the run's ``cleanup_error``."""
         sandbox, self._sandbox = self._sandbox, None
@@ -279,7 +285,7 @@ class Workspace:
         self.write_source()
         wrapper = self._library_wrapper(step)
         with self.open_stdin(step.stdin) as stdin:
-            command = self._build_command(step, stdin, wrapper, record_exceptions=outputs.is_live)
+            command = self.build_command(step, stdin, wrapper, record_exceptions=outputs.is_live)
             result = self._run_step(step, command, outputs, Phase.COMPILING)
         self._has_modified_image = result.modified_image
         if (
@@ -330,7 +336,7 @@ class Workspace:
         Raises Stopped, SandboxError, or OSError if its output cannot be kept.
         """
         command = replace(
-            self._build_command(step, stdin, (), record_exceptions=record_exceptions),
+            self.build_command(step, stdin, record_exceptions=record_exceptions),
             pipes=pipes,
             overtime=overtime,
             on_start=on_start,
@@ -361,8 +367,13 @@ class Workspace:
             replace(result, limit="memory") if hit_heap_limit(step, result, streams[1]) else result
         )
 
-    def _build_command(
-        self, step: Step, stdin: int | None, wrapper: Sequence[str], *, record_exceptions: bool
+    def build_command(
+        self,
+        step: Step,
+        stdin: int | None,
+        wrapper: Sequence[str] = (),
+        *,
+        record_exceptions: bool = False,
     ) -> Command:
         recorder = self._context.sandbox_provider.recorder_dir
         image, is_live = self._spec.image, step.live or self._spec.live_input

@@ -2,12 +2,15 @@
 
 The worker is started when it is needed, and exits after a while without work. If it dies, the replica that
 it worked on fails, and the next work gets a new worker.
+
+A task may leave its program alive as a warm worker. The slot then counts as free, and stops that program as
+soon as anything else needs the slot or its memory, or must not run beside it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack
 from functools import partial
 from typing import NamedTuple
 
@@ -22,6 +25,7 @@ from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
 from accord.executor.run.replica import RunOutcome
+from accord.executor.run.warm_worker import warm_key
 from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.handle import WorkerHandle
@@ -43,6 +47,9 @@ from accord.sandbox.pool import IDLE_TTL_SECONDS
 
 WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
 """An idle worker is worth its memory only while it has warm sandboxes."""
+WARM_WORKER_IDLE_TTL_SECONDS = 30
+_WARM_WORKER_CHECK_SECONDS = 1
+"""How long an idle warm worker can delay hidden test cases, or hold memory that a running task reserved."""
 
 _decode_entry = serialization.Decoder(SpoolEntry)
 
@@ -72,31 +79,67 @@ class Slot:
         self._dispatcher = parts.dispatcher
         self._worker: WorkerHandle | None = None
         self._gate_pass = GatePass()
+        self._warm_job: Job | None = None
+        """The last job of the warm worker, while that is alive. The slot keeps its gate pass."""
+        self._warm_key: object = None
+        self._held = ExitStack()
+        """The environments of the current work, or of the warm worker."""
 
     def run(self) -> None:
         """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
         reusable = True
         while reusable and not self._jobs.closed:
-            activity = self._dispatcher.take(WORKER_IDLE_TTL_SECONDS if self._worker else None)
+            activity = self._take_while_warm() or self._dispatcher.take(
+                WORKER_IDLE_TTL_SECONDS if self._worker else None
+            )
             if activity is None:
                 self._close_worker()
             else:
                 reusable = self._help(activity) if activity.is_helper else self._run_job(activity)
         if self._jobs.queue.slots == 0:
             self._parts.on_no_slots()
+        self._stop_warm_worker()
         self._close_worker()
+
+    def _take_while_warm(self) -> Activity | None:
+        """Wait for work while there is a warm worker, and stop that unless the work is for it."""
+        if self._warm_job is None:
+            return None
+        activity, gate = None, self._parts.gate
+        for _ in range(WARM_WORKER_IDLE_TTL_SECONDS // _WARM_WORKER_CHECK_SECONDS):
+            activity = self._dispatcher.take(_WARM_WORKER_CHECK_SECONDS)
+            if gate.is_in_the_way(self._gate_pass):
+                break
+            if activity is not None:
+                if warm_key(activity.job.required_assignment.task) == self._warm_key:
+                    return activity
+                break
+            if self._jobs.closed or not self._jobs.queue.has_room_for(self._warm_job):
+                break
+        self._stop_warm_worker()
+        return activity
+
+    def _stop_warm_worker(self) -> None:
+        if self._warm_job is None:
+            return
+        if self._worker is not None and not self._worker.stop_warm_worker():
+            self._close_worker(kill=True)
+        self._warm_job = None
+        self._held.close()
+        self._parts.gate.leave(self._gate_pass)
 
     def _run_job(self, activity: Activity) -> bool:
         """Run a job and record its outcome. Return whether the slot can be reused."""
         job, spool = activity.job, self._parts.spool
         confidential = starts_confidential(job.required_assignment.task)
-        if not self._enter_gate(activity, confidential=confidential):
+        if self._warm_job is None and not self._enter_gate(activity, confidential=confidential):
             is_cancelled = activity.stop_reason is StopReason.CANCELLED
             self._dispatcher.finish(activity, job.ended_unstarted(killed=is_cancelled))
             return True
         done = self._run_work(activity)
         self._dispatcher.dismiss_helpers(job)
-        self._parts.gate.leave(self._gate_pass)
+        if self._warm_job is None:
+            self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
             entry, is_spooled = spool_outcome(spool, RunOutcome(finished=job.failed_with(done)))
             reusable = True
@@ -144,6 +187,16 @@ class Slot:
 
     def _run_work(self, activity: Activity, chunk: CaseChunk | None = None) -> WorkDone | Failure:
         """Have the worker run an activity. Return a Failure if it cannot start or dies."""
+        done = self._start_and_serve(activity, chunk)
+        if isinstance(done, WorkDone) and done.has_warm_worker:
+            self._warm_job = activity.job
+            self._warm_key = warm_key(activity.job.required_assignment.task)
+        else:
+            self._warm_job = None
+            self._held.close()
+        return done
+
+    def _start_and_serve(self, activity: Activity, chunk: CaseChunk | None) -> WorkDone | Failure:
         try:
             worker = self._send_work(activity.job, chunk)
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
@@ -153,13 +206,14 @@ class Slot:
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
         wait_for_privacy = partial(self._enter_gate, activity, confidential=True)
         calls = SharedCalls(self._parts.shared, worker.work, activity.stop, wait_for_privacy)
-        with closing(calls):
-            try:
-                return self._serve_worker(activity, worker, calls)
-            except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
-                self._log_failure("A slot worker died; its replica fails", activity, error)
-                self._close_worker(kill=True)
-                return internal_failure("The executor's worker process for the slot died.")
+        try:
+            return self._serve_worker(activity, worker, calls)
+        except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
+            self._log_failure("A slot worker died; its replica fails", activity, error)
+            self._close_worker(kill=True)
+            return internal_failure("The executor's worker process for the slot died.")
+        finally:
+            calls.close(self._held)
 
     def _send_work(self, job: Job, chunk: CaseChunk | None) -> WorkerHandle:
         work = Work(

@@ -8,7 +8,15 @@ from contextlib import suppress
 from multiprocessing.connection import Pipe
 
 from accord.executor.workers.launcher import WorkerLauncher
-from accord.executor.workers.messages import Borrow, Connections, GiveBack, Interrupt, Loan
+from accord.executor.workers.messages import (
+    Borrow,
+    Connections,
+    GiveBack,
+    Interrupt,
+    Loan,
+    StopWarmWorker,
+    send,
+)
 
 STOP_TIMEOUT_SECONDS = 75.0
 """A worker that has not ended a stopped work by then is killed. It gives up on a sandbox sooner."""
@@ -50,6 +58,13 @@ class WorkerHandle:
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
+
+    def stop_warm_worker(self) -> bool:
+        """Kill the program that the last work left alive. Return False if that cannot be confirmed."""
+        with suppress(EOFError, OSError):
+            send(self.work, StopWarmWorker())
+            return self.work.poll(STOP_TIMEOUT_SECONDS) and bool(self.work.recv().value)
+        return False
 
     def request_loan(self, request: Borrow | GiveBack) -> Loan:
         """Borrow or return test cases. A dead worker has none; its own slot reports the failure."""

@@ -72,6 +72,10 @@ class Work(NamedTuple):
     chunk: CaseChunk | None = None
 
 
+class StopWarmWorker(NamedTuple):
+    """Sent between works. The response is a ``Reply`` with False if the sandbox could not be cleaned up."""
+
+
 class Interrupt(NamedTuple):
     """Stops a work for ``reason``, or else only its test cases from ``case_cutoff`` on."""
 
@@ -121,6 +125,8 @@ class WorkDone(NamedTuple):
     """False if a sandbox could not be cleaned up."""
     used_items: tuple[str, ...]
     """The cache items that it read."""
+    has_warm_worker: bool = False
+    """True if the task's program is still alive."""
 
 
 class Borrow(NamedTuple):

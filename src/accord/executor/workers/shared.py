@@ -49,6 +49,7 @@ class SharedCalls:
         self._connection = connection
         self._stop = stop
         self._held = ExitStack()
+        self._environments = ExitStack()
         self._led_calls: dict[str, tuple[ExitStack, SharedCall]] = {}
         self._temp_names: set[str] = set()
 
@@ -63,7 +64,9 @@ class SharedCalls:
         if call.method == "open_live_input" and reply.error is None:
             reduction.send_handle(self._connection, reply.value, os.getpid())
 
-    def close(self) -> None:
+    def close(self, sandbox_lifetime: ExitStack) -> None:
+        """Release everything. Environments are released with ``sandbox_lifetime``, which may be longer."""
+        sandbox_lifetime.push(self._environments)
         for temp_name in self._temp_names:
             self._parts.ledger.abort(temp_name)
         self._held.close()
@@ -106,7 +109,7 @@ class SharedCalls:
 
     def acquire_environment(self, requested: Environment, slot: int) -> UnpackedEnvironment:
         unpacked = self._parts.environments.acquire(requested, slot, self._stop)
-        self._held.callback(self._parts.environments.release, unpacked)
+        self._environments.callback(self._parts.environments.release, unpacked)
         return unpacked
 
 
@@ -197,4 +200,4 @@ class ExecutorLink:
         return unpacked
 
     def release(self, unpacked: UnpackedEnvironment) -> None:
-        """Do nothing: the executor releases environments when the work is done."""
+        """Do nothing: the executor releases environments when their sandboxes are gone."""

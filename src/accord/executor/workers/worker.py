@@ -22,6 +22,7 @@ from accord.executor.run.cases import run_chunk
 from accord.executor.run.context import Run, RunContext, RunControl, StopReason
 from accord.executor.run.failures import internal_failure
 from accord.executor.run.replica import RunOutcome, run_replica
+from accord.executor.run.warm_worker import WarmWorkerHolder, warm_key
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.messages import (
     Borrow,
@@ -29,6 +30,8 @@ from accord.executor.workers.messages import (
     GiveBack,
     Interrupt,
     Loan,
+    Reply,
+    StopWarmWorker,
     Work,
     WorkDone,
     WorkerSetup,
@@ -80,6 +83,7 @@ class Worker:
             clock=clock,
             open_live_input=link.open_live_input,
         )
+        self._warm = WarmWorkerHolder()
         self._lock = threading.Lock()
         self._sequence = 0
         self._control = RunControl()
@@ -93,6 +97,7 @@ class Worker:
         for thread in threads:
             thread.start()
         self._serve(self._run_works)
+        self._warm.stop()
         self._progress.close()
         for thread in threads:
             thread.join()
@@ -117,7 +122,9 @@ class Worker:
 
     def _run_works(self) -> None:
         while True:
-            self._link.send(self._run_work(receive(self._connections.work, Work)))
+            message = receive(self._connections.work, Work)
+            is_stop = isinstance(message, StopWarmWorker)
+            self._link.send(Reply(self._warm.stop()) if is_stop else self._run_work(message))
 
     def _run_work(self, work: Work) -> WorkDone:
         assignment = _decode_assignment(work.assignment)
@@ -134,12 +141,13 @@ class Worker:
         else:
             run.observer = self._progress
             self._progress.begin(work)
-            outcome = run_replica(run)
+            outcome = run_replica(run, self._warm if warm_key(assignment.task) else None)
             self._progress.end()
             entry, is_spooled = spool_outcome(self._spool, outcome)
             encoded = serialization.encode(entry)
         reusable = run.cleanup_error is None
-        return WorkDone(encoded, is_spooled, reusable, self._link.pop_used_items())
+        used_items = self._link.pop_used_items()
+        return WorkDone(encoded, is_spooled, reusable, used_items, self._warm.has_worker)
 
     def _receive_interrupts(self) -> None:
         try:

@@ -127,6 +127,8 @@ class WallMeter:
         self._partner_pipe = -1
         self._has_ended = False
         self._killed_at = math.inf
+        self.last_charged = 0.0
+        """What ``sample_if_due`` last returned."""
         self.is_starved = False
         """True if other programs leave it almost no CPU time."""
         self.is_undecidable = False
@@ -169,13 +171,22 @@ class WallMeter:
         """Record that the program had to wait until this process served one of its pipes."""
         self._blocked_by_host = True
 
+    def request_sample(self) -> None:
+        """Make the next sample due at once."""
+        self._interval = 0.0
+
+    def set_limit(self, limit: float) -> None:
+        self._limit = limit
+        self._interval = self._plan_interval(self.last_charged)
+
     def sample_if_due(self, cpu: float) -> float | None:
         """Return the time charged so far, or None if no sample was taken. ``cpu`` is its CPU time."""
         if self.seconds_until_due > 0:
             return None
         init = _read_thread(self._init_pid, self._init_pid)
         if init is None or _read(f"/proc/{self._init_pid}/task/{self._init_pid}/children") is None:
-            return self.elapsed  # this kernel cannot tell
+            self.last_charged = self.elapsed  # this kernel cannot tell
+            return self.last_charged
         # Before reading: if this process is preempted, the samples must be newer than it, not older.
         now = _now()
         processes = _read_tree(self._init_pid)
@@ -198,7 +209,7 @@ class WallMeter:
             self._track_sleep(main, samples[main], now)
         self._account(samples, cpu, now)
         self._check_progress(now)
-        charged = self._limit_deduction(now)
+        charged = self.last_charged = self._limit_deduction(now)
         self._interval = self._plan_interval(charged)
         return charged
 
