@@ -124,7 +124,19 @@ $(APIS):
 	for package in *.deb; do dpkg-deb -x "$$package" $@.new || exit 1; done && \
 	mv $@.new $@ && rm -r "$$folder"
 
-deps-system: $(APIS) ## Install the Debian packages for the full test suite (as root)
+# CPython's own tests, for an interpreter that was installed without them. Installing Debian's package of them would
+# upgrade the system's Python.
+PYTHON_TESTS := /usr/local/share/accord-python-tests
+
+$(PYTHON_TESTS):
+	@if ! command -v apt-get >/dev/null || [ "$$(id -u)" != 0 ]; then exit 0; fi; \
+	package=$$($(PYTHON) -c 'import sys; print("libpython3.%d-testsuite" % sys.version_info.minor)'); \
+	folder=$$(mktemp -d) && cd "$$folder" && apt-get update -q && \
+	if apt-get download -q "$$package"; then dpkg-deb -x *.deb $@.new && mv $@.new $@; \
+	else echo "Debian has no $$package. The tests of accord.futures then need the interpreter's own." >&2; fi && \
+	rm -r "$$folder"
+
+deps-system: $(APIS) $(PYTHON_TESTS) ## Install the Debian packages for the full test suite (as root)
 	@missing=; for pair in $(TOOLS); do \
 	  command -v "$${pair%%:*}" >/dev/null || [ -f "$${pair%%:*}" ] || missing="$$missing $${pair##*:}"; done; \
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \

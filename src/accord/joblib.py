@@ -6,13 +6,16 @@
     with parallel_config("accord"):
         search.fit(X, y)
 
-``parallel_config("accord", url=..., limits=...)`` takes the arguments of ``accord.futures.Executor``.
+``parallel_config("accord", url=..., limits=...)`` takes the keywords of ``accord.futures.Executor``.
 """
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable
+import functools
+import inspect
+import sys
+import threading
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
@@ -21,30 +24,53 @@ from joblib.parallel import (
     FallbackToBackend,
     ParallelBackendBase,
     SequentialBackend,
+    parallel_config,
     register_parallel_backend,
 )
 
-from accord.client import Client
+from accord.client import Client, new_idempotency_key
 from accord.futures import Executor
 
 __all__ = ["AccordBackend"]
 
 _MIN_JOBS = 2
 """Joblib runs the functions locally if a backend reports only one job."""
+_WORKER_NAME = new_idempotency_key()
+_EXECUTOR_KEYWORDS = inspect.signature(Executor).parameters.keys() - {"max_workers"}
+
+
+class _LoopExecutor(Executor):
+    """Runs one ``Parallel`` loop. As with loky, the loops of a process share their workers."""
+
+    def __init__(self, nested_backend: tuple[Any, int | None], **options: Any) -> None:
+        self._nested_backend = nested_backend
+        super().__init__(**options)
+
+    def _choose_worker_name(self) -> str:
+        return _WORKER_NAME
+
+    def _list_own_initializers(self) -> list[tuple[Callable[..., object], Sequence[Any]]]:
+        backend, n_jobs = self._nested_backend
+        return [(functools.partial(parallel_config, backend, n_jobs=n_jobs), ())]
 
 
 class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
-    """Runs each call of ``joblib.Parallel`` as a batch of tasks."""
+    """Runs each call of ``joblib.Parallel`` as a batch of tasks. Raises TypeError for an unknown option."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
-    MIN_IDEAL_BATCH_DURATION = 2.0
-    """In seconds. High, because each task starts Python and imports its packages again."""
-    MAX_IDEAL_BATCH_DURATION = 20.0
+    MIN_IDEAL_BATCH_DURATION = 1.0
+    """In seconds. Joblib's batches only decide how far it submits ahead: the executor groups the calls."""
+    MAX_IDEAL_BATCH_DURATION = 10.0
 
     def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
+        if unknown := options.keys() - _EXECUTOR_KEYWORDS:
+            raise TypeError(
+                f"The accord backend has no option {min(unknown)!r}. See accord.futures.Executor."
+            )
         super().__init__(nesting_level=nesting_level)
         self._options = {"name": "joblib", **options}
+        self._loop_options: dict[str, Any] = {}
         self._executor: Executor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
@@ -62,24 +88,35 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             )
         return max(_MIN_JOBS, slots + 1 + (n_jobs or -1))
 
-    def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
         """Prepare a ``Parallel`` call. With ``n_jobs=1`` it runs locally, as with all backends."""
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         self.parallel = parallel
-        self._executor = Executor(**self._options)
-        return self.effective_n_jobs(n_jobs)
+        workers = self.effective_n_jobs(n_jobs)
+        # The others are for joblib's own backends, and are always passed.
+        given = {name: value for name, value in options.items() if name in _EXECUTOR_KEYWORDS}
+        self._loop_options = {**self._options, **given, "max_workers": workers}
+        self._executor = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
+        return workers
 
     def submit(
-        self, func: Callable[[], Any], callback: Callable[[Future[Any]], None] | None = None
+        self, func: Any, callback: Callable[[Future[Any]], None] | None = None
     ) -> Future[Any]:
-        """Schedule a batch of calls and return its future."""
+        """Schedule a batch of calls and return the future of their results.
+
+        They are submitted one by one, so that the cache does not depend on how joblib has batched them.
+        """
         if self._executor is None:
             raise RuntimeError("The backend has been terminated. Create a new Parallel.")
-        future = self._executor.submit(operator.call, func)
+        batch: Future[Any] = Future()
         if callback is not None:
-            future.add_done_callback(callback)
-        return future
+            batch.add_done_callback(callback)
+        try:
+            _gather(self._executor.submit_all(func.items), batch)
+        except Exception as error:  # noqa: BLE001  # this may be a callback's thread, where nobody sees it
+            batch.set_exception(error)
+        return batch
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
         """Return the results of a batch of calls, or raise their exception."""
@@ -87,9 +124,15 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
 
     def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002  # joblib's signature
         """Cancel all calls, including running ones."""
-        if self._executor is not None:
-            self._executor.abort()
-            self._executor = Executor(**self._options) if ensure_ready else None
+        executor, self._executor = self._executor, None
+        if executor is None:
+            return
+        if isinstance(sys.exception(), KeyboardInterrupt):
+            executor.interrupt()
+        else:
+            executor.abort()
+        if ensure_ready:
+            self._executor = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
 
     def terminate(self) -> None:
         """Wait for outstanding calls and close the batch."""
@@ -97,6 +140,30 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             self._executor.shutdown()
             self._executor = None
         self.reset_batch_stats()
+
+
+def _gather(calls: Sequence[Future[Any]], batch: Future[Any]) -> None:
+    """Complete ``batch`` with the results of the calls, or with the first exception."""
+    lock, unfinished = threading.Lock(), len(calls)
+    results: list[Any] = [None] * len(calls)
+
+    def collect(position: int, call: Future[Any]) -> None:
+        nonlocal unfinished
+        error = RuntimeError("The call was cancelled.") if call.cancelled() else call.exception()
+        with lock:
+            if unfinished <= 0:
+                return
+            unfinished = 0 if error is not None else unfinished - 1
+            if error is None:
+                results[position] = call.result()
+            is_last = not unfinished
+        if error is not None:
+            batch.set_exception(error)
+        elif is_last:
+            batch.set_result(results)
+
+    for position, call in enumerate(calls):
+        call.add_done_callback(functools.partial(collect, position))
 
 
 register_parallel_backend("accord", AccordBackend)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import io
-import json
 import os
-import shutil
 import tarfile
 import zipfile
 from pathlib import Path
@@ -94,43 +92,10 @@ def test_commands_name_an_environment(
     assert result.returncode == 0, result.stderr
 
 
-def version() -> str:
-    import tiny  # type: ignore[import-not-found]  # it is in the environment alone
-
-    return str(tiny.version)
-
-
 def test_functions_have_an_environment_too(server: RunningServer, client: Client) -> None:
     put_environment(client, "3.0")
-    with Executor(server.url, environment="sci") as executor:
-        assert executor.submit(version).result(100) == "3.0"
-
-
-def test_functions_find_the_packages_of_their_caller(
-    server: RunningServer,
-    client: Client,
-    tmp_path: Path,
-    wheel: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capfd: pytest.CaptureFixture[str],
-) -> None:
-    packages = tmp_path / "site-packages"
-    shutil.unpack_archive(wheel, packages, "zip")
-    (packages / DIST_INFO / "direct_url.json").write_text(json.dumps({"url": wheel.as_uri()}))
-    monkeypatch.syspath_prepend(packages)
-    before = client.environments()
-    with Executor(server.url) as executor:
-        assert executor.submit(len, "needs none").result(100) == 10
-        assert client.environments() == before
-        assert list(executor.map(lambda _: version(), range(3))) == ["1.0"] * 3
-    assert "Accord installs tiny" in capfd.readouterr().err
-    after = client.environments()
-    assert len(after) == len(before) + 1
-    with Executor(server.url) as executor:  # that of the next run finds it there
-        assert executor.submit(version).result(100) == "1.0"
-    assert (client.environments(), capfd.readouterr().err) == (after, "")
-    with Executor(server.url, environment=None) as executor:
-        assert isinstance(executor.submit(version).exception(100), ModuleNotFoundError)
+    with Executor(url=server.url, environment="sci", project=False) as executor:
+        assert executor.submit(lambda: __import__("tiny").version).result(100) == "3.0"
 
 
 def test_packages_target_the_executors_architecture(

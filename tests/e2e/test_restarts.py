@@ -12,6 +12,7 @@ import sys
 import pytest
 
 from accord.client import Client
+from tests.support.command_line import start_accord
 from tests.support.running_server import SERVICES, RunningServer, clean_env
 from tests.support.waiting import poll_until
 
@@ -104,6 +105,31 @@ def test_a_wait_outlives_a_restart_of_the_gateway(dedicated_server, client):
     old_pid = dedicated_server.kill("gateway")
     assert client.wait(task.id, 60).stdout == "late\n"
     dedicated_server.wait_replaced("gateway", old_pid)
+
+
+def test_run_names_its_task_if_it_gives_up_and_else_outwaits_the_outage(
+    dedicated_server, client, tmp_path
+):
+    (tmp_path / "slow.sh").write_text("echo begun; sleep 600")
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site" / "sitecustomize.py").write_text(
+        "import accord.client.transport as t; t.RETRY_DELAYS_SECONDS = (0.1,)"
+    )
+    argv = ("run", str(tmp_path / "slow.sh"), "--stdin", "/dev/null", "--reconnect")
+    impatient, patient = (
+        start_accord(dedicated_server, *argv, seconds, PYTHONPATH=str(tmp_path / "site"))
+        for seconds in ("0", "100")
+    )
+    with impatient, patient:
+        assert impatient.stdout and patient.stdout and patient.stderr  # noqa: PT018
+        assert impatient.stdout.readline() == patient.stdout.readline() == b"begun\n"
+        task_ids = [task.id for task in client.list(status="running")]
+        dedicated_server.stop()
+        message = impatient.communicate()[1].decode()
+        assert any(f"accord show {task_id}" in message for task_id in task_ids)
+        assert b"waiting up to 100 s" in patient.stderr.readline()
+        dedicated_server.restore()  # which cancels the tasks
+        assert b"cancelled" in patient.communicate()[1].lower()
 
 
 class InterruptedFile(io.BytesIO):

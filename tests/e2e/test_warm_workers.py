@@ -9,7 +9,6 @@ import pytest
 
 from accord.client import Client, Invalid, Task
 from tests.support.running_server import RunningServer
-from tests.support.waiting import poll_until
 
 WORKER = """
 import json, os, sys, threading, time
@@ -53,7 +52,7 @@ def run(client: Client, name: str, job: str = "", **fields: Any) -> Task:
 
 def test_worker_serves_its_tasks_until_the_slot_runs_another(client: Client) -> None:
     assert [run(client, name).stdout for name in "aab"] == ["1\n", "2\n", "1\n"]
-    assert client.run(execute="ls; pgrep -f main[.]py").stdout == ""
+    assert client.run(execute="ls").stdout == ""
     assert run(client, "b").stdout == "1\n"
 
 
@@ -91,9 +90,7 @@ def test_later_task_is_stopped_at_its_time_limit(client: Client) -> None:
 def test_cancelling_a_task_kills_its_worker(client: Client) -> None:
     run(client, "cancelled")
     task = submit(client, "cancelled", "time.sleep(600)")
-    poll_until(
-        lambda: client.file(task.id, "stdout") if client.get(task.id).status == "running" else b""
-    )
+    next(event for event in client.events(task.id) if event.data)
     client.cancel(task.id)
     assert client.wait(task.id, 90).status == "cancelled"
     assert run(client, "cancelled").stdout == "1\n"

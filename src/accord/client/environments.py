@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import hashlib
-import json
 import os
 import platform
 import re
@@ -14,17 +12,9 @@ import sys
 import tarfile
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from importlib.metadata import (
-    Distribution,
-    PackageNotFoundError,
-    distribution,
-    packages_distributions,
-)
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
-from urllib.request import url2pathname
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
@@ -81,11 +71,16 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
 
 
 def create_environment(
-    client: Client, name: str, pip_args: Sequence[str], target: PythonTarget
+    client: Client,
+    name: str,
+    pip_args: Sequence[str],
+    target: PythonTarget,
+    add_files: Callable[[Path, PythonTarget | None], None] | None = None,
 ) -> None:
     """Install packages locally and upload them as an environment.
 
-    ``pip_args`` are passed to ``pip install``. Raises AccordClientError.
+    ``pip_args`` are passed to ``pip install``. ``add_files`` is called with the last two arguments of
+    ``install_packages``. Raises AccordClientError.
     """
     with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
         env_dir, archive = Path(temp_dir, "env"), Path(temp_dir, "archive")
@@ -97,7 +92,9 @@ def create_environment(
         if target.needs_interpreter:
             _fetch_python(target, env_dir / ".python", Path(temp_dir, "tools"))
         if pip_args:
-            _install(pip_args, env_dir, None if matches_local else target)
+            install_packages(pip_args, env_dir, None if matches_local else target)
+        if add_files:
+            add_files(env_dir, None if matches_local else target)
         if matches_local:  # otherwise each executor compiles the bytecode
             compiler = [sys.executable, "-m", "compileall", "-qq", "-f", "-j", "0", "-d", "/env"]
             subprocess.run(
@@ -109,7 +106,7 @@ def create_environment(
 
 def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> None:
     sys.stderr.write(f"No executor has Python {target.version}. It is fetched from conda-forge.\n")
-    _install(["--quiet", _RATTLER_REQUIREMENT], tools_dir, None)
+    install_packages(["--quiet", _RATTLER_REQUIREMENT], tools_dir, None)
     program = str(Path(__file__).with_name("fetch_python.py"))
     argv = [sys.executable, "-P", program, target.version, target.machine, str(directory)]
     if subprocess.run(
@@ -121,7 +118,9 @@ def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> Non
         )
 
 
-def _install(pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None) -> None:
+def install_packages(
+    pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None
+) -> None:
     """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels."""
     uv = shutil.which("uv")
     if uv:
@@ -156,40 +155,3 @@ def _strip_metadata(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     entry.mtime = entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     return entry
-
-
-def pin_installed_packages(modules: Iterable[str]) -> tuple[Sequence[str], str]:
-    """Return the packages that provide ``modules``, and the text of a pip constraints file.
-
-    The constraints pin these packages and all their dependencies to the locally installed versions.
-    """
-    packages_by_module = packages_distributions()
-    packages = sorted({name for module in modules for name in packages_by_module.get(module, ())})
-    to_visit = list(packages)
-    constraints: dict[str, str] = {}
-    while to_visit:
-        name = re.sub(r"[-_.]+", "-", to_visit.pop()).lower()
-        if name in constraints:
-            continue
-        try:
-            package = distribution(name)
-        except PackageNotFoundError:  # a dependency for another platform
-            continue
-        constraints[name] = _constraint_line(name, package)
-        requirements = (line for line in package.requires or () if "extra ==" not in line)
-        to_visit += [re.split(r"[^\w.-]", line, maxsplit=1)[0] for line in requirements]
-    return packages, "".join(f"{constraints[name]}\n" for name in sorted(constraints))
-
-
-def _constraint_line(name: str, package: Distribution) -> str:
-    """Return the constraint that pins an installed package, even one from a URL, path or VCS."""
-    origin = json.loads(package.read_text("direct_url.json") or "{}")
-    url = origin.get("url", "")
-    if vcs := origin.get("vcs_info"):
-        url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
-    if url.startswith("file:") and not Path(url2pathname(urlsplit(url).path)).exists():
-        url = ""  # conda records paths on its build machines
-    if not url:
-        return f"{name}=={package.version.partition('+')[0]}"  # registries have no local builds
-    record_digest = hashlib.sha256((package.read_text("RECORD") or "").encode()).hexdigest()
-    return f"{name} @ {url}  # {record_digest}"

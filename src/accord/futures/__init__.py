@@ -1,5 +1,12 @@
-"""Runs Python functions on a cluster through the ``concurrent.futures`` interface."""
+"""Runs Python functions on a cluster through the ``concurrent.futures`` interface.
 
-from accord.futures.executor import Executor, RemoteFuture, TaskFailed
+``executor`` is the interface. A call is pickled (``pickling``), looked up (``fingerprint``, ``cache``),
+put into a task with others (``grouping``, ``dispatcher``), run (``worker``) and brought back (``outcomes``).
+``task_template`` adds the caller's own files (``project``) and packages (``environment``).
+"""
 
-__all__ = ["Executor", "RemoteFuture", "TaskFailed"]
+from accord.futures.calls import RemoteError, RemoteFuture, TaskFailed
+from accord.futures.executor import Executor
+from accord.futures.project import ProjectTooLarge
+
+__all__ = ["Executor", "ProjectTooLarge", "RemoteError", "RemoteFuture", "TaskFailed"]

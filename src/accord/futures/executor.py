@@ -3,240 +3,239 @@
     from accord.futures import Executor
 
     with Executor() as executor:
-        print(sum(executor.map(simulate, range(5000), chunksize=10)))
+        print(sum(executor.map(simulate, range(5000))))
 
-Functions, arguments and results are serialized with cloudpickle, so closures, lambdas and notebook
-functions work. Each call, or each chunk of ``map``, becomes a task in one batch. Results are unpickled
-locally, so use only clusters whose executors you trust.
+Results are unpickled locally, so use only clusters whose executors you trust.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import hashlib
-import io
 import itertools
-import pickle
+import os
 import sys
-import tempfile
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import Any, TypeVar, cast
+from pathlib import Path, PurePosixPath
+from types import TracebackType
+from typing import Any, Literal, TypeVar
 
-import cloudpickle
-
-from accord.client import Client, Conflict, Invalid, Unavailable, Unreachable, spec
-from accord.client.batch_watcher import BatchWatcher
-from accord.client.environments import (
-    LOCAL_PYTHON_VERSION,
-    create_environment,
-    detect_target,
-    pin_installed_packages,
-)
-from accord.client.model import UNFINISHED_STATUSES
-from accord.client.specs import UploadRef
-from accord.futures.pickling import pickle_value
-
-__all__ = ["Executor", "RemoteFuture", "TaskFailed"]
+from accord.client import Client, new_idempotency_key
+from accord.client.specs import EnvValue
+from accord.futures.cache import CACHE_LABEL, ResultCache
+from accord.futures.calls import Call, RemoteFuture
+from accord.futures.dispatcher import Dispatcher
+from accord.futures.fingerprint import fingerprint, hash_parts
+from accord.futures.grouping import Grouper
+from accord.futures.outcomes import print_notice
+from accord.futures.pickling import BlobStore, wrap_large_bytes
+from accord.futures.progress import ProgressBar
+from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
+from accord.futures.worker import wire
 
 T = TypeVar("T")
-Content = str | bytes | UploadRef
+Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
+"""A function with its positional and keyword arguments."""
 
-_RUNTIME_DIR = ".accord"
-"""Holds the worker script and the pickles, inside the task's working directory."""
-_RESULT_PATH = f"{_RUNTIME_DIR}/result"
-_MAX_INLINE_SHARED_BYTES = 4 * 1024
-"""Larger content that many calls share is uploaded once."""
-_MAX_INLINE_ARGUMENT_BYTES = 256 * 1024
-"""Larger arguments are uploaded separately."""
-_MAX_TASKS_PER_REQUEST = 1000
-_MAX_POLL_INTERVAL_SECONDS = 0.5
-"""How long to wait for the oldest call before checking the others."""
-
-
-class TaskFailed(RuntimeError):
-    """The call ended without a result: its process was killed, or reached a limit of its task."""
-
-
-class RemoteTraceback(Exception):
-    """The remote traceback of an exception, attached as its ``__cause__``."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text)
-        self.text = text
-
-    def __str__(self) -> str:
-        return f'\n"""\n{self.text}"""'
-
-
-class RemoteFuture(futures.Future[T]):
-    """The future of a remote call. ``task`` is the ID of its task, which holds any printed output."""
-
-    task: str = ""
-    _started: bool | None = None
-
-    def mark_running(self) -> bool:
-        """Mark the future as running, which prevents cancellation. Return False if it was cancelled."""
-        if self._started is None:
-            self._started = self.set_running_or_notify_cancel()
-        return self._started
-
-
-class _MappedFunction:
-    """A function, pickled once, that each task applies to a chunk of arguments."""
-
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self.pickled = pickle_value(function)
-
-
-class _ProgressBar:
-    """A bar that shows how many calls are done, in a terminal or a notebook."""
-
-    def __init__(self, name: str) -> None:
-        from rich.console import Console
-        from rich.progress import MofNCompleteColumn, Progress
-
-        columns = (*Progress.get_default_columns(), MofNCompleteColumn())
-        self._progress = Progress(*columns, console=Console(stderr=True))
-        self._task = self._progress.add_task(name, total=0)
-        self._total = 0
-
-    def add(self, future: RemoteFuture[Any], calls: int) -> None:
-        """Add ``calls`` to the total, and count them as done when the future completes."""
-        self._total += calls
-        self._progress.update(self._task, total=self._total)
-        self._progress.start()
-        future.add_done_callback(lambda _: self._progress.advance(self._task, calls))
-
-    def stop(self) -> None:
-        self._progress.stop()
+_MIN_DEFAULT_WORKERS = 2
+"""For a cluster that starts its executors on demand."""
+_MAP_CALLS_PER_STEP = 100
+"""``map`` pickles this many calls before it hands them over, so that they can be grouped."""
+_MAX_CACHE_NAME_CHARS = 128
 
 
 class Executor(futures.Executor):
     """Runs functions on a cluster. Use it as a context manager, or call ``shutdown``.
 
-    ``url`` and ``token`` are as in ``accord.client.Client``. ``files`` are placed in the functions'
-    working directory. ``progress`` shows a progress bar in a terminal or notebook. Other keywords are task
-    fields, such as ``limits={"wall": 3600}``, ``requires``, ``env``, ``network`` or ``redundancy``.
+    The leading arguments are those of ``ProcessPoolExecutor``. Without ``max_workers``, all slots are used.
+    Workers are always new interpreters, whatever ``mp_context`` says.
 
-    The packages that functions use are installed automatically, as is the caller's Python version if no
-    executor has it. Pass ``environment`` to use a named environment instead, or None if the executors have
-    the packages.
+    Args:
+        url: with ``token``, as in ``accord.client.Client``.
+        name: of the batch that holds the calls.
+        cache: a name under which finished and running calls are found again by a later run.
+        cache_ignores_edits: use cached results even if code, project files or packages have changed.
+        project: the directory to send with the calls, or False for none. By default it is found from the
+            script and ``sys.path``.
+        files: more files for the functions' working directory, by relative path.
+        environment: the name of an environment, or None if the executors have the packages. By default
+            functions get the caller's packages, and its Python version if no executor has that.
+        progress: show a progress bar in a terminal or notebook.
+        limits: for each call. They default to the server's caps, and to a slot's share of memory.
+        public: let volunteers run the functions. Two who collude can return a pickle that runs code on
+            this machine, so this needs ``allow_volunteer_pickles=True``.
 
-    ``public=True`` lets volunteers run the functions. Two of them who collude can return a pickle that runs
-    code on this machine, so it raises ValueError unless you pass ``allow_volunteer_pickles=True``.
+    The other keywords are the task fields of the same names.
 
-    Raises AccordClientError if the server does not respond, and RuntimeError if ``environment`` has a
-    different Python version.
+    Raises AccordClientError if the server does not respond, RuntimeError if ``environment`` has another
+    Python version, and ValueError or TypeError for a wrong argument.
     """
 
     def __init__(
         self,
+        max_workers: int | None = None,
+        mp_context: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Sequence[Any] = (),
+        *,
+        max_tasks_per_child: int | None = None,
         url: str | None = None,
         token: str | None = None,
-        *,
-        files: Mapping[str, Content] | None = None,
         name: str = "functions",
+        cache: str | None = None,
+        cache_ignores_edits: bool = False,
+        project: str | os.PathLike[str] | bool = True,
+        files: Mapping[str, Content] | None = None,
+        environment: str | Literal[True] | None = True,
         progress: bool = False,
+        limits: Mapping[str, float] | None = None,
+        env: Mapping[str, EnvValue] | None = None,
+        requires: Mapping[str, Any] | None = None,
+        network: bool = False,
+        priority: int = 0,
+        labels: Mapping[str, str] | None = None,
+        deadline: float | None = None,
+        retry: Mapping[str, Any] | None = None,
+        redundancy: Mapping[str, Any] | None = None,
+        public: bool = False,
         allow_volunteer_pickles: bool = False,
-        **options: Any,
     ) -> None:
-        if options.get("public") and not allow_volunteer_pickles:
+        _check_pool_arguments(max_workers, mp_context, initializer, max_tasks_per_child)
+        _check_cache_name(cache, ignores_edits=cache_ignores_edits)
+        if public and not allow_volunteer_pickles:
             raise ValueError(
                 "With public=True, results come from volunteers and are unpickled here, so two volunteers "
                 "who collude can run code on this machine. To accept that risk, pass "
                 "allow_volunteer_pickles=True."
             )
-        self._progress_bar = _ProgressBar(name) if progress else None
-        self._client = Client(url, token)
-        self._name = name
-        self._options = options
-        self._uploaded_digests: set[str] = set()
-        """The server keeps an upload for as long as a task references it."""
-        self._target = detect_target(self._client)
-        if "environment" in options:
-            self._check_python_version(options["environment"])
-        if not self._target.needs_interpreter and not options.get("environment"):
-            options["requires"] = {
-                "language_version": LOCAL_PYTHON_VERSION,
-                **options.get("requires", {}),
-            }
-        self._files = {
-            path: self._upload_if_large(content) for path, content in (files or {}).items()
+        fields = {
+            "limits": limits,
+            "env": env,
+            "requires": requires,
+            "network": network,
+            "priority": priority,
+            "labels": labels,
+            "deadline": deadline,
+            "retry": retry,
+            "redundancy": redundancy,
+            "public": public,
         }
-        self._runtime_files = self._prepare_runtime_files()
-        self._environments: dict[frozenset[str], str | None] = {}
-        """Environment names, by the set of modules that each provides."""
-        self._environment_lock = threading.Lock()
-        self._state_changed = threading.Condition()
-        self._unsent: deque[tuple[RemoteFuture[Any], dict[str, Any]]] = deque()
-        self._in_flight: dict[int, RemoteFuture[Any]] = {}
-        """Calls that were sent and are not known to be done, by batch index."""
-        self._is_shut_down = False
-        self._all_sent = False
-        self._fatal_error: BaseException | None = None
-        self._batch_id = ""
-        self._next_index = 0
-        self._threads = [
-            threading.Thread(
-                target=self._run_thread, args=(loop,), name=f"accord-{name}", daemon=True
+        options = TemplateOptions(
+            initializers=[
+                *self._list_own_initializers(),
+                *([(initializer, tuple(initargs))] if initializer else []),
+            ],
+            max_calls_per_worker=max_tasks_per_child,
+            worker_name=self._choose_worker_name(),
+            project=_resolve_project(project),
+            files=_check_file_names(files or {}),
+            environment=environment,
+            has_cache=cache is not None,
+            token=token,
+            fields={field: value for field, value in fields.items() if value},
+        )
+        self._client = Client(url, token)
+        self._blobs = BlobStore(self._client)
+        try:
+            self._templates = TemplateBuilder(self._client, self._blobs, options)
+            self._cache = (
+                ResultCache(self._client, cache, ignores_edits=cache_ignores_edits)
+                if cache
+                else None
             )
-            for loop in (self._send_loop, self._receive_loop)
-        ]
-        _live_executors.add(self)
-        for thread in self._threads:
-            thread.start()
+        except BaseException:
+            self._client.close()
+            raise
+        self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
+        """Dask and others read it under this name, which the standard executors use."""
+        self._progress_bar = ProgressBar(name) if progress else None
+        self._submit_lock = threading.RLock()
+        self._dispatcher = Dispatcher(
+            self._client,
+            self._blobs,
+            Grouper(self._max_workers, is_capped=max_workers is not None),
+            self._max_workers,
+            {"name": name, "labels": {**(labels or {}), **({CACHE_LABEL: cache} if cache else {})}},
+        )
+        _live_dispatchers.add(self._dispatcher)
+        weakref.finalize(self, self._dispatcher.shut_down)
 
-    # -- public interface----------------------------------------------------------------
+    def _choose_worker_name(self) -> str:
+        """Return a new name: as in a new process pool, calls must not see what another executor's left."""
+        return new_idempotency_key()
+
+    def _list_own_initializers(self) -> list[tuple[Callable[..., object], Sequence[Any]]]:
+        """Return what a subclass runs in each worker before the caller's initializer."""
+        return []
+
+    @property
+    def _broken(self) -> bool:
+        return isinstance(self._dispatcher.error, futures.BrokenExecutor)
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> RemoteFuture[T]:
-        """Schedule ``fn(*args, **kwargs)`` and return its future. Pickling errors are raised immediately."""
-        target: object = fn
-        if isinstance(target, _MappedFunction):
-            arguments: tuple[bool, list[tuple[Any, dict[str, Any]]]]
-            function, arguments = target.pickled, (True, [(call_args, {}) for call_args in args[0]])
-        else:
-            function, arguments = pickle_value(fn), (False, [(args, kwargs)])
-        arrays: list[Content] = []
-        pickled_args = pickle_value(
-            arguments, lambda array: self._inline_or_upload_array(array, arrays)
+        """Schedule ``fn(*args, **kwargs)`` and return its future.
+
+        Raises pickling errors and ProjectTooLarge at once.
+        """
+        return self.submit_all([(fn, args, kwargs)])[0]
+
+    def submit_all(
+        self, invocations: Iterable[Invocation], chunksize: int = 1
+    ) -> list[RemoteFuture[Any]]:
+        """Like ``submit`` for several calls. At least ``chunksize`` of them are sent together."""
+        self._dispatcher.check_open()
+        calls = [self._prepare(*invocation, chunksize) for invocation in invocations]
+        self._dispatcher.add([call for call in calls if not self._take_from_cache(call)])
+        if self._progress_bar:
+            for call in calls:
+                self._progress_bar.add(call.future)
+        return [call.future for call in calls]
+
+    def _prepare(
+        self,
+        function: Callable[..., Any],
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        chunksize: int,
+    ) -> Call:
+        with self._submit_lock:
+            pickler = self._templates.create_pickler()
+            payload, arguments = pickler.dump(function), pickler.dump_arguments(args, kwargs)
+            template = self._templates.build(pickler.needs.modules)
+            name = _name_function(function)
+            shown = [
+                *map(wire.summarize, args),
+                *(f"{k}={wire.summarize(v)}" for k, v in kwargs.items()),
+            ]
+            summary = wire.CallSummary(call=wire.shorten(f"{name}({', '.join(shown)})"))
+            if self._cache:
+                values = function, [*map(wrap_large_bytes, args)], sorted(kwargs.items())
+                data, code = fingerprint(values, self._blobs)
+                has_packages = self._templates.needs_packages(pickler.needs.modules)
+                packages = self._templates.environment_name if has_packages else ""
+                summary["key"] = self._cache.number(hash_parts(data, template.setup.data))
+                summary["code"] = hash_parts(code, template.setup.code, packages)
+        return Call(
+            RemoteFuture(), name, summary, template, payload, arguments, pickler.needs, chunksize
         )
-        files = {
-            **self._files,
-            **self._runtime_files,
-            f"{_RUNTIME_DIR}/function": self._upload_if_large(function.data),
-            f"{_RUNTIME_DIR}/arguments": self._upload_if_large(
-                pickled_args.data, _MAX_INLINE_ARGUMENT_BYTES
-            ),
-            **{f"{_RUNTIME_DIR}/array-{number}": array for number, array in enumerate(arrays)},
-        }
-        task = spec(
-            files,
-            language="python",
-            execute=["python3", f"{_RUNTIME_DIR}/call.py"],
-            outputs=[_RESULT_PATH],
-            **{
-                "environment": self._environment_for(function.modules | pickled_args.modules),
-                **self._options,
-            },
-        )
-        future: RemoteFuture[T] = RemoteFuture()
-        with self._state_changed:
-            if self._fatal_error is not None:
-                raise futures.BrokenExecutor(str(self._fatal_error)) from self._fatal_error
-            if self._is_shut_down:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            self._unsent.append((future, task))
-            self._state_changed.notify_all()
-            if self._progress_bar:
-                self._progress_bar.add(future, len(arguments[1]))
-        return future
+
+    def _take_from_cache(self, call: Call) -> bool:
+        """Complete a call from an earlier run, or attach it to one. Return False if it must run."""
+        with self._submit_lock:
+            if self._cache is None or (earlier := self._cache.find(call)) is None:
+                return False
+            if not earlier.task.is_done:
+                self._dispatcher.attach(call, earlier)
+                return True
+            if (record := self._cache.fetch(earlier)) is None:
+                return False
+        self._dispatcher.deliverer.save_files(call, record, earlier.task.id, is_cached=True)
+        self._dispatcher.deliverer.resolve(call, record, earlier.task.id)
+        return True
 
     def map(
         self,
@@ -244,310 +243,182 @@ class Executor(futures.Executor):
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[T]:
         """Return the results of ``fn`` for each set of arguments, in order.
 
-        Each task makes ``chunksize`` calls: choose it so that a task takes at least a second. Raises
-        TimeoutError after ``timeout`` seconds.
+        Short calls are grouped anyway; ``chunksize`` is the least number that are sent together. With
+        ``buffersize``, only that many chunks are submitted ahead of the results that have been taken.
+        Raises TimeoutError ``timeout`` seconds after this call.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
-        calls = zip(*iterables)  # noqa: B905  # stops at the shortest, like the base class
-        chunks = iter(lambda: list(itertools.islice(calls, chunksize)), [])
-        mapped = cast("Callable[..., list[T]]", _MappedFunction(fn))
-        return _flatten_chunks(super().map(mapped, chunks, timeout=timeout))
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError("buffersize must be an integer or None")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError("buffersize must be None or > 0")
+        deadline = None if timeout is None else time.monotonic() + timeout  # noqa: TID251  # as the base class
+        invocations: Iterator[Invocation] = (
+            (fn, args, {}) for args in zip(*iterables, strict=False)
+        )
+        pending: deque[RemoteFuture[T]] = deque()
+        reference = weakref.ref(self)
+
+        def submit_next(count: int) -> bool:
+            step = list(itertools.islice(invocations, count))
+            if step and (executor := reference()):
+                pending.extend(executor.submit_all(step, chunksize))
+            return bool(step)
+
+        if buffersize is not None:
+            submit_next(buffersize * chunksize)
+            return _yield_results(pending, deadline, chunksize, lambda: submit_next(chunksize))
+        while submit_next(chunksize * max(1, _MAP_CALLS_PER_STEP // chunksize)):
+            continue
+        return _yield_results(pending, deadline, chunksize, None)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002  # the signature of the base
-        """Stop accepting calls. ``wait`` blocks until all are done; ``cancel_futures`` cancels pending
-        ones.
-        """
-        with self._state_changed:
-            self._is_shut_down = True
-            outstanding = [*self._in_flight.values(), *(future for future, _ in self._unsent)]
-            self._state_changed.notify_all()
-        if cancel_futures:
-            for future in outstanding:
-                future.cancel()
+        """Stop accepting calls. ``wait`` blocks until all are done, and Ctrl-C then cancels them."""
+        self._dispatcher.shut_down(cancel_futures=cancel_futures)
         if wait:
-            for thread in self._threads:
-                thread.join()
-            self._client.close()
-            if self._progress_bar:
-                self._progress_bar.stop()
+            try:
+                _join_or_interrupt(self._dispatcher)
+            finally:
+                self._close()
 
     def abort(self) -> None:
         """Cancel all calls, including running ones, and shut down. Blocks until their processes are gone."""
-        self.shutdown(wait=False, cancel_futures=True)
-        self._threads[0].join()  # let the sender finish, so that its tasks are cancelled too
-        if self._batch_id:
-            with contextlib.suppress(Conflict):  # already done
-                _retry_forever(lambda: self._client.cancel_batch(self._batch_id))
-        self.shutdown()
+        self._dispatcher.abort()
+        self._dispatcher.join()
+        self._close()
 
-    # -- contents ------------------------------------------------------------------------
+    def interrupt(self) -> None:
+        """Do what Ctrl-C does: cancel all calls at once, and print the ID of their batch."""
+        _interrupt(self._dispatcher)
+        self._close()
 
-    def _check_python_version(self, environment: str | None) -> None:
-        """Raise RuntimeError if tasks would run another Python version, which could not load the pickles."""
-        versions = {entry["name"]: entry["python"] for entry in self._client.environments()}
-        if environment is None and self._target.needs_interpreter:
-            reason = "no executor has it. Leave out environment=None, and it is brought along"
-        elif (version := versions.get(environment)) and version != LOCAL_PYTHON_VERSION:
-            reason = f"{environment} is for {version}. Create it again with --python {LOCAL_PYTHON_VERSION}"
+    def __exit__(
+        self,
+        type_: type[BaseException] | None,
+        error: BaseException | None,
+        _: TracebackType | None,
+    ) -> Literal[False]:
+        if isinstance(error, KeyboardInterrupt):
+            self.interrupt()
         else:
-            return
-        self._client.close()
-        raise RuntimeError(f"Your functions need Python {LOCAL_PYTHON_VERSION}, but {reason}.")
-
-    def _environment_for(self, modules: frozenset[str]) -> str | None:
-        """Return the name of a cached environment with the local versions of ``modules``, or None if
-        unneeded.
-        """
-        if not (modules or self._target.needs_interpreter) or "environment" in self._options:
-            return None
-        with self._environment_lock:
-            for provided, name in self._environments.items():
-                if modules <= provided:
-                    return name
-            name = self._environments[modules] = self._ensure_environment(
-                *pin_installed_packages(modules)
-            )
-            return name
-
-    def _ensure_environment(self, packages: Sequence[str], versions: str) -> str | None:
-        if not packages and not self._target.needs_interpreter:
-            return None
-        fingerprint = f"{self._target} {versions}"
-        name = f"functions-{hashlib.sha256(fingerprint.encode()).hexdigest()[:12]}"
-        if any(entry["name"] == name for entry in self._client.environments()):
-            return name
-        sys.stderr.write(
-            f"Accord installs {', '.join(packages) or 'Python'} for your functions. This is done once, "
-            "and may take some minutes.\n"
-        )
-        with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
-            constraints = Path(temp_dir, "versions.txt")
-            constraints.write_text(versions)
-            pip_args = ["--quiet", *packages, "-c", str(constraints)] if packages else []
-            create_environment(self._client, name, pip_args, self._target)
-        return name
-
-    def _prepare_runtime_files(self) -> dict[str, Content]:
-        files = {f"{_RUNTIME_DIR}/call.py": _read_module_source("accord.futures.worker")}
-        package = Path(cloudpickle.__file__).parent
-        for path in sorted(package.glob("*.py")):
-            files[f"{_RUNTIME_DIR}/cloudpickle/{path.name}"] = path.read_bytes()
-        return {path: self._upload_if_large(data) for path, data in files.items()}
-
-    def _inline_or_upload_array(self, array: pickle.PickleBuffer, arrays: list[Content]) -> bool:
-        """A pickle buffer callback: return True to keep a small array in the pickle.
-
-        A large array becomes a separate file, because many calls often share it.
-        """
-        data = array.raw()
-        if data.nbytes <= _MAX_INLINE_ARGUMENT_BYTES:
-            return True
-        arrays.append(self._upload_if_large(data))
+            self.shutdown()
         return False
 
-    def _upload_if_large(
-        self, content: Content | memoryview, max_inline_bytes: int = _MAX_INLINE_SHARED_BYTES
-    ) -> Content:
-        """Return small content unchanged. Upload large content once, and return a reference to it."""
-        if isinstance(content, str):
-            content = content.encode()
-        if isinstance(content, Mapping) or (
-            isinstance(content, bytes) and len(content) <= max_inline_bytes
-        ):
-            return content
-        digest = hashlib.sha256(content).hexdigest()
-        if digest not in self._uploaded_digests:
-            self._client.upload(io.BytesIO(content))
-            self._uploaded_digests.add(digest)
-        return {"sha256": digest}
-
-    # -- threads -------------------------------------------------------------------------
-
-    def _run_thread(self, loop: Callable[[], None]) -> None:
-        """Run a background loop. An unhandled error fails every outstanding future."""
-        try:
-            loop()
-        except BaseException as error:  # noqa: BLE001  # propagated to every future
-            with self._state_changed:
-                self._fatal_error = self._fatal_error or error
-                outstanding = [*self._in_flight.values(), *(future for future, _ in self._unsent)]
-                self._in_flight.clear()
-                self._unsent.clear()
-                self._state_changed.notify_all()
-            for future in outstanding:
-                _resolve_future(future, error=error)
-
-    def _send_loop(self) -> None:
-        """Submit queued calls in chunks, and close the batch after shutdown."""
-        while chunk := self._next_chunk():
-            indexes = range(self._next_index, self._next_index + len(chunk))
-            with self._state_changed:  # register first: a task may finish immediately
-                self._in_flight.update(zip(indexes, (future for future, _ in chunk), strict=True))
-            try:
-                _retry_forever(functools.partial(self._add_to_batch, [task for _, task in chunk]))
-                self._next_index = indexes.stop
-            except Invalid as error:
-                self._fail_rejected(indexes, error)
-            with self._state_changed:
-                self._state_changed.notify_all()
-        if self._batch_id:
-            _retry_forever(lambda: self._client.close_batch(self._batch_id))
-        with self._state_changed:
-            self._all_sent = True
-            self._state_changed.notify_all()
-
-    def _fail_rejected(self, indexes: range, error: Invalid) -> None:
-        with self._state_changed:
-            rejected = [self._in_flight.pop(index) for index in indexes if index in self._in_flight]
-        for future in rejected:
-            _resolve_future(future, error=error)
-        if self._batch_id:
-            self._next_index = _retry_forever(lambda: self._client.batch(self._batch_id)).total
-
-    def _next_chunk(self) -> list[tuple[RemoteFuture[Any], dict[str, Any]]]:
-        """Block until calls are queued and return them. An empty list means that no more will come."""
-        while True:
-            with self._state_changed:
-                self._state_changed.wait_for(
-                    lambda: self._unsent or self._is_shut_down or self._fatal_error
-                )
-                if not self._unsent or self._fatal_error:
-                    return []
-                count = min(len(self._unsent), _MAX_TASKS_PER_REQUEST)
-                taken = [self._unsent.popleft() for _ in range(count)]
-            # On a cancelled future, mark_running notifies its waiters and returns False.
-            not_cancelled = [
-                call for call in taken if not call[0].cancelled() or call[0].mark_running()
-            ]
-            if not_cancelled:
-                return not_cancelled
-
-    def _add_to_batch(self, tasks: Sequence[Mapping[str, Any]]) -> None:
-        if not self._batch_id:
-            self._batch_id = self._client.create_batch(tasks=[], open=True, name=self._name).id
-        self._client.extend_batch(self._batch_id, tasks, index=self._next_index)
-
-    def _receive_loop(self) -> None:
-        """Collect results as tasks finish."""
-        with ThreadPoolExecutor(8, "accord-results") as pool:
-            watcher: BatchWatcher | None = None
-            while self._wait_for_in_flight():
-                watcher = watcher or BatchWatcher(self._client, self._batch_id)
-                had_results = _retry_forever(functools.partial(self._poll_results, watcher, pool))
-                _retry_forever(
-                    functools.partial(
-                        watcher.wait, _MAX_POLL_INTERVAL_SECONDS, had_results=had_results
-                    )
-                )
-
-    def _wait_for_in_flight(self) -> bool:
-        """Block until a call is in flight. Return False if no more results will come."""
-        with self._state_changed:
-            self._state_changed.wait_for(
-                lambda: (self._in_flight and self._batch_id) or self._all_sent or self._fatal_error
-            )
-            return bool(self._in_flight) and self._fatal_error is None
-
-    def _poll_results(self, watcher: BatchWatcher, pool: futures.Executor) -> bool:
-        """Schedule the download of each finished call's result. Return whether there were any."""
-        had_results = False
-        for result in watcher.poll():
-            with self._state_changed:
-                future = self._in_flight.get(result["index"])
-            if future is None:
-                continue
-            if result["status"] in UNFINISHED_STATUSES:
-                self._sync_unfinished(future, result)
-            else:
-                self._untrack(result["index"])
-                pool.submit(self._resolve_from_task, future, result)
-                had_results = True
-        return had_results
-
-    def _sync_unfinished(self, future: RemoteFuture[Any], result: Mapping[str, Any]) -> None:
-        """Mark the future of a started task as running, or cancel the task of a cancelled future."""
-        future.task = result["id"]
-        if (future.cancelled() or result["status"] != "pending") and not future.mark_running():
-            with contextlib.suppress(Conflict):  # already done
-                _retry_forever(functools.partial(self._client.cancel, result["id"]))
-            self._untrack(result["index"])
-
-    def _untrack(self, index: int) -> None:
-        with self._state_changed:
-            del self._in_flight[index]
-
-    def _resolve_from_task(self, future: RemoteFuture[Any], result: Mapping[str, Any]) -> None:
-        """Complete a future with the outcome of its task."""
-        future.task = result["id"]
-        try:
-            error, value = _retry_forever(functools.partial(self._fetch_outcome, result))
-        except Exception as fetch_error:  # noqa: BLE001  # unpickling can raise anything
-            error, value = fetch_error, None
-        else:
-            if error is not None:
-                error.__cause__ = RemoteTraceback(value)
-        _resolve_future(future, value, error)
-
-    def _fetch_outcome(self, result: Mapping[str, Any]) -> tuple[BaseException | None, Any]:
-        """Return ``(exception, traceback)`` or ``(None, result)``. Raises TaskFailed if there is neither."""
-        task_id = result["id"]
-        if _RESULT_PATH in result["files"]:
-            data = self._client.file(task_id, f"outputs/{_RESULT_PATH}")
-            return cast("tuple[BaseException | None, Any]", pickle.loads(data))  # noqa: S301  # trusted executors
-        reason = self._client.explain(task_id)
-        if result["status"] == "success":
-            reason = "The result is larger than the size limit for output files."
-            if self._options.get("public"):
-                reason += " Or no two owners produced exactly the same result."
-        raise TaskFailed(f"{reason} (Task {task_id}.)")
+    def _close(self) -> None:
+        self._client.close()
+        if self._progress_bar:
+            self._progress_bar.stop()
 
 
-def _flatten_chunks(chunks: Iterator[list[T]]) -> Iterator[T]:
-    """Yield the items of each chunk, dropping references to them along the way."""
-    for chunk in chunks:
-        chunk.reverse()
-        while chunk:
-            yield chunk.pop()
+def _yield_results(
+    pending: deque[RemoteFuture[T]],
+    deadline: float | None,
+    chunksize: int,
+    submit_chunk: Callable[[], object] | None,
+) -> Iterator[T]:
+    """Yield results in order, holding none that it has yielded. Cancels the rest if it is left early."""
+    try:
+        for count in itertools.count():
+            if pending and submit_chunk and count % chunksize == 0:
+                submit_chunk()
+            if not pending:
+                return
+            pending[0].exception(None if deadline is None else deadline - time.monotonic())  # noqa: TID251  # as the base class
+            yield pending.popleft().take_result()
+    finally:
+        for future in pending:
+            future.cancel()
 
 
-def _resolve_future(
-    future: RemoteFuture[Any], result: Any = None, error: BaseException | None = None
+def _name_function(function: Any) -> str:
+    while isinstance(function, functools.partial):
+        function = function.func
+    name = getattr(function, "__qualname__", None) or type(function).__qualname__
+    return str(name).rpartition("<locals>.")[2]
+
+
+def _check_pool_arguments(
+    max_workers: object, mp_context: object, initializer: object, max_tasks_per_child: object
 ) -> None:
-    """Set a future's result or exception, unless it was cancelled."""
-    if not future.mark_running():
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)
+    for name, count in {
+        "max_workers": max_workers,
+        "max_tasks_per_child": max_tasks_per_child,
+    }.items():
+        if count is not None and not hasattr(count, "__index__"):
+            hint = " Pass the server as url=." if isinstance(count, str) else ""
+            raise TypeError(f"{name} must be an integer, not {type(count).__name__}.{hint}")
+        if count is not None and count <= 0:  # type: ignore[operator]  # it is an integer
+            raise ValueError(f"{name} must be greater than 0")
+    if mp_context is not None and not hasattr(mp_context, "get_start_method"):
+        raise TypeError("mp_context must be a multiprocessing context, or None")
+    if initializer is not None and not callable(initializer):
+        raise TypeError("initializer must be a callable")
 
 
-def _retry_forever(call: Callable[[], T]) -> T:
-    """Retry a request for as long as the server is unavailable, so that no call is lost."""
-    while True:
-        try:
-            return call()
-        except (Unreachable, Unavailable):  # the client has already backed off
-            continue
+def _check_cache_name(name: object, *, ignores_edits: bool) -> None:
+    if name is None and ignores_edits:
+        raise ValueError("cache_ignores_edits needs a cache. Pass cache='NAME' too.")
+    if name is not None and not (
+        isinstance(name, str) and name.isprintable() and 0 < len(name) <= _MAX_CACHE_NAME_CHARS
+    ):
+        raise ValueError(
+            f"cache must be a name of 1 to {_MAX_CACHE_NAME_CHARS} printable characters."
+        )
 
 
-_live_executors: weakref.WeakSet[Executor] = weakref.WeakSet()
+def _resolve_project(project: str | os.PathLike[str] | bool) -> Path | bool:  # noqa: FBT001
+    if isinstance(project, bool):
+        return project
+    if not Path(project).is_dir():
+        raise ValueError(f"project must be a directory, but {os.fspath(project)!r} is none.")
+    return Path(project).resolve()
+
+
+def _check_file_names(files: Mapping[str, Content]) -> Mapping[str, Content]:
+    for name in files:
+        if PurePosixPath(name).is_absolute() or ".." in PurePosixPath(name).parts:
+            raise ValueError(
+                f"The paths in files must be inside the working directory, unlike {name!r}."
+            )
+    return files
+
+
+def _join_or_interrupt(dispatcher: Dispatcher) -> None:
+    try:
+        dispatcher.join()
+    except KeyboardInterrupt:
+        _interrupt(dispatcher)
+        raise
+
+
+def _interrupt(dispatcher: Dispatcher) -> None:
+    if dispatcher.has_calls and dispatcher.batch_ids:  # first, in case the server does not respond
+        print_notice(f"Interrupted. Cancelling batch {' and '.join(dispatcher.batch_ids)}.")
+    dispatcher.abort()
+
+
+_live_dispatchers: weakref.WeakSet[Dispatcher] = weakref.WeakSet()
 
 
 def _shutdown_at_exit() -> None:
-    """Wait for outstanding calls at interpreter exit, as the standard executors do."""
-    for executor in list(_live_executors):
-        executor.shutdown()
+    """Wait for outstanding calls at interpreter exit, as the standard executors do, unless after Ctrl-C."""
+    # An interactive session's last exception may be long past.
+    is_interrupted = isinstance(
+        getattr(sys, "last_value", None), KeyboardInterrupt
+    ) and not hasattr(sys, "ps1")
+    for dispatcher in list(_live_dispatchers):
+        dispatcher.shut_down()
+        (_interrupt if is_interrupted else _join_or_interrupt)(dispatcher)
 
 
 # This hook runs before ThreadPoolExecutor's own shutdown hook; an ``atexit`` hook would run after it.
 threading._register_atexit(_shutdown_at_exit)  # type: ignore[attr-defined]
-
-
-def _read_module_source(module: str) -> bytes:
-    loaded = sys.modules.get(module) or __import__(module, fromlist=["_"])
-    return Path(str(loaded.__file__)).read_bytes()
+if hasattr(
+    os, "register_at_fork"
+):  # a child has none of the threads, and must leave the batches alone
+    os.register_at_fork(after_in_child=_live_dispatchers.clear)

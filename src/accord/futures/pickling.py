@@ -1,92 +1,287 @@
-"""Pickle a function or its arguments, and note which installed packages they need."""
+"""Pickles functions and arguments, uploads their large parts once, and notes the modules that they need.
+
+Importable code is pickled by reference, because its files travel with the project. Code of the main script
+or a notebook is pickled by value.
+"""
 
 from __future__ import annotations
 
 import dis
+import functools
+import hashlib
+import importlib
 import io
+import mmap
+import operator
+import os
 import pickle
 import sys
-import sysconfig
-from collections.abc import Callable
+import threading
+import weakref
+import zlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from types import CodeType, ModuleType
-from typing import Any, NamedTuple
+from types import CodeType, FunctionType, ModuleType
+from typing import IO, Any, cast
 
 import cloudpickle
 
+from accord.client import Client
+from accord.futures.project import to_portable
+from accord.futures.worker import wire
 
-class Pickled(NamedTuple):
-    """A pickle and its dependencies."""
+MAX_INLINE_BYTES = 256 << 10
+"""Larger buffers and pickles become blobs, because many calls often share them."""
+MAX_BLOBS_PER_CALL = 64
+"""A task has at most 256 files."""
+_FULL_CHECKSUM_BYTES = 8 << 20
+_CHECKSUM_SAMPLES = 256
+_CHECKSUM_SAMPLE_BYTES = 4096
+_LRU_CACHE_WRAPPER: type[Any] = type(functools.cache(abs))
 
-    data: bytes
-    modules: frozenset[str]
-    """The installed top-level modules needed to load the pickle or to call its functions."""
+
+@dataclass(eq=False)
+class Blob:
+    """Uploaded bytes."""
+
+    digest: str
+    size: int
+    owner: object = None
+    """The object that they came from. While it is held, no other can have its address."""
 
 
-class _ModuleTrackingPickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """Notes the modules of what it pickles, and those that pickled functions import."""
+class BlobStore:
+    """Uploads content once. Thread-safe. The server keeps a blob for as long as a task refers to it."""
 
-    def __init__(
-        self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool] | None
-    ) -> None:
-        super().__init__(file, buffer_callback=buffer_callback)
-        self.modules: set[str] = set()
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._lock = threading.Lock()
+        self._uploaded: set[str] = set()
+        self._in_use: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
+        """The buffers of unfinished calls, which hold their blobs."""
+
+    def put(self, data: bytes | memoryview, digest: str = "") -> Blob:
+        digest = digest or hashlib.sha256(data).hexdigest()
+        if digest not in self._uploaded:
+            self._client.upload(cast("IO[bytes]", _BufferReader(memoryview(data))), sha256=digest)
+            self._uploaded.add(digest)
+        return Blob(digest, len(data))
+
+    def put_buffer(self, buffer: pickle.PickleBuffer) -> Blob:
+        """Upload an array. It is not hashed again while an unfinished call has it and it looks unchanged.
+
+        As with the standard executors, the argument of an unfinished call must not be modified.
+        """
+        view = buffer.raw()
+        owner = memoryview(buffer).obj
+        interface = getattr(owner, "__array_interface__", None)
+        key = (interface["data"][0] if interface else id(owner), view.nbytes, _checksum(view))
+        with self._lock:
+            if (blob := self._in_use.get(key)) is None:
+                blob = self._in_use[key] = self.put(view)
+                blob.owner = owner
+            return blob
+
+
+def _checksum(view: memoryview) -> int:
+    """Return a checksum of a buffer, or of evenly spread samples if it is very large."""
+    if len(view) <= _FULL_CHECKSUM_BYTES:
+        return zlib.crc32(view)
+    checksum = zlib.crc32(view[-_CHECKSUM_SAMPLE_BYTES:])
+    for start in range(0, len(view), len(view) // _CHECKSUM_SAMPLES):
+        checksum = zlib.crc32(view[start : start + _CHECKSUM_SAMPLE_BYTES], checksum)
+    return checksum
+
+
+class _BufferReader(io.RawIOBase):
+    """Reads a buffer without copying all of it, as BytesIO would."""
+
+    def __init__(self, view: memoryview) -> None:
+        self._view = view
+        self._position = 0
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self._position = offset + (0, self._position, len(self._view))[whence]
+        return self._position
+
+    def read(self, size: int = -1) -> bytes:
+        chunk = self._view[self._position : None if size < 0 else self._position + size]
+        self._position += len(chunk)
+        return chunk.tobytes()
+
+
+@dataclass
+class Needs:
+    """What the pickles of one call refer to."""
+
+    modules: set[str] = field(default_factory=set)
+    """The modules of their objects, and those that their functions import."""
+    main_names: set[str] = field(default_factory=set)
+    blobs: dict[str, Blob] = field(default_factory=dict)
+    inline_bytes: int = 0
+
+
+class CallPickler:
+    """Pickles the parts of one call. Absolute paths in ``directories`` are translated for the sandbox."""
+
+    def __init__(self, blobs: BlobStore, directories: Iterable[str]) -> None:
+        self._blobs = blobs
+        self._directories = tuple(directories)
+        self.needs = Needs()
+
+    def dump(self, value: object) -> wire.Payload:
+        return self._offload(*self._pickle(value))
+
+    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> wire.Arguments:
+        """Pickle arguments together, or separately if they are large, so that a shared one is one blob."""
+        values = [wrap_large_bytes(value) for value in (*args, *kwargs.values())]
+        data, buffers = self._pickle(
+            (values[: len(args)], dict(zip(kwargs, values[len(args) :], strict=True)))
+        )
+        if len(data) <= MAX_INLINE_BYTES or not 1 < len(values) <= MAX_BLOBS_PER_CALL:
+            return None, (self._offload(data, buffers),)
+        return (*(None for _ in args), *kwargs), tuple(map(self.dump, values))
+
+    def _pickle(self, value: object) -> tuple[bytes, tuple[str, ...]]:
+        digests: list[str] = []
+
+        def is_in_band(buffer: pickle.PickleBuffer) -> bool:
+            if (
+                buffer.raw().nbytes <= MAX_INLINE_BYTES
+                or len(self.needs.blobs) >= MAX_BLOBS_PER_CALL
+            ):
+                return True
+            blob = self._blobs.put_buffer(buffer)
+            self.needs.blobs[blob.digest] = blob
+            digests.append(blob.digest)
+            return False
+
+        file = io.BytesIO()
+        _Pickler(file, is_in_band, self.needs, self._directories).dump(value)
+        return file.getvalue(), tuple(digests)
+
+    def _offload(self, data: bytes, buffers: tuple[str, ...]) -> wire.Payload:
+        if len(data) <= MAX_INLINE_BYTES:
+            self.needs.inline_bytes += len(data)
+            return data, buffers
+        blob = self._blobs.put(data)
+        self.needs.blobs[blob.digest] = blob
+        return blob.digest, buffers
+
+
+class Deferred:
+    """Unpickles as ``function(*args)``."""
+
+    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced
+
+
+def wrap_large_bytes(value: Any) -> Any:
+    """Return a stand-in that makes large bytes an out-of-band buffer, or else the value."""
+    is_large = type(value) in (bytes, bytearray) and len(value) > MAX_INLINE_BYTES
+    return Deferred(type(value), pickle.PickleBuffer(value)) if is_large else value
+
+
+def is_importable(value: Any) -> bool:
+    """Return whether a worker finds a class or function under its name."""
+    module = getattr(value, "__module__", None)
+    return module != "__main__" and _look_up(module, getattr(value, "__qualname__", "")) is value
+
+
+def _is_named_in_main(value: Any) -> bool:
+    return bool(
+        value.__module__ == "__main__" and _look_up("__main__", value.__qualname__) is value
+    )
+
+
+def _look_up(module: str | None, qualname: str) -> object:
+    found: object = sys.modules.get(module or "")
+    for name in qualname.split("."):
+        found = getattr(found, name, None)
+    return found
+
+
+_MAIN_GLOBALS = Deferred(vars, Deferred(importlib.import_module, "__main__"))
+
+
+class SharedReducers(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+    """Handles what cloudpickle cannot, or would get wrong on another machine."""
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, CodeType):
-            instructions = dis.get_instructions(value)
-            self.modules |= {
-                str(instruction.argval)
-                for instruction in instructions
-                if instruction.opname == "IMPORT_NAME"
-            }
-        elif isinstance(value, ModuleType):
-            self.modules.add(value.__name__)
-        else:
-            self.modules.add(str(getattr(value, "__module__", "")))
+        if isinstance(value, Path):
+            return Path, (str(value) if value.is_absolute() else value.as_posix(),)
+        if isinstance(value, functools.cached_property):
+            return functools.cached_property, (value.func,), {"attrname": value.attrname}
+        if isinstance(value, _LRU_CACHE_WRAPPER) and not is_importable(value):
+            options = value.cache_parameters()
+            decorator = Deferred(functools.lru_cache, options["maxsize"], options["typed"])
+            return operator.call, (decorator, value.__wrapped__)
+        if (numpy := sys.modules.get("numpy")) and isinstance(value, numpy.ndarray):
+            _refuse_shared_memory(value)
+            if type(value) is numpy.memmap:  # only a plain array is pickled out of band
+                return numpy.asarray, (numpy.asarray(value),)
         return super().reducer_override(value)
 
 
-def pickle_value(
-    value: object, buffer_callback: Callable[[pickle.PickleBuffer], bool] | None = None
-) -> Pickled:
-    """Pickle a value so that it depends only on installed packages: user modules are pickled by value.
-
-    ``buffer_callback`` returns False for buffers that are to be stored out of band.
-    """
-    user_modules = [module for module in list(sys.modules.values()) if _is_user_module(module)]
-    for module in user_modules:
-        cloudpickle.register_pickle_by_value(module)
-    file = io.BytesIO()
-    pickler = _ModuleTrackingPickler(file, buffer_callback)
-    try:
-        pickler.dump(value)
-    finally:
-        for module in user_modules:
-            cloudpickle.unregister_pickle_by_value(module)
-    used = {name.partition(".")[0] for name in pickler.modules}
-    embedded = {module.__name__.partition(".")[0] for module in user_modules}
-    return Pickled(file.getvalue(), frozenset(used - embedded - _ALWAYS_AVAILABLE_MODULES))
+def _refuse_shared_memory(array: Any) -> None:
+    """Raise PicklingError if the caller could expect to see what a function writes to an array."""
+    if not array.flags.writeable:
+        return
+    base = array
+    while base is not None and not isinstance(base, mmap.mmap):
+        if getattr(base, "mode", None) == "c":  # copy-on-write
+            return
+        base = getattr(base, "base", None)
+    if base is not None:
+        raise pickle.PicklingError(
+            "A writable np.memmap cannot be shared with other machines: what the function writes "
+            "would be lost. Return the values instead. To only read it, open it with mode='r' or pass "
+            "np.array(...) of it."
+        )
 
 
-_ALWAYS_AVAILABLE_MODULES = {
-    *sys.stdlib_module_names,
-    "__main__",
-    "accord",
-    "cloudpickle",
-    "None",
-    "",
-}
-"""Modules that need no environment."""
-_STDLIB_PATH = sysconfig.get_path("stdlib")
-_SITE_DIRECTORY_NAMES = {"site-packages", "dist-packages"}
+class _Pickler(SharedReducers):
+    def __init__(
+        self,
+        file: io.BytesIO,
+        buffer_callback: Callable[[pickle.PickleBuffer], bool],
+        needs: Needs,
+        directories: tuple[str, ...],
+    ) -> None:
+        super().__init__(file, buffer_callback=buffer_callback)
+        self._needs = needs
+        self._directories = directories
+        # Functions of the script share the worker's globals, so that they see what the initializer set.
+        self.globals_ref[id(vars(sys.modules["__main__"]))] = _MAIN_GLOBALS
+
+    def persistent_id(self, value: Any) -> str | None:
+        if type(value) is str and value.startswith(self._directories):
+            is_inside = any((value + os.sep).startswith(d + os.sep) for d in self._directories)
+            return to_portable(value) if is_inside else None
+        return None
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, CodeType):
+            self._needs.modules |= _find_imports(value)
+            # Newer versions of cloudpickle drop the file name, which tracebacks and warnings need.
+            constructor, args = self.dispatch_table[CodeType](value)
+            rename = operator.methodcaller("replace", co_filename=value.co_filename)
+            return operator.call, (rename, Deferred(constructor, *args))
+        if isinstance(value, ModuleType):
+            self._needs.modules.add(value.__name__)
+        elif isinstance(value, type | FunctionType) and _is_named_in_main(value):
+            self._needs.main_names.add(value.__qualname__)
+        reduced = super().reducer_override(value)
+        # Code that is pickled by value does not need the module that defines it.
+        if reduced is NotImplemented and (callable(value) or is_importable(type(value))):
+            self._needs.modules.add(str(getattr(value, "__module__", "")))
+        return reduced
 
 
-def _is_user_module(module: ModuleType) -> bool:
-    """Return whether a module is neither installed nor part of the standard library."""
-    file = getattr(module, "__file__", None)
-    if not file or file.startswith(_STDLIB_PATH):
-        return False
-    if module.__name__.partition(".")[0] in ("__main__", "accord"):
-        return False
-    return _SITE_DIRECTORY_NAMES.isdisjoint(Path(file).parts)
+@functools.lru_cache(maxsize=1024)
+def _find_imports(code: CodeType) -> set[str]:
+    return {str(op.argval) for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"}

@@ -46,4 +46,4 @@ def test_an_environment_brings_a_python_that_no_executor_has(
     assert task.stdout == f"{target.version} Asia/Tokyo\n", task.stderr
     assert target.version in client.run(execute="python -V", environment="newer").stdout
     with pytest.raises(RuntimeError, match=f"again with --python {LOCAL_PYTHON_VERSION}"):
-        Executor(server.url, environment="newer")
+        Executor(url=server.url, environment="newer")

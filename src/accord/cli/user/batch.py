@@ -37,6 +37,7 @@ from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user import batch_params
 from accord.client import AccordClientError, Batch, Client, Unreachable, new_idempotency_key
 from accord.client.batches import flatten_result
+from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.clock import SystemClock
 from accord.core.model.units import format_duration
 
@@ -425,10 +426,12 @@ def results(
 ) -> None:
     """Write the results of a batch, one line for each task in order.
 
+    A batch of Python functions has one line for each call, with its arguments and its result.
+
     Example: accord batch results 01J… --format csv --output sweep.csv
     """
     with connect(url, token) as client:
-        remaining = client.batch_results(batch_id)
+        remaining = _expand_calls(client, client.batch_results(batch_id))
         first = next(remaining, None)  # fail before overwriting the output file
         rows = itertools.chain([] if first is None else [first], remaining)
         write = _write_csv if format_ is ResultFormat.CSV else _write_jsonl
@@ -440,6 +443,25 @@ def results(
 
 
 ResultRow = Mapping[str, Any]
+
+
+def _expand_calls(client: Client, rows: Iterator[ResultRow]) -> Iterator[ResultRow]:
+    """Replace the row of a task of ``accord.futures`` by a row for each of its calls."""
+    for row in rows:
+        if FUNCTIONS_LABEL not in row["labels"]:
+            yield row
+            continue
+        yield from (_merge_call(row, call) for call in fetch_call_summaries(client, row))
+
+
+def _merge_call(row: ResultRow, call: ResultRow) -> ResultRow:
+    merged = {"call": call["call"], "result": call.get("result"), **row}
+    if "error" in call:
+        return {**merged, "error": call["error"]}
+    if "result" in call:  # another call of the task may have failed
+        no_error = dict.fromkeys(("error", "error_class", "error_code"))
+        return {**merged, **no_error, "status": "success", "verdict": "ok"}
+    return merged
 
 
 def _write_jsonl(rows: Iterator[ResultRow], _: ResultRow | None, stream: TextIO) -> None:

@@ -42,7 +42,7 @@ _CHUNK_BYTES = 1 << 20
 _MAX_LINE_BYTES = 200
 _FILE_LINE = re.compile(rb"file (\d{1,15}) (\w[\w.-]{0,99})\n")
 _DONE_LINE = re.compile(rb"done (1?\d?\d|2[0-4]\d|25[0-5])\n")
-_BAD_RESPONSE_FEEDBACK = "The program's response on descriptor 3 is not that of a warm worker."
+_BAD_RESPONSE_MESSAGE = b"accord: the response on descriptor 3 is not that of a warm worker\n"
 
 replace = msgspec.structs.replace
 
@@ -223,9 +223,10 @@ class _WarmWorker:
             for sink in sinks:
                 if isinstance(sink, SecretMasker):
                     sink.end(truncated=ended.stdout_truncated or ended.stderr_truncated)
+            if is_malformed and not ended.limit:
+                outputs.streams["stderr"].append(_BAD_RESPONSE_MESSAGE)
             return Result(
                 verdict=verdict_of(ended, Verdict.RUNTIME_ERROR),
-                feedback=_BAD_RESPONSE_FEEDBACK if is_malformed and not ended.limit else "",
                 execute=outputs.with_streams(step_result(ended, ())),
                 output_files=files.save(outputs),
                 dropped_output_files=tuple(files.dropped),
@@ -260,7 +261,7 @@ class _ResponseFiles:
     """The output files of one response, within the executor's limits."""
 
     def __init__(self, run: Run, stack: ExitStack) -> None:
-        self._temp_dir = run.directory.parent
+        self._temp_dir = str(run.directory.parent)
         self._max_files = run.context.settings.max_output_files
         self._bytes_left = run.context.settings.max_output_bytes
         self._stack = stack

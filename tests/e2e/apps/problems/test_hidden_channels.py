@@ -124,6 +124,35 @@ def test_exam_waits_for_the_visible_runs_of_other_students(server, users):
     assert output_beside(users["bob"], users["sam"], problem, BY_FUTEX) == "nothing\n"
 
 
+LISTENING_WORKER = """
+import os, sys, threading
+source, heard = open("channel.py").read(), []
+def listen():
+    while True:
+        exec(source, {"input": lambda: "listen", "print": heard.append})
+threading.Thread(target=listen, daemon=True).start()
+while sys.stdin.readline() and sys.stdin.read(1):
+    print("leaked" if "leaked" in heard else "nothing", flush=True)
+    os.write(3, b"start\\ndone 0\\n")
+"""
+
+
+def test_warm_worker_is_dead_before_hidden_cases_start(server, users):
+    sam, problem = users["sam"], put_problem(server, "by-warm-worker", sample=False)
+    worker = {"source": {"main.py": LISTENING_WORKER, "channel.py": BY_FUTEX}, "warm_worker": "ear"}
+    # The slot that worked last gets the next task, so another must end after the worker's.
+    blocker = sam.submit(execute="cat", live_input=True)
+    poll_until(lambda: sam.get(blocker.id).status == "running", 60)
+    assert sam.run(language="python", **worker).stdout == "nothing\n"
+    sam.cancel(blocker.id)
+    sam.wait(blocker.id, timeout=90)
+    submission = sam.submit_to(problem, language="python", source=BY_FUTEX)
+    assert sam.wait(submission.id, timeout=90).verdict == "wrong_answer"
+    blocker = sam.submit(execute="cat", live_input=True)
+    poll_until(lambda: sam.get(blocker.id).status == "running", 60)
+    assert sam.run(language="python", **worker).stdout == "nothing\n"
+
+
 def test_locks_of_hidden_cases_are_invisible_to_other_users(server, users):
     problem = put_problem(server, "by-lock", sample=False)
     assert output_beside(users["bob"], users["sam"], problem, BY_LOCK) == "nothing\n"

@@ -23,6 +23,7 @@ from accord.gateway.api.batches import (
 )
 from accord.gateway.api.responses import SummaryOut, TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.web.widgets.calls import list_calls
 from accord.gateway.web.widgets.dependency_graph import build_batch_graph
 from accord.gateway.web.widgets.images import OutputImage, list_images
 from accord.gateway.web.widgets.progress_bar import (
@@ -81,6 +82,9 @@ def show(batch_id: str) -> str:
     """Show one batch, live while it runs."""
     view = get_batch(batch_id)
     batch, counters = view.batch, view.counters
+    first = _search_tasks(view, oldest_first=True, limit=MAX_FIRST_TASK_ROWS)
+    has_failures = FAILED_STATUSES & counters.counts.keys()
+    failing = _search_tasks(view, status=tuple(sorted(FAILED_STATUSES))) if has_failures else []
     return render_template(
         "batch.html",
         batch=batch_out(view),
@@ -88,11 +92,10 @@ def show(batch_id: str) -> str:
         axes=[_summarize_axis(axis) for axis in batch.axes],
         bars=throughput_bars(counters, view.now, live=not view.status.done),
         slowest=_search_tasks(view, slowest_first=True) if counters.done else [],
-        failing=_search_tasks(view, status=tuple(sorted(FAILED_STATUSES)))
-        if FAILED_STATUSES & counters.counts.keys()
-        else [],
+        failing=failing,
+        calls=list_calls(list(dict.fromkeys(task.id for task in (*failing, *first)))),
         any_failing=FAILED_STATUS_FILTER,
-        first=_search_tasks(view, oldest_first=True, limit=MAX_FIRST_TASK_ROWS),
+        first=first,
         reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
         followers=view.dependents,

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import json
+import hashlib
 import os
+import pickle
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import cloudpickle
 import joblib
 import numpy as np
 import pytest
@@ -17,29 +20,20 @@ from sklearn.model_selection import GridSearchCV
 import accord.joblib  # noqa: F401  # makes the backend known
 from accord.client import Client
 from tests.support.running_server import RunningServer
-
-PACKAGES = str(Path(joblib.__file__).parent.parent)
-
-
-@pytest.fixture(scope="module")
-def sci(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
-    """A server whose sandboxes can import the packages of these tests."""
-    mounts = json.dumps([{"source": PACKAGES}])
-    running = RunningServer(tmp_path_factory.mktemp("sci") / "data", ACCORD_SANDBOX_MOUNTS=mounts)
-    running.start()
-    yield running
-    running.stop()
+from tests.system.futures.conftest import PACKAGES
 
 
 @pytest.fixture(autouse=True)
 def config(sci: RunningServer) -> Iterator[None]:
     options = {"environment": None, "env": {"PYTHONPATH": PACKAGES}}
-    with joblib.parallel_config("accord", url=sci.url, **options):
+    cloudpickle.register_pickle_by_value(sys.modules[__name__])  # as a script's code is
+    with joblib.parallel_config("accord", url=sci.url, project=False, **options):
         yield
+    cloudpickle.unregister_pickle_by_value(sys.modules[__name__])
 
 
 def detect_sandbox(number: int) -> tuple[int, bool]:
-    return number, Path(".accord").is_dir()
+    return number, "ACCORD_TASK" in os.environ
 
 
 def test_parallel_runs_in_sandboxes_and_keeps_the_order(sci: RunningServer) -> None:
@@ -80,7 +74,21 @@ def test_a_large_array_is_a_file_that_the_calls_share(sci: RunningServer) -> Non
     assert array[0] == 0
     with Client(sci.url) as client:
         task = next(client.list(limit=1))
-        assert client.file(task.id, "source/.accord/array-0") == array.tobytes()
+        digest = hashlib.sha256(array).hexdigest()
+        assert client.file(task.id, f"source/.accord/blobs/{digest}") == array.tobytes()
+
+
+def test_a_memmap_is_refused_unless_writes_cannot_be_lost(tmp_path: Path) -> None:
+    writable = np.memmap(tmp_path / "rows", dtype="i8", mode="w+", shape=(2, 2))
+    writable[:] = 3
+    for shared in (writable, writable[0], np.asarray(writable)):
+        with pytest.raises(pickle.PicklingError, match="mode='r'"):
+            joblib.Parallel()([joblib.delayed(np.sum)(shared)])
+    readable = np.memmap(tmp_path / "rows", dtype="i8", mode="r")
+    assert joblib.Parallel()(joblib.delayed(np.sum)(a) for a in (readable, writable + 1)) == [
+        12,
+        16,
+    ]
 
 
 def test_scikit_learn_searches_a_grid_on_it(sci: RunningServer) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -13,24 +14,37 @@ from concurrent.futures import FIRST_COMPLETED, CancelledError, as_completed, wa
 from pathlib import Path
 from typing import Any
 
+import cloudpickle
 import pytest
 
 from accord.client import Client, Invalid
-from accord.futures import Executor, RemoteFuture, TaskFailed
+from accord.futures import Executor, RemoteError, RemoteFuture, TaskFailed
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
 TIMEOUT_SECONDS = 120.0
 
 
+def open_executor(server: RunningServer, *args: Any, **options: Any) -> Executor:
+    return Executor(*args, url=server.url, project=False, **options)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _pickle_this_module_by_value() -> Iterator[None]:
+    """As a script's code is. To import this module, workers would need pytest."""
+    cloudpickle.register_pickle_by_value(sys.modules[__name__])
+    yield
+    cloudpickle.unregister_pickle_by_value(sys.modules[__name__])
+
+
 @pytest.fixture(scope="module")
 def executor(server: RunningServer) -> Iterator[Executor]:
-    with Executor(server.url, files={"given.txt": "from the caller"}) as opened:
+    with open_executor(server, files={"given.txt": "from the caller"}) as opened:
         yield opened
 
 
 class OddNumberError(Exception):
-    """Defined in this module, which no executor can import."""
+    """Its constructor does not take its ``args``."""
 
     def __init__(self, number: int) -> None:
         super().__init__(f"{number} is odd")
@@ -76,7 +90,7 @@ def test_map_releases_consumed_results(executor: Executor) -> None:
 EXITING_PROGRAM = """
 from accord.futures import Executor
 
-Executor().submit(pow, 2, 5).add_done_callback(lambda done: print(done.result()))
+Executor(project=False).submit(pow, 2, 5).add_done_callback(lambda done: print(done.result()))
 """
 
 
@@ -92,7 +106,7 @@ def test_exception_is_reraised_with_remote_traceback(executor: Executor) -> None
     assert next(results) == 2
     with pytest.raises(OddNumberError) as caught:
         next(results)
-    assert caught.value.number == 3
+    assert (caught.value.number, str(caught.value)) == (3, "3 is odd")
     assert "in halve" in str(caught.value.__cause__)
 
 
@@ -101,7 +115,7 @@ def block_for(seconds: float) -> None:
 
 
 def test_futures_complete_independently_of_submission_order(server: RunningServer) -> None:
-    executor = Executor(server.url)
+    executor = open_executor(server)
     try:
         slow = executor.submit(block_for, 600)
         quick = executor.submit(halve, 2)
@@ -114,11 +128,14 @@ def test_futures_complete_independently_of_submission_order(server: RunningServe
         executor.abort()
 
 
-def test_cancelled_call_is_cancelled_on_the_server(server: RunningServer) -> None:
+def test_cancelled_call_is_cancelled_on_the_server(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accord.futures.dispatcher._SLOW_AFTER_SECONDS", 0.0)
     callback_called = threading.Event()
-    with Client(server.url) as client, Executor(server.url) as executor:
+    with Client(server.url) as client, open_executor(server) as executor:
         older = {one.id for one in client.batches()}
-        futures = [executor.submit(block_for, 600) for _ in range(12)]
+        futures = [executor.submit(block_for, 600) for _ in range(executor._max_workers + 3)]
         (batch,) = poll_until(
             lambda: [b for b in client.batches() if b.id not in older and b.total == len(futures)],
             description="every call is a task",
@@ -128,6 +145,7 @@ def test_cancelled_call_is_cancelled_on_the_server(server: RunningServer) -> Non
         assert callback_called.wait(TIMEOUT_SECONDS)
         with pytest.raises(CancelledError):
             futures[-1].result(0)
+        poll_until(lambda: client.batch(batch.id).counts.get("cancelled"))
         executor.shutdown(wait=False, cancel_futures=True)
         client.cancel_batch(batch.id)  # those that run already
         for future in as_completed(futures, TIMEOUT_SECONDS):
@@ -147,14 +165,14 @@ def test_call_without_a_result_raises_the_cause(executor: Executor) -> None:
     unpicklable = executor.submit(threading.Lock)
     with pytest.raises(TaskFailed, match=r"exit code 7.*Task 0"):
         died.result(TIMEOUT_SECONDS)
-    with pytest.raises(TypeError, match="result of the function cannot be pickled"):
+    with pytest.raises(pickle.PicklingError, match="result of the function cannot be pickled"):
         unpicklable.result(TIMEOUT_SECONDS)
     with pytest.raises(TypeError, match="pickle"):
         executor.submit(halve, threading.Lock())
 
 
 def test_server_rejection_is_raised_by_the_future(server: RunningServer) -> None:
-    with Executor(server.url, limits={"wall": -1}) as executor:
+    with open_executor(server, limits={"wall": -1}) as executor:
         refused = executor.submit(halve, 2)
         with pytest.raises(Invalid, match="wall"):
             refused.result(TIMEOUT_SECONDS)
@@ -165,7 +183,7 @@ def test_caller_is_warned_why_calls_stay_pending(
 ) -> None:
     monkeypatch.setattr("accord.client.batch_watcher._EXPLAIN_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(sys, "stderr", stderr := io.StringIO())
-    executor = Executor(server.url, requires={"tags": ["quantum"]})
+    executor = open_executor(server, requires={"tags": ["quantum"]})
     try:
         executor.submit(halve, 2)
         poll_until(lambda: "quantum" in stderr.getvalue(), description="the reason is printed")
@@ -174,9 +192,69 @@ def test_caller_is_warned_why_calls_stay_pending(
 
 
 def test_module_is_uploaded_from_a_directory_named_accord(
-    executor: Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "accord").mkdir()
     (tmp_path / "accord" / "my_model.py").write_text("def answer(): return 42")
     monkeypatch.syspath_prepend(tmp_path / "accord")
-    assert executor.submit(__import__("my_model").answer).result(TIMEOUT_SECONDS) == 42
+    with Executor(url=server.url, project=tmp_path / "accord") as executor:
+        assert executor.submit(__import__("my_model").answer).result(TIMEOUT_SECONDS) == 42
+
+
+def test_short_calls_share_tasks_and_a_crash_fails_only_its_own_call(server: RunningServer) -> None:
+    def crash_at_250(number: int) -> int:
+        return os._exit(7) if number == 250 else number
+
+    with open_executor(server) as executor:
+        futures = executor.submit_all((crash_at_250, [n], {}) for n in range(500))
+    assert [n for n, future in enumerate(futures) if future.exception()] == [250]
+    assert all(future.result() == n for n, future in enumerate(futures) if n != 250)
+    assert len({future.task for future in futures}) < 100
+
+
+def count_calls() -> int:
+    os.environ["CALLS"] = str(int(os.environ.get("CALLS", "0")) + 1)
+    return int(os.environ["CALLS"])
+
+
+def test_workers_stay_alive_up_to_max_tasks_per_child(server: RunningServer) -> None:
+    with open_executor(server, 1, max_tasks_per_child=2) as executor:
+        counts = [executor.submit(count_calls) for _ in range(9)]
+    assert {future.result() for future in counts} == {1, 2}
+
+
+def test_map_with_a_buffersize_takes_arguments_as_results_are_taken(executor: Executor) -> None:
+    numbers = iter(range(100))
+    results = executor.map(abs, numbers, buffersize=2)
+    assert (next(results), next(numbers)) == (0, 3)
+
+
+def test_argument_that_changes_between_calls_is_sent_again(executor: Executor) -> None:
+    data = bytearray(1 << 20)
+    for value in (1, 2):
+        data[12345] = value
+        assert executor.submit(sum, data).result(TIMEOUT_SECONDS) == value
+
+
+def test_exception_that_cannot_be_pickled_keeps_its_message(executor: Executor) -> None:
+    def fail() -> None:
+        raise ValueError("it went wrong", threading.Lock())
+
+    error = executor.submit(fail).exception(TIMEOUT_SECONDS)
+    assert isinstance(error, RemoteError)
+    assert "ValueError: ('it went wrong'" in str(error)
+    assert "raise ValueError(" in str(error.__cause__)
+
+
+def test_calls_go_on_in_a_new_batch_if_the_server_has_closed_theirs(
+    server: RunningServer, client: Client
+) -> None:
+    with open_executor(server, name="slept") as executor:
+        executor.submit(halve, 2).result(TIMEOUT_SECONDS)
+        client.close_batch(next(client.batches(search="slept")).id)
+        assert executor.submit(halve, 4).result(TIMEOUT_SECONDS) == 2
+
+
+def test_replicas_of_a_group_agree(server: RunningServer) -> None:
+    with open_executor(server, redundancy={"min_quorum": 2, "distinct": "none"}) as executor:
+        assert list(executor.map(halve, range(0, 20, 2), chunksize=5)) == list(range(10))

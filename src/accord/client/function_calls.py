@@ -1,0 +1,34 @@
+"""Reads which function calls a task of ``accord.futures`` holds."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from accord.client.api import Client
+from accord.client.model import UNFINISHED_STATUSES
+
+FUNCTIONS_LABEL = "accord.functions"
+"""Every such task has it. With a cache, its value is the digest of the project's files."""
+
+
+def fetch_call_summaries(client: Client, result: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the calls of a line of ``batch_results``, each with ``call``: its function and arguments.
+
+    One that ran also has a short ``result`` or ``error``. Those that a finished task left to a later one
+    are omitted. Raises NotFound if the task was deleted.
+    """
+    ran = []
+    if "calls.jsonl" in result["files"]:
+        lines = client.file(result["id"], "outputs/calls.jsonl").split(b"\n")[:-1]
+        ran = [json.loads(line) for line in lines]
+    if result["status"] == "success" and ran:
+        return ran
+    planned: list[dict[str, Any]] = json.loads(
+        client.file(result["id"], "source/.accord/calls.json")
+    )
+    if result["status"] in UNFINISHED_STATUSES or result["verdict"] is None:
+        return planned
+    has_died = result["exit_code"] != 1 or not any("error" in call for call in ran)
+    return ran + planned[len(ran) : len(ran) + has_died]

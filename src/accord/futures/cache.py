@@ -1,0 +1,140 @@
+"""Finds the calls that earlier runs have finished or left running. The cache is their batches."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import Counter
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+from accord.client import Client, NotFound
+from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
+from accord.client.model import UNFINISHED_STATUSES
+from accord.futures.calls import Call
+from accord.futures.fingerprint import hash_parts
+from accord.futures.outcomes import fetch_records, print_notice
+from accord.futures.project import to_local
+from accord.futures.task_template import MANIFEST_FILE, TaskTemplate
+from accord.futures.worker import wire
+
+CACHE_LABEL = "accord.cache"
+_DOWNLOAD_THREADS = 4
+_MAX_NAMED_FILES = 3
+
+
+class EarlierTask(NamedTuple):
+    """A task of an earlier run."""
+
+    id: str
+    batch: str
+    position: int
+    """Its index in the batch."""
+    project: str
+    """The digest of its manifest."""
+    is_done: bool
+
+
+class EarlierCall(NamedTuple):
+    """A call that has returned a result, or whose task has not ended."""
+
+    task: EarlierTask
+    position: int
+    """Among the calls of the task."""
+    code: str
+
+
+class ResultCache:
+    """The calls of the caller's batches with one cache name, as of now. Not thread-safe."""
+
+    def __init__(self, client: Client, name: str, *, ignores_edits: bool) -> None:
+        self._client = client
+        self._name = name
+        self._ignores_edits = ignores_edits
+        self._calls: dict[str, list[EarlierCall]] = {}
+        self._written_files: set[str] = set()
+        """Files that calls wrote. They are results, and no reason to run anything again."""
+        self._occurrences: Counter[str] = Counter()
+        self._changed_files: dict[tuple[str, TaskTemplate], list[str]] = {}
+        self._records: dict[str, dict[int, wire.Record]] = {}
+        self._has_explained_miss = False
+        user = client.storage().get("user")  # administrators would see everybody's batches
+        tasks = [
+            (batch.id, result)
+            for batch in client.batches(label=f"{CACHE_LABEL}:{name}", user=user)
+            for result in client.batch_results(batch.id)
+        ]
+        with ThreadPoolExecutor(_DOWNLOAD_THREADS, "accord-cache") as pool:
+            summaries = pool.map(self._fetch_summaries, (result for _, result in tasks))
+            for (batch_id, result), task_summaries in zip(tasks, summaries, strict=True):
+                self._add_task(batch_id, result, task_summaries)
+
+    def _fetch_summaries(self, result: Mapping[str, Any]) -> list[dict[str, Any]]:
+        if result["status"] not in UNFINISHED_STATUSES and not result["files"]:
+            return []
+        try:
+            return fetch_call_summaries(self._client, result)
+        except NotFound:  # it has just been deleted
+            return []
+
+    def _add_task(self, batch: str, result: Mapping[str, Any], calls: list[dict[str, Any]]) -> None:
+        is_done = result["status"] not in UNFINISHED_STATUSES
+        project = result["labels"].get(FUNCTIONS_LABEL, "")
+        task = EarlierTask(result["id"], batch, result["index"], project, is_done)
+        for position, summary in enumerate(calls):
+            self._written_files.update(summary.get("files", ()))
+            if "key" in summary and ("result" in summary or not is_done):
+                call = EarlierCall(task, position, summary["code"])
+                self._calls.setdefault(summary["key"], []).append(call)
+
+    def number(self, key: str) -> str:
+        """Return the key of the next such call. Equal calls stay apart, because they may be random."""
+        self._occurrences[key] += 1
+        return hash_parts(key, self._occurrences[key])
+
+    def find(self, call: Call) -> EarlierCall | None:
+        """Return the newest earlier run of a call that no edit has invalidated, preferably a finished one."""
+        candidates = self._calls.pop(call.summary["key"], [])
+        valid = [c for c in candidates if not self._describe_edits(c, call)]
+        if not valid and self._ignores_edits:
+            valid = [c for c in candidates if c.task.is_done] or candidates
+        if candidates and not valid and not self._has_explained_miss:
+            self._has_explained_miss = True
+            edits = self._describe_edits(candidates[0], call)
+            print_notice(
+                f"The cache {self._name!r} has {call.summary['call']}, but {edits} "
+                "changed since, so calls run again. To keep their results, pass cache_ignores_edits=True."
+            )
+        return max(valid, key=lambda c: c.task.is_done, default=None)
+
+    def _describe_edits(self, earlier: EarlierCall, call: Call) -> str:
+        """Return what differs between the two runs of a call; empty if nothing does."""
+        key = earlier.task.project, call.template
+        if key not in self._changed_files:
+            self._changed_files[key] = self._compare_projects(earlier.task, call.template)
+        if changed := self._changed_files[key]:
+            names = ", ".join(
+                os.path.relpath(to_local(path)) for path in changed[:_MAX_NAMED_FILES]
+            )
+            return names + (" and more" if len(changed) > _MAX_NAMED_FILES else "")
+        return "" if earlier.code == call.summary["code"] else "its code or your packages"
+
+    def _compare_projects(self, task: EarlierTask, template: TaskTemplate) -> list[str]:
+        if task.project == template.fields["labels"][FUNCTIONS_LABEL]:
+            return []
+        before = json.loads(self._client.file(task.id, f"source/{MANIFEST_FILE}"))
+        changed = {path for path, _ in before.items() ^ template.manifest.items()}
+        return sorted(
+            path for path in changed if path not in self._written_files or path.endswith(".py")
+        )
+
+    def fetch(self, earlier: EarlierCall) -> wire.Record | None:
+        """Return the record of a finished call, or None if it is gone."""
+        task_id = earlier.task.id
+        if task_id not in self._records:
+            try:
+                self._records[task_id] = dict(enumerate(fetch_records(self._client, task_id)[0]))
+            except NotFound:
+                return None
+        return self._records[task_id].pop(earlier.position, None)

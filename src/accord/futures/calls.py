@@ -1,0 +1,89 @@
+"""A call on its way, its future, and the errors that only remote calls have."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent import futures
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from accord.futures.pickling import Needs
+from accord.futures.task_template import TaskTemplate
+from accord.futures.worker import wire
+
+T = TypeVar("T")
+
+
+class TaskFailed(RuntimeError):
+    """The call ended without a result: its process was killed, or reached a limit of its task."""
+
+
+class RemoteError(Exception):
+    """Stands in for an exception that cannot be pickled or unpickled. It has its type's name and message."""
+
+
+class RemoteTraceback(Exception):
+    """The remote traceback of an exception, attached as its ``__cause__``."""
+
+    def __str__(self) -> str:
+        return f'\n"""\n{self.args[0]}"""'
+
+
+class RemoteFuture(futures.Future[T]):
+    """The future of a remote call. ``task`` is the ID of its task, once that is known."""
+
+    task: str = ""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._started: bool | None = None
+        self._start_lock = threading.Lock()
+        self._resolve_lock = threading.Lock()
+        self._is_resolved = False
+
+    def mark_running(self) -> bool:
+        """Mark the future as running, which prevents cancellation. Return False if it was cancelled."""
+        with self._start_lock:
+            if self._started is None:
+                self._started = self.set_running_or_notify_cancel()
+            return self._started
+
+    def resolve(self, load: Callable[[], tuple[Any, BaseException | None]]) -> None:
+        """Set the result or the exception that ``load`` returns, unless the future is cancelled or done."""
+        is_wanted = self.mark_running()
+        with self._start_lock:
+            is_first, self._is_resolved = not self._is_resolved, True
+        if is_wanted and is_first:
+            with self._resolve_lock:
+                self._set_outcome(*load())
+
+    def fail(self, error: BaseException) -> None:
+        self.resolve(lambda: (None, error))
+
+    def _set_outcome(self, result: Any, error: BaseException | None) -> None:
+        if error is None:
+            self.set_result(result)
+        else:
+            self.set_exception(error)
+
+    def take_result(self) -> T:
+        """Return the result of a future that is done, once no other thread refers to it, and forget it."""
+        with self._resolve_lock:
+            result, self._result = self.result(), None
+        return result
+
+
+@dataclass(eq=False)
+class Call:
+    """A pickled call."""
+
+    future: RemoteFuture[Any]
+    name: str
+    """Of its function. Only calls with the same name are grouped, because they take similar times."""
+    summary: wire.CallSummary
+    template: TaskTemplate
+    function: wire.Payload
+    arguments: wire.Arguments
+    needs: Needs
+    min_group_size: int = 1

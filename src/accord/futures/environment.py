@@ -1,0 +1,200 @@
+"""Gives functions the caller's packages: one Accord environment for each state of its virtual environment."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import importlib.machinery
+import json
+import os
+import re
+import shutil
+import sys
+from collections.abc import Iterable
+from importlib.metadata import Distribution, distributions
+from pathlib import Path
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
+
+from accord.client import AccordClientError, Client
+from accord.client.environments import PythonTarget, create_environment, install_packages
+from accord.futures.project import Project, is_installed
+
+_ALWAYS_AVAILABLE_MODULES = {
+    *sys.stdlib_module_names,
+    "__main__",
+    "accord",
+    "cloudpickle",
+    "None",
+    "",
+}
+_UNNEEDED_PACKAGES = {"accord", "pip", "uv"}
+_IMPORT = re.compile(
+    rb"(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)[\w.]*[ \t]+import|import[ \t]+([\w., \t]+))"
+    rb"|(?:import_module|__import__)\(\s*['\"](\w+)",
+    re.MULTILINE,
+)
+
+
+class ImportScanner:
+    """Tells whether modules need an installed package, themselves or through the project's code."""
+
+    def __init__(self, project: Project) -> None:
+        self._project = project
+        self._answers: dict[frozenset[str], bool] = {}
+
+    def needs_packages(self, modules: Iterable[str]) -> bool:
+        names = frozenset(name.partition(".")[0] for name in modules) - _ALWAYS_AVAILABLE_MODULES
+        if names not in self._answers:
+            self._answers[names] = self._search(names)
+        return self._answers[names]
+
+    def _search(self, names: frozenset[str]) -> bool:
+        seen, pending = set(_ALWAYS_AVAILABLE_MODULES), list(names)
+        while pending:
+            if (name := pending.pop()) in seen:
+                continue
+            seen.add(name)
+            for location in locate_module(name):
+                if is_installed(location) or not self._project.contains(location):
+                    return True
+                for path in self._project.files:
+                    if path.suffix == ".py" and path.is_relative_to(location):
+                        pending += _scan_imports(path)
+        return False
+
+
+def locate_module(name: str) -> list[Path]:
+    """Return the file or the directories of a top-level module, without importing it."""
+    module = sys.modules.get(name)
+    spec = getattr(module, "__spec__", None) or importlib.machinery.PathFinder.find_spec(name)
+    if spec is None:
+        return []
+    locations = spec.submodule_search_locations or ([spec.origin] if spec.has_location else [])
+    return [Path(path).parent.resolve() / Path(path).name for path in locations if path]
+
+
+def _scan_imports(path: Path) -> list[str]:
+    """Return the top-level modules that a file seems to import."""
+    try:
+        source = path.read_bytes()
+    except FileNotFoundError:
+        return []
+    lists = (b"".join(groups).decode() for groups in _IMPORT.findall(source))
+    return [re.split(r"[.\s]", item.strip())[0] for text in lists for item in text.split(",")]
+
+
+def ensure_environment(client: Client, target: PythonTarget, *, with_packages: bool) -> str:
+    """Return the name of the environment, and create it if the server does not have it.
+
+    Without packages it only supplies the interpreter. Raises AccordClientError.
+    """
+    packages = _list_packages(_stat_search_path()) if with_packages else {}
+    digest = hashlib.sha256(repr((target, sorted(packages))).encode()).hexdigest()
+    name = f"functions-{digest[:12]}"
+    if all(entry["name"] != name for entry in client.environments()):
+        sys.stderr.write(
+            f"Accord installs your Python environment ({len(packages)} packages) for your functions. "
+            "This is done once, and may take some minutes.\n"
+        )
+        create_environment(client, name, [], target, functools.partial(_add_packages, packages))
+    return name
+
+
+def _stat_search_path() -> tuple[tuple[str, int], ...]:
+    """Return the directories with packages, and times that change when one is installed."""
+    directories = (Path(entry) for entry in sys.path if entry)
+    return tuple((str(path), path.stat().st_mtime_ns) for path in directories if path.is_dir())
+
+
+@functools.lru_cache(maxsize=1)
+def _list_packages(search_path: tuple[tuple[str, int], ...]) -> dict[str, Distribution]:
+    """Return the installed packages by their pinned requirement. Editable ones travel with the project."""
+    by_name: dict[str, Distribution] = {}
+    for package in distributions(path=[entry for entry, _ in search_path]):
+        is_wheel = package.read_text("WHEEL") is not None
+        if is_wheel or is_installed(Path(str(package.locate_file(""))).resolve()):
+            by_name.setdefault(re.sub(r"[-_.]+", "-", package.name or "").lower(), package)
+    return {
+        _pin(name, package): package
+        for name, package in by_name.items()
+        if name
+        and name not in _UNNEEDED_PACKAGES
+        and not _read_origin(package).get("dir_info", {}).get("editable")
+    }
+
+
+def _read_origin(package: Distribution) -> dict[str, dict[str, str]]:
+    origin: dict[str, dict[str, str]] = json.loads(package.read_text("direct_url.json") or "{}")
+    return origin
+
+
+def _pin(name: str, package: Distribution) -> str:
+    """Return the requirement for an installed package, even one from a URL, path or VCS."""
+    origin = _read_origin(package)
+    url = str(origin.get("url", ""))
+    if vcs := origin.get("vcs_info"):
+        url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
+    if url.startswith("file:") and not Path(url2pathname(urlsplit(url).path)).exists():
+        url = ""  # conda records paths on its build machines
+    if not url:
+        return f"{name}=={package.version.partition('+')[0]}"  # registries have no local builds
+    record_digest = hashlib.sha256((package.read_text("RECORD") or "").encode()).hexdigest()
+    return f"{name} @ {url}  # {record_digest}"
+
+
+def _add_packages(
+    packages: dict[str, Distribution], directory: Path, cross_target: PythonTarget | None
+) -> None:
+    """Copy the packages that run on the executors as they are, and install the others for them."""
+    directory.mkdir(exist_ok=True)
+    requirements = []
+    for requirement, package in packages.items():
+        if _is_portable(package, is_same_platform=cross_target is None):
+            _copy_package(package, directory)
+        else:
+            requirements.append(requirement.partition("  #")[0])
+    if requirements and not _try_install(requirements, directory, cross_target):
+        # Some exist only for the caller's system. Most likely the functions do not need those.
+        missing = [r for r in requirements if not _try_install([r], directory, cross_target)]
+        if len(missing) == len(requirements) > 2:
+            raise AccordClientError("The packages could not be installed. The reason is above.")
+        if missing:
+            sys.stderr.write(
+                f"accord: Functions cannot use {', '.join(missing)}: see above why. To choose other "
+                "versions, use 'accord env create' and Executor(environment=...).\n"
+            )
+
+
+def _is_portable(package: Distribution, *, is_same_platform: bool) -> bool:
+    """Return whether the files of a package work without the system or conda prefix around them."""
+    tags = re.findall(r"^Tag: (\S+)", package.read_text("WHEEL") or "", re.MULTILINE)
+    if package.read_text("RECORD") is None:
+        return False
+    if all(tag.endswith("-any") for tag in tags):
+        return True
+    return is_same_platform and (package.read_text("INSTALLER") or "").strip() != "conda"
+
+
+def _copy_package(package: Distribution, directory: Path) -> None:
+    for file in package.files or ():
+        source = Path(str(file.locate()))
+        is_inside = not (file.is_absolute() or os.pardir in file.parts)
+        if is_inside and "__pycache__" not in file.parts and source.is_file():
+            (directory / file).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(source, directory / file)
+
+
+def _try_install(
+    requirements: list[str], directory: Path, cross_target: PythonTarget | None
+) -> bool:
+    # Elsewhere first: pip does not merge into a directory that has part of a namespace package.
+    staging = directory.with_name("staging")
+    try:
+        install_packages(["--quiet", "--no-deps", *requirements], staging, cross_target)
+        shutil.copytree(staging, directory, dirs_exist_ok=True)
+    except AccordClientError:
+        return False
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
+    return True

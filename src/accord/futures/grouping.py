@@ -1,0 +1,117 @@
+"""Decides which calls become a task, and when. Short calls share a task, because each task has a cost."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import dataclass, field
+
+from accord.futures.calls import Call
+
+MIN_GROUP_SECONDS, _MAX_GROUP_SECONDS = 0.5, 10.0
+"""The duration to aim for. Results of a group arrive together, and others wait for its slot."""
+_MIN_WORK_PER_OVERHEAD = 4
+"""Groups get longer if workers must start again often, as when users take turns on the slots."""
+_MAX_GROUP_CALLS = 1000
+_MAX_GROWTH = 16
+"""A group has at most this many times the calls that have been measured."""
+_MAX_GROUP_INLINE_BYTES = 4 << 20
+_MAX_GROUP_BLOBS = 100
+_MAX_GROUP_BLOB_BYTES = 256 << 20
+"""For the blobs beyond those of its first call."""
+_MAX_TASKS_IN_FLIGHT = 10_000
+
+
+@dataclass
+class _Function:
+    """The unsent calls of one function, and what is known about its duration."""
+
+    calls: deque[Call] = field(default_factory=deque)
+    measured_calls: int = 0
+    seconds_per_call: float = math.inf
+
+
+class Grouper:
+    """Holds unsent calls. ``workers`` tasks can run at once; with ``is_capped``, no more are sent."""
+
+    def __init__(self, workers: int, *, is_capped: bool) -> None:
+        self._workers = workers
+        self._is_capped = is_capped
+        self._functions: dict[str, _Function] = {}
+        self._waiting: dict[str, _Function] = {}
+        """Those with unsent calls, the longest waiting first."""
+        self.group_seconds = MIN_GROUP_SECONDS
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
+
+    def add(self, call: Call, *, is_retry: bool = False) -> None:
+        function = self._waiting[call.name] = self._functions.setdefault(call.name, _Function())
+        (function.calls.appendleft if is_retry else function.calls.append)(call)
+
+    def list_calls(self) -> list[Call]:
+        return [call for function in self._waiting.values() for call in function.calls]
+
+    def clear(self) -> None:
+        self._functions.clear()
+        self._waiting.clear()
+
+    def record(self, name: str, calls: int, seconds: float, overhead: float) -> None:
+        """Note that ``calls`` took ``seconds`` together, in a task that took ``overhead`` seconds more."""
+        function = self._functions.setdefault(name, _Function())
+        function.measured_calls += calls
+        function.seconds_per_call = seconds / calls
+        wanted = max(_MIN_WORK_PER_OVERHEAD * overhead, MIN_GROUP_SECONDS)
+        self.group_seconds = (self.group_seconds + min(wanted, _MAX_GROUP_SECONDS)) / 2
+
+    def forget(self, name: str) -> None:
+        """Send a function's calls singly again, after one of them has killed its worker."""
+        function = self._functions.setdefault(name, _Function())
+        function.measured_calls, function.seconds_per_call = 0, math.inf
+
+    def take(self, in_flight: int, *, is_slow: bool) -> list[Call]:
+        """Return the next group, or nothing if the calls should wait until more is known.
+
+        Beyond the workers, only groups of their final size are sent, so that the server goes on if the
+        caller is gone. ``is_slow`` means that no task has ended for long, so calls are probably long.
+        """
+        has_free_worker = in_flight < self._workers
+        if not has_free_worker and (self._is_capped or in_flight >= _MAX_TASKS_IN_FLIGHT):
+            return []
+        for name, function in self._waiting.items():
+            ideal = int(self.group_seconds / max(function.seconds_per_call, 1e-9))
+            ideal = max(1, min(ideal, _MAX_GROUP_CALLS))
+            size = min(ideal, max(1, _MAX_GROWTH * function.measured_calls))
+            if has_free_worker:
+                size = min(size, math.ceil(len(function.calls) / self._workers))
+            elif (
+                size < ideal
+                or len(function.calls) < size
+                or not (function.measured_calls or is_slow)
+            ):
+                continue
+            group = _take_fitting(function.calls, max(size, function.calls[0].min_group_size))
+            del self._waiting[name]
+            if function.calls:
+                self._waiting[name] = function
+            return group
+        return []
+
+
+def _take_fitting(calls: deque[Call], size: int) -> list[Call]:
+    """Remove and return up to ``size`` leading calls that fit into one task."""
+    group = [calls.popleft()]
+    blobs, blob_bytes, inline_bytes = set(group[0].needs.blobs), 0, 0
+    while calls and len(group) < size and calls[0].template is group[0].template:
+        needs = calls[0].needs
+        inline_bytes += needs.inline_bytes
+        blob_bytes += sum(blob.size for digest, blob in needs.blobs.items() if digest not in blobs)
+        blobs.update(needs.blobs)
+        if (
+            inline_bytes > _MAX_GROUP_INLINE_BYTES
+            or blob_bytes > _MAX_GROUP_BLOB_BYTES
+            or len(blobs) > _MAX_GROUP_BLOBS
+        ):
+            break
+        group.append(calls.popleft())
+    return group

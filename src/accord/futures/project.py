@@ -1,0 +1,316 @@
+"""The caller's project: its own modules and the data files beside them, which travel as one zip archive."""
+
+from __future__ import annotations
+
+import fnmatch
+import functools
+import hashlib
+import io
+import os
+import re
+import sys
+import sysconfig
+import tempfile
+import zipfile
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import cloudpickle
+
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
+
+MAX_PROJECT_BYTES = 256 << 20
+MAX_PROJECT_FILES = 10_000
+"""Both are half of what an executor unpacks by default."""
+RUNTIME_DIR = ".accord"
+WORKER_PACKAGE = "_accord_worker"
+
+_ACCORD_DIR = Path(__file__).resolve().parent.parent
+_SITE_DIRECTORY_NAMES = frozenset({"site-packages", "dist-packages"})
+_TOOL_DIRECTORY_NAMES = frozenset({"__pycache__", "node_modules", *_SITE_DIRECTORY_NAMES})
+_TOOL_DIRECTORY_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "format-2")
+"""Of virtual environments, caches, and Accord's own data directory."""
+_PROJECT_MARKERS = (".git", "pyproject.toml", "setup.py")
+_CREDENTIAL_GLOBS = """
+*.pem *.key *.p12 *.pfx *.jks *.keystore *.kdbx *.ppk *.ovpn *.env *.token *.secret *.tfstate
+*.tfvars id_rsa* id_dsa* id_ecdsa* id_ed25519* credentials credentials.* *[-_]credentials.* secret
+secrets secret.* secrets.* client_secret* token token.txt token.json token.pickle password.*
+passwords.* api[-_]key* apikey* service[-_]account*.json kaggle.json kubeconfig _netrc
+"""
+_CREDENTIAL_NAME = re.compile(
+    "|".join(map(fnmatch.translate, _CREDENTIAL_GLOBS.split())), re.IGNORECASE
+)
+_CREDENTIAL_CONTENT = re.compile(
+    rb"-----BEGIN [A-Z ]*PRIVATE KEY[A-Z ]*-----(\\n|\s)+[\w+/]|(?i:aws_secret_access_key)\s*=\s*[\w+/]{40}"
+)
+_CREDENTIAL_SEARCH_BYTES = 16 << 10
+
+_IgnoreRules = tuple[tuple[Path, "GitIgnoreSpec"], ...]
+"""The .gitignore files that apply to a directory, outermost first."""
+
+
+class ProjectTooLarge(ValueError):
+    """The project has more bytes or files than are sent."""
+
+
+class Archive(NamedTuple):
+    """A project's files, with the worker's program."""
+
+    data: bytes
+    digest: str
+    manifest: dict[str, str]
+    """The SHA-256 of each file of the project, by ``to_portable`` path."""
+
+
+def to_portable(path: str | Path) -> str:
+    """Return an absolute path as the sandbox mirrors it. A Windows drive becomes a directory."""
+    return str(path) if os.sep == "/" else "/" + str(path).replace("\\", "/").replace(":", "", 1)
+
+
+def to_local(portable: str) -> str:
+    """The inverse of ``to_portable``."""
+    return portable if os.sep == "/" else str(Path(f"{portable[1:2]}:{portable[2:]}"))
+
+
+def is_installed(path: Path) -> bool:
+    """Return whether a path belongs to Python, to an installed package or to Accord."""
+    return not _SITE_DIRECTORY_NAMES.isdisjoint(path.parts) or any(
+        path.is_relative_to(directory) for directory in _installation_dirs()
+    )
+
+
+@functools.cache
+def _installation_dirs() -> list[Path]:
+    paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "scripts")]
+    paths += [str(Path(os.__file__).parent), str(Path(sys.base_prefix, "DLLs"))]
+    return [*(Path(path).resolve() for path in paths), _ACCORD_DIR]
+
+
+def _find_main_script() -> Path | None:
+    file = getattr(sys.modules["__main__"], "__file__", None)
+    path = Path(file).resolve() if file else None
+    return path if path and path.is_file() and not is_installed(path) else None
+
+
+def _is_source_dir(path: Path) -> bool:
+    """Return whether an entry of ``sys.path`` holds the caller's own code."""
+    return (
+        path.is_dir()
+        and not is_installed(path)
+        and not any(path.glob("*.dist-info"))  # made by pip install --target
+        and not (path == _ACCORD_DIR.parent and path != Path.cwd().resolve())
+        and path not in (Path(sys.prefix).resolve(), Path(sys.base_prefix).resolve())
+    )
+
+
+def _is_shared_dir(path: Path) -> bool:
+    """Return whether a directory holds much besides a project, so that only its modules are sent."""
+    home = Path(os.path.expanduser("~")).resolve()  # noqa: PTH111  # Path.home may raise
+    shared = (
+        Path(tempfile.gettempdir()).resolve(),
+        home / "Downloads",
+        home / "Desktop",
+        home / "Documents",
+    )
+    return home.is_relative_to(path) or path in shared
+
+
+class Project:
+    """The files to send, as they are now. Raises ProjectTooLarge.
+
+    They are those in ``directory`` if it is given, and else those of the script's directory and of the
+    caller's own entries of ``sys.path``. ``packages`` are further directories or files, imported from
+    elsewhere. With ``directory=False`` there are none.
+    """
+
+    def __init__(self, directory: Path | bool, packages: Iterable[Path] = ()) -> None:  # noqa: FBT001  # as Executor takes it
+        self.cwd = Path.cwd().resolve()
+        self.script = _find_main_script()
+        entries = dict.fromkeys(Path(entry).resolve() for entry in sys.path)
+        self.sys_path = [entry for entry in entries if _is_source_dir(entry)]
+        self.packages = list(packages)
+        roots = [*self._find_roots(directory), *self.packages]
+        self.sys_path += [p.parent for p in self.packages if p.parent not in self.sys_path]
+        self.roots = list(dict.fromkeys(roots))
+        self.files: dict[Path, tuple[int, int]] = {}
+        """The size and modification time of each."""
+        self.skipped: dict[Path, str] = {}
+        """Why files and directories are not sent."""
+        self._total_bytes = 0
+        for root in self.roots:
+            if root.is_dir():
+                self._add_directory(root, _inherited_rules(root), {root})
+            else:
+                self._add_file(root)
+
+    def _find_roots(self, directory: Path | bool) -> list[Path]:  # noqa: FBT001
+        if directory is False:
+            return []
+        if isinstance(directory, Path):
+            return [directory]
+        home = self.script.parent if self.script else self.cwd
+        # As in "python scripts/train.py", which reads data/x.csv.
+        is_cwd_project = home.is_relative_to(self.cwd) and any(
+            (self.cwd / marker).exists() for marker in _PROJECT_MARKERS
+        )
+        roots = [self.cwd if is_cwd_project else home, home, *self.sys_path]
+        return [root for root in roots if not is_installed(root)]
+
+    def _add_directory(self, directory: Path, rules: _IgnoreRules, ancestors: set[Path]) -> None:
+        rules = (*rules, *_read_rules(directory))
+        is_shared = directory in self.roots and _is_shared_dir(directory)
+        for path in sorted(directory.iterdir()):
+            is_dir = path.is_dir()
+            if is_shared and not (path.suffix == ".py" or os.access(path / "__init__.py", os.F_OK)):
+                reason = (
+                    f"only modules are sent from {directory}. Give the project its own directory"
+                )
+            else:
+                reason = _find_reason_to_skip(path, rules, is_dir=is_dir)
+            if reason:
+                self.skipped[path] = reason
+            elif not is_dir:
+                self._add_file(path)
+            elif path not in self.roots and (target := path.resolve()) not in ancestors:
+                self._add_directory(path, rules, {*ancestors, target})
+
+    def _add_file(self, path: Path) -> None:
+        if path in self.files:
+            return
+        info = path.stat()
+        self.files[path] = info.st_size, info.st_mtime_ns
+        self._total_bytes += info.st_size
+        if self._total_bytes > MAX_PROJECT_BYTES or len(self.files) > MAX_PROJECT_FILES:
+            raise ProjectTooLarge(self._describe_excess())
+
+    def _describe_excess(self) -> str:
+        by_bytes = self._total_bytes > MAX_PROJECT_BYTES
+        weights: Counter[Path] = Counter()
+        for path, (size, _) in self.files.items():
+            root = next(root for root in self.roots if path.is_relative_to(root))
+            weights[root.joinpath(*path.relative_to(root).parts[:1])] += size if by_bytes else 1
+        limit = f"{MAX_PROJECT_BYTES >> 20} MiB" if by_bytes else f"{MAX_PROJECT_FILES:,} files"
+        largest = ", ".join(str(path) for path, _ in weights.most_common(3))
+        return (
+            f"Your project is sent with the calls, but has more than {limit}. Its largest parts are "
+            f"{largest}. List what the functions do not need in a .gitignore file, or choose a smaller "
+            "directory with Executor(project=...). Pass large data as arguments or as files=."
+        )
+
+    def contains(self, path: Path) -> bool:
+        return any(path.is_relative_to(root) for root in self.roots)
+
+    def explain_missing(self, path: Path) -> str:
+        """Return why a file that the caller has was not in the sandbox; empty if it was, or is not here."""
+        if path in self.files or not path.exists():
+            return ""
+        reasons = (self.skipped[p] for p in (path, *path.parents) if p in self.skipped)
+        reason = next(reasons, "") or (
+            "it was created after the executor's first call"
+            if self.contains(path)
+            else "it is outside the project. Pass its content as an argument, or as files="
+        )
+        return f"Accord did not send {path}: {reason}."
+
+    def pack(self, excluded: Iterable[Path], secrets: Iterable[str]) -> Archive:
+        """Return the archive, without the ``excluded`` files and those that contain credentials."""
+        for path in excluded:
+            self.files.pop(path, None)
+        archive = _pack(tuple(self.files.items()), tuple(secret.encode() for secret in secrets))
+        for path in [p for p in self.files if to_portable(p) not in archive.manifest]:
+            self.skipped[path] = "it contains a credential"
+            del self.files[path]
+        return archive
+
+
+def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> str:
+    names = [path.name]
+    if path.is_symlink():  # it must not be a way around these rules
+        names += [part for part in path.resolve().parts if part not in path.parts]
+    if any(name.startswith(".") for name in names):
+        return "hidden files are never sent"
+    if not os.access(path, os.R_OK | (os.X_OK if is_dir else 0)) or not (is_dir or path.is_file()):
+        return "it is not a readable file"
+    is_package = is_dir and (path / "__init__.py").exists()
+    if not is_package and any(map(_CREDENTIAL_NAME.match, {path.name, names[-1]})):
+        return "its name is that of a credential. Use env={NAME: {'secret': ...}}, or rename it"
+    if is_dir and (
+        path.name in _TOOL_DIRECTORY_NAMES
+        or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
+    ):
+        return "it belongs to a tool"
+    ignoring = _find_ignoring(path, rules, is_dir=is_dir)
+    return f"{ignoring / '.gitignore'} excludes it" if ignoring else ""
+
+
+def _find_ignoring(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> Path | None:
+    """Return the directory whose .gitignore excludes a path. As in Git, the innermost match decides."""
+    for directory, spec in reversed(rules):
+        relative = path.relative_to(directory).as_posix() + ("/" if is_dir else "")
+        if (is_ignored := spec.check_file(relative).include) is not None:
+            return directory if is_ignored else None
+    return None
+
+
+def _read_rules(directory: Path) -> _IgnoreRules:
+    from pathspec import GitIgnoreSpec  # not at the top: sandboxes import this module without it
+
+    if not (directory / ".gitignore").is_file():
+        return ()
+    lines = (directory / ".gitignore").read_text("utf-8-sig", "replace").splitlines()
+    valid: list[Any] = []
+    for line in lines:
+        with suppress(ValueError):  # Git skips a malformed pattern too
+            valid += GitIgnoreSpec.from_lines([line]).patterns
+    return ((directory, GitIgnoreSpec(valid)),)
+
+
+def _inherited_rules(root: Path) -> _IgnoreRules:
+    """Return the rules of the repository around a directory, except those that exclude all of it."""
+    repository = next((p for p in (root, *root.parents) if (p / ".git").exists()), root)
+    parents = [parent for parent in reversed(root.parents) if parent.is_relative_to(repository)]
+    rules = (rule for parent in parents for rule in _read_rules(parent))
+    return tuple(rule for rule in rules if not _find_ignoring(root, (rule,), is_dir=True))
+
+
+@functools.lru_cache(maxsize=1)  # joblib creates an executor for each loop
+def _pack(files: tuple[tuple[Path, tuple[int, int]], ...], secrets: tuple[bytes, ...]) -> Archive:
+    buffer, manifest = io.BytesIO(), {}
+    with zipfile.ZipFile(buffer, "w") as archive:
+
+        def add(name: str, data: bytes, mode: int = 0o644) -> None:
+            entry = zipfile.ZipInfo(
+                name
+            )  # without a time, so that equal projects are uploaded once
+            entry.external_attr = (0o100000 | mode) << 16
+            archive.writestr(entry, data, zipfile.ZIP_DEFLATED, 1)
+
+        for path, _ in files:
+            data = path.read_bytes()
+            head = data[:_CREDENTIAL_SEARCH_BYTES]
+            if not (_CREDENTIAL_CONTENT.search(head) or any(secret in data for secret in secrets)):
+                add(to_portable(path)[1:], data, 0o755 if path.stat().st_mode & 0o100 else 0o644)
+                manifest[to_portable(path)] = hashlib.sha256(data).hexdigest()
+        for name, path in _list_runtime_files():
+            add(f"{RUNTIME_DIR}/{name}", path.read_bytes())
+    data = buffer.getvalue()
+    return Archive(data, hashlib.sha256(data).hexdigest(), manifest)
+
+
+def _list_runtime_files() -> Iterator[tuple[PurePosixPath, Path]]:
+    """Yield the worker, cloudpickle, and Accord's client, which the project's modules may import."""
+    packages = {
+        WORKER_PACKAGE: _ACCORD_DIR / "futures" / "worker",
+        "cloudpickle": Path(cloudpickle.__file__).parent,
+        "accord/client": _ACCORD_DIR / "client",
+        "accord/futures": _ACCORD_DIR / "futures",
+    }
+    for name, directory in packages.items():
+        for path in sorted(directory.rglob("*.py")):
+            yield PurePosixPath(name, *path.relative_to(directory).parts), path
+    for name in ("__init__.py", "joblib.py"):
+        yield PurePosixPath("accord", name), _ACCORD_DIR / name

@@ -1,0 +1,295 @@
+"""What the tasks of an executor have in common: limits, project, environment and initializer."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from accord.client import Client, spec
+from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
+from accord.client.function_calls import FUNCTIONS_LABEL
+from accord.client.specs import UploadRef
+from accord.futures.environment import ImportScanner, ensure_environment, locate_module
+from accord.futures.fingerprint import Fingerprint, fingerprint, hash_parts
+from accord.futures.pickling import MAX_INLINE_BYTES, BlobStore, CallPickler
+from accord.futures.project import RUNTIME_DIR, WORKER_PACKAGE, Project, is_installed, to_portable
+from accord.futures.worker import wire
+
+Content = str | bytes | UploadRef
+Initializer = tuple[Callable[..., object], Sequence[Any]]
+
+MANIFEST_FILE = ".accord/manifest.json"
+"""The project files that cached results depend on, with their digests."""
+_MAX_INLINE_SHARED_BYTES = 4 << 10
+"""Larger content that every task has is uploaded once."""
+_MIN_DEFAULT_MEMORY_BYTES = 1 << 30
+_MIN_SECRET_CHARS = 12
+"""A shorter one could be in a project's file by chance."""
+_START_WORKER = (
+    f"import os, sys; sys.path[0] = os.path.abspath('{wire.PROJECT_DIR}/{RUNTIME_DIR}'); "
+    f"__import__('{WORKER_PACKAGE}.main').main.main()"
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TemplateOptions:
+    """The arguments of ``Executor`` that shape its tasks."""
+
+    initializers: Sequence[Initializer]
+    max_calls_per_worker: int | None
+    worker_name: str
+    project: Path | bool
+    files: Mapping[str, Content]
+    environment: str | bool | None
+    """True for the caller's own packages."""
+    has_cache: bool
+    token: str | None
+    fields: Mapping[str, Any]
+
+
+@dataclass(frozen=True, eq=False)
+class TaskTemplate:
+    """A task without its calls."""
+
+    project: Project
+    files: Mapping[str, Content]
+    fields: Mapping[str, Any]
+    manifest: Mapping[str, str]
+    setup: Fingerprint
+    """Of all that results depend on, besides the call, the project and the automatic environment."""
+
+    def build_task(self, name: str, files: Mapping[str, Content]) -> dict[str, Any]:
+        return spec({**self.files, **files}, name=name, **self.fields)
+
+
+class TemplateBuilder:
+    """Builds an executor's template at its first call, and again if a call needs more. Not thread-safe.
+
+    Raises AccordClientError, or RuntimeError if tasks would run another version of Python.
+    """
+
+    def __init__(self, client: Client, blobs: BlobStore, options: TemplateOptions) -> None:
+        self._client = client
+        self._blobs = blobs
+        self._options = options
+        self._target = detect_target(client)
+        self._check_python_version()
+        executors = [
+            executor
+            for executor in client.executors()
+            if executor.state == "online"
+            and (options.fields.get("public") or not executor.raw.get("public"))
+        ]
+        self.slots = sum(executor.slots for executor in executors)
+        self._limits = _choose_limits(
+            client.health().get("caps") or {},
+            [(executor.memory, executor.slots) for executor in executors],
+            options.fields.get("limits") or {},
+        )
+        self._project: Project | None = None
+        self._checked_modules: set[str] = set()
+        self._has_packages = False
+        self._template: TaskTemplate | None = None
+        self.environment_name = ""
+        """Of the automatic environment with the caller's packages, once a call has needed it."""
+
+    def _check_python_version(self) -> None:
+        environment = self._options.environment
+        if environment is None and self._target.needs_interpreter:
+            reason = "no executor has it. Leave out environment=None, and it is brought along"
+        elif isinstance(environment, str):
+            versions = {entry["name"]: entry["python"] for entry in self._client.environments()}
+            if (
+                version := versions.get(environment) or LOCAL_PYTHON_VERSION
+            ) == LOCAL_PYTHON_VERSION:
+                return
+            reason = f"{environment} is for {version}. Create it again with --python {LOCAL_PYTHON_VERSION}"
+        else:
+            return
+        raise RuntimeError(f"Your functions need Python {LOCAL_PYTHON_VERSION}, but {reason}.")
+
+    def create_pickler(self) -> CallPickler:
+        """Return a pickler for one call. Raises ProjectTooLarge."""
+        project = self._project or self._scan_project([])
+        return CallPickler(
+            self._blobs, (str(root) for root in project.roots if root != root.parent)
+        )
+
+    def _scan_project(self, packages: list[Path]) -> Project:
+        self._project = Project(self._options.project, packages)
+        self._scanner, self._template = ImportScanner(self._project), None
+        return self._project
+
+    def needs_packages(self, modules: set[str]) -> bool:
+        return self._options.environment is True and self._scanner.needs_packages(modules)
+
+    def build(self, modules: set[str]) -> TaskTemplate:
+        """Return a template whose tasks can import these modules."""
+        self._provide(modules)
+        if self._template is None:
+            pickler = self.create_pickler()
+            initializers = [
+                (pickler.dump(function), pickler.dump_arguments(args, {}))
+                for function, args in self._options.initializers
+            ]
+            self._provide(pickler.needs.modules)
+            self._template = self._build_template(initializers, list(pickler.needs.blobs))
+        return self._template
+
+    def _provide(self, modules: set[str]) -> None:
+        """Discard the template if it lacks one of the modules."""
+        project = self._project or self._scan_project([])
+        is_first = not self._checked_modules
+        self._checked_modules.add("")
+        # All loaded modules at first: the project's code may import an editable package.
+        names = {
+            name.partition(".")[0] for name in (*modules, *(list(sys.modules) if is_first else ()))
+        }
+        names -= self._checked_modules | sys.stdlib_module_names | {"__main__", "__mp_main__"}
+        self._checked_modules |= names
+        if self._options.project is not False:
+            missing = [
+                location
+                for name in sorted(names)
+                for location in locate_module(name)
+                if location.stem == name and not _is_provided(location, project)
+            ]
+            if missing:
+                self._scan_project([*project.packages, *missing])
+        if not self._has_packages and self.needs_packages(modules):
+            self._has_packages, self._template = True, None
+
+    def _build_template(
+        self, initializers: list[tuple[wire.Payload, wire.Arguments]], blobs: list[str]
+    ) -> TaskTemplate:
+        options, project = self._options, self._project or self._scan_project([])
+        given = {
+            project.cwd / name: self._share(content) for name, content in options.files.items()
+        }
+        archive = project.pack([*given, *_find_redirected_output(project)], self._list_secrets())
+        setup = wire.Setup(
+            cwd=to_portable(project.cwd),
+            sys_path=[
+                to_portable(path) for path in dict.fromkeys([*project.sys_path, project.cwd])
+            ],
+            initializers=initializers,
+            max_calls=options.max_calls_per_worker,
+            is_replicated=bool(options.fields.get("public") or options.fields.get("redundancy")),
+        )
+        files: dict[str, Content] = {
+            wire.SETUP_FILE: self._share(pickle.dumps(setup)),
+            **{f"{wire.BLOB_DIR}/{digest}": {"sha256": digest} for digest in blobs},
+            **{wire.PROJECT_DIR + to_portable(path): content for path, content in given.items()},
+        }
+        fields: dict[str, Any] = {
+            **options.fields,
+            "labels": {**options.fields.get("labels", {}), FUNCTIONS_LABEL: "python"},
+            "language": "python",
+            "execute": ["python3", "-c", _START_WORKER],
+            "limits": self._limits,
+            "data": {"sha256": self._blobs.put(archive.data, archive.digest).digest},
+            "warm_worker": hash_parts(options.worker_name, setup, given),
+            "environment": self._choose_environment(),
+        }
+        if fields["environment"] is None:
+            requires = options.fields.get("requires") or {}
+            fields["requires"] = {"language_version": LOCAL_PYTHON_VERSION, **requires}
+        if not options.has_cache:
+            return TaskTemplate(project, files, fields, {}, Fingerprint("", ""))
+        # The code of a script or a notebook counts through the functions that are pickled from it.
+        script = to_portable(project.script or "")
+        manifest = {
+            path: digest
+            for path, digest in archive.manifest.items()
+            if path != script and not path.endswith(".ipynb")
+        }
+        files[MANIFEST_FILE] = self._share(json.dumps(manifest))
+        fields["labels"][FUNCTIONS_LABEL] = hash_parts(manifest)
+        return TaskTemplate(project, files, fields, manifest, self._fingerprint_setup(given))
+
+    def _fingerprint_setup(self, given: Mapping[Path, Content]) -> Fingerprint:
+        options = self._options
+        env = options.fields.get("env") or {}
+        variables = {name: value for name, value in env.items() if isinstance(value, str)}
+        inputs = fingerprint((options.initializers, given, variables, Path.cwd()), self._blobs)
+        named = [e for e in self._client.environments() if e["name"] == options.environment]
+        packages = [entry["sha256"] for entry in named]
+        return Fingerprint(inputs.data, hash_parts(inputs.code, LOCAL_PYTHON_VERSION, packages))
+
+    def _choose_environment(self) -> str | None:
+        environment = self._options.environment
+        if not isinstance(environment, bool):
+            return environment
+        if not (self._has_packages or self._target.needs_interpreter):
+            return None
+        name = ensure_environment(self._client, self._target, with_packages=self._has_packages)
+        self.environment_name = name if self._has_packages else ""
+        return name
+
+    def _list_secrets(self) -> list[str]:
+        env = self._options.fields.get("env") or {}
+        secrets = [value.get("secret") for value in env.values() if isinstance(value, Mapping)]
+        secrets += [self._options.token, os.environ.get("ACCORD_TOKEN")]
+        return [secret for secret in secrets if secret and len(secret) >= _MIN_SECRET_CHARS]
+
+    def _share(self, content: Content) -> Content:
+        return upload_if_large(self._blobs, content, _MAX_INLINE_SHARED_BYTES)
+
+
+def upload_if_large(
+    blobs: BlobStore, content: Content, max_bytes: int = MAX_INLINE_BYTES
+) -> Content:
+    data = content.encode() if isinstance(content, str) else content
+    if isinstance(data, Mapping) or len(data) <= max_bytes:
+        return data
+    return {"sha256": blobs.put(data).digest}
+
+
+def _is_provided(location: Path, project: Project) -> bool:
+    """Return whether a module is installed, is in the project, or was left out of it on purpose."""
+    if is_installed(location) or any(location.parent.glob("*.dist-info")) or not location.exists():
+        return True
+    is_new_file = location.is_file() and location not in project.files
+    is_skipped = any(path in project.skipped for path in (location, *location.parents))
+    return is_skipped or (project.contains(location) and not is_new_file)
+
+
+def _find_redirected_output(project: Project) -> list[Path]:
+    """Return the project's files that this process's stdout or stderr go to. They differ in every run."""
+    found = []
+    for fd in (1, 2):
+        with suppress(OSError):  # it is closed, or a file has vanished
+            stream = os.fstat(fd)
+            found += [
+                p for p in project.files if stream.st_ino and os.path.samestat(p.stat(), stream)
+            ]
+    return found
+
+
+def _choose_limits(
+    caps: Mapping[str, float], machines: Sequence[tuple[int, int]], given: Mapping[str, float]
+) -> dict[str, float]:
+    """Return the server's highest limits, except for memory, because a task reserves that.
+
+    A call gets a slot's share of the smallest machine, given as (bytes, slots). It is rounded down to a
+    power of two, as the scheduler rounds up.
+
+    >>> _choose_limits({"wall": 9, "cpu": 9, "memory": 8 << 30}, [(23 << 30, 8)], {"wall": 5})
+    {'wall': 5, 'cpu': 9, 'memory': 2147483648}
+    """
+    share = min(
+        (
+            min(memory, max(memory // max(1, slots), _MIN_DEFAULT_MEMORY_BYTES))
+            for memory, slots in machines
+        ),
+        default=_MIN_DEFAULT_MEMORY_BYTES,
+    )
+    memory = 1 << max(share, 1 << 29).bit_length() - 1
+    return {**caps, "memory": min(memory, caps.get("memory", memory)), **given}

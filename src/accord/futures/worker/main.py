@@ -1,0 +1,242 @@
+"""Serves tasks by the protocol of warm workers (docs/reference/warm-workers.md), each a group of calls."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+import time
+import traceback
+import warnings
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Any
+
+from . import wire
+from .serialization import Serializer
+from .written_files import WrittenFiles
+
+_RESPONSE_FD = 3
+_CHUNK_BYTES = 1 << 20
+_MAX_GROUP_OUTPUT_BYTES = 16 << 20
+"""A task starts no more calls beyond this, so that each may use almost all of the executor's limit."""
+_OUTPUT_RESERVE_BYTES = 64 << 10
+"""Kept for an error message, a summary and the footer."""
+_MAX_WARNINGS_PER_CALL = 100
+
+
+def main() -> None:
+    # Calls, and the processes that they start, must not see the protocol's descriptors.
+    requests, responses = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(_RESPONSE_FD), "wb")
+    os.close(_RESPONSE_FD)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    work_dir, worker = Path.cwd(), None
+    while line := requests.readline():
+        request = json.loads(line)
+        _receive_files(request, requests, work_dir)
+        responses.write(b"start\n")
+        responses.flush()
+        os.environ["ACCORD_TASK"] = request["task"]
+        worker = worker or Worker(work_dir, responses)
+        exit_code = worker.run_group(request["max_output_bytes"])
+        _flush_output()
+        if worker.is_used_up:
+            os._exit(exit_code)
+        responses.write(b"done %d\n" % exit_code)
+        responses.flush()
+
+
+def _receive_files(request: dict[str, Any], requests: IO[bytes], work_dir: Path) -> None:
+    for name in request["remove"]:
+        (work_dir / name).unlink(missing_ok=True)
+    for name, size in request["files"].items():
+        (work_dir / name).parent.mkdir(parents=True, exist_ok=True)
+        with (work_dir / name).open("wb") as file:
+            for offset in range(0, size, _CHUNK_BYTES):
+                file.write(requests.read(min(_CHUNK_BYTES, size - offset)))
+    requests.read(1)
+
+
+def _flush_output() -> None:
+    for stream in (sys.__stdout__, sys.__stderr__):
+        with suppress(ValueError):  # a call has closed it
+            stream.flush()  # type: ignore[union-attr]  # both exist
+
+
+def _read_clock() -> float:
+    return time.monotonic()  # noqa: TID251 - no Clock in the sandbox
+
+
+class Worker:
+    """Sets the process up like the caller's, and runs calls in it."""
+
+    def __init__(self, work_dir: Path, responses: IO[bytes]) -> None:
+        self._work_dir = work_dir
+        self._responses = responses
+        self._pid = os.getpid()
+        self._setup: wire.Setup = self._read_pickle(wire.SETUP_FILE)
+        self._root = str(work_dir / wire.PROJECT_DIR)
+        self._serializer = Serializer(self._root, work_dir / wire.BLOB_DIR)
+        Path(self._root + self._setup["cwd"]).mkdir(parents=True, exist_ok=True)
+        os.chdir(self._root + self._setup["cwd"])
+        sys.path[:0] = [self._root + path for path in self._setup["sys_path"]]
+        sys.dont_write_bytecode = True
+        sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # so that a killed call's prints survive
+        self._warnings: list[tuple[bytes, str, str, int]] = []
+        warnings.showwarning = self._record_warning
+        self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
+        self._function: tuple[wire.Payload | None, Any] = None, None
+        self._initialized_globals: dict[str, Any] = {}
+        """The names in ``__main__`` that the initializer uses. The caller's values must not replace them."""
+        self._calls_left = self._setup["max_calls"] or sys.maxsize
+        self._output_bytes = 0
+        self._initializer_error = self._initialize()
+
+    @property
+    def is_used_up(self) -> bool:
+        return not self._calls_left or bool(self._initializer_error)
+
+    def _read_pickle(self, name: str) -> Any:
+        return pickle.loads((self._work_dir / name).read_bytes())  # noqa: S301  # sandboxed
+
+    def _initialize(self) -> str:
+        """Run the initializers. Return the traceback if one fails."""
+        try:
+            for function, arguments in self._setup["initializers"]:
+                args, kwargs = self._serializer.load_arguments(arguments)
+                self._serializer.load(function)(*args, **kwargs)
+        except BaseException as error:  # noqa: BLE001  # reported to the caller
+            return self._format_traceback(error)
+        self._initialized_globals = dict(vars(sys.modules["__main__"]))
+        return ""
+
+    def run_group(self, max_output_bytes: int) -> int:
+        """Run the task's calls, sending each outcome at once so that it survives a crash of a later one.
+
+        Returns the task's exit code: 1 if a call raised an exception.
+        """
+        group: wire.Group = self._read_pickle(wire.GROUP_FILE)
+        summaries = json.loads((self._work_dir / wire.CALLS_FILE).read_bytes())
+        self._serializer.main_names.update(group["main_names"])
+        self._output_bytes, seconds, has_error = 0, 0.0, bool(self._initializer_error)
+        for call, summary in zip(group["calls"], summaries, strict=True):
+            if self._initializer_error:
+                break
+            record = self._run_call(*call, summary)
+            self._calls_left -= 1
+            if self._setup["is_replicated"]:
+                del record["seconds"]
+            seconds += record.get("seconds", 0.0)
+            is_last = (
+                summary is summaries[-1]
+                or not self._calls_left
+                or seconds > group["max_seconds"]
+                or self._output_bytes + len(record.get("value", b"")) > _MAX_GROUP_OUTPUT_BYTES
+            )
+            self._complete(record, summary, max_output_bytes, scan=is_last)
+            has_error |= "error" in record
+            self._send(wire.SUMMARY_OUTPUT, json.dumps(summary).encode(), b"\n")
+            self._send_record(record)
+            if is_last or self._output_bytes > _MAX_GROUP_OUTPUT_BYTES:
+                break
+        self._send_record(wire.Footer(initializer_error=self._initializer_error))
+        return int(has_error)
+
+    def _run_call(
+        self, payload: wire.Payload, arguments: wire.Arguments, summary: wire.CallSummary
+    ) -> wire.Record:
+        started_at = _read_clock()
+        record: wire.Record
+        try:
+            function, args, kwargs = self._load_call(payload, arguments)
+            started_at = _read_clock()  # imports are no part of the call's duration
+            result = function(*args, **kwargs)
+            try:
+                record = {"value": self._serializer.dump(result)}
+            except Exception as error:
+                message = f"The result of the function cannot be pickled: {error}"
+                raise pickle.PicklingError(message) from error
+            summary["result"] = wire.summarize(result).replace(self._root, "")
+        except BaseException as error:  # noqa: BLE001  # reported to the caller
+            record = self._describe_error(error)
+        if os.getpid() != self._pid:  # a child that the call has forked must not respond too
+            os._exit(int("error" in record))
+        record["seconds"] = _read_clock() - started_at
+        _flush_output()
+        return record
+
+    def _load_call(self, payload: wire.Payload, arguments: wire.Arguments) -> tuple[Any, Any, Any]:
+        main = vars(sys.modules["__main__"])
+        initialized = {name: main[name] for name in self._initialized_globals if name in main}
+        try:
+            if self._function[0] != payload:
+                self._function = payload, self._serializer.load(payload)
+            return self._function[1], *self._serializer.load_arguments(arguments)
+        finally:
+            main.update(initialized)
+
+    def _describe_error(self, error: BaseException) -> wire.Record:
+        description = "".join(traceback.format_exception_only(error)).strip()
+        record: wire.Record = {
+            "error": description.replace(self._root, ""),
+            "traceback": self._format_traceback(error),
+        }
+        if (data := self._serializer.dump_exception(error)) is not None:
+            record["value"] = data
+        return record
+
+    def _format_traceback(self, error: BaseException) -> str:
+        frames = error.__traceback__ and error.__traceback__.tb_next  # without the worker's own
+        return "".join(traceback.format_exception(type(error), error, frames)).replace(
+            self._root, ""
+        )
+
+    def _record_warning(
+        self,
+        message: Warning | str,
+        category: type[Warning],
+        filename: str,
+        lineno: int,
+        *_: Any,
+        **__: Any,
+    ) -> None:
+        if os.getpid() != self._pid or len(self._warnings) >= _MAX_WARNINGS_PER_CALL:
+            sys.stderr.write(warnings.formatwarning(message, category, filename, lineno))
+        else:
+            pickled = self._serializer.dump(category)
+            self._warnings.append(
+                (pickled, str(message), filename.removeprefix(self._root), lineno)
+            )
+
+    def _complete(
+        self, record: wire.Record, summary: wire.CallSummary, max_output_bytes: int, *, scan: bool
+    ) -> None:
+        """Add the call's warnings and files to its record, and keep that within the executor's limit."""
+        bytes_left = max_output_bytes - self._output_bytes - _OUTPUT_RESERVE_BYTES
+        if (size := len(record.get("value", b""))) > bytes_left:
+            del record["value"]
+            record.setdefault(
+                "error",
+                f"The pickled result has {size:,} bytes, but the executor's limit "
+                f"sandbox.max_output_bytes is {max_output_bytes:,}. Return less, or raise that limit.",
+            )
+        if "error" in record:
+            summary.pop("result", None)
+            summary["error"] = wire.shorten(record["error"])
+        if self._warnings:
+            record["warnings"], self._warnings = self._warnings, []
+        if scan or self._written_files.has_changes:
+            self._written_files.collect(record, bytes_left - len(record.get("value", b"")))
+            if record["files"]:
+                summary["files"] = [path for path, _, _ in record["files"]]
+
+    def _send_record(self, record: wire.Record | wire.Footer) -> None:
+        data = pickle.dumps(record)
+        self._send(wire.RECORDS_OUTPUT, len(data).to_bytes(wire.LENGTH_BYTES), data)
+        self._responses.flush()
+
+    def _send(self, name: str, *parts: bytes) -> None:
+        size = sum(map(len, parts))
+        self._responses.writelines([b"file %d %s\n" % (size, name.encode()), *parts])
+        self._output_bytes += size

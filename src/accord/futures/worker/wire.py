@@ -1,0 +1,128 @@
+"""What the caller and the worker exchange. Only built-in types are pickled, so neither needs the other."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import numbers
+import reprlib
+from pathlib import PurePath
+from typing import Any, TypedDict
+
+PROJECT_DIR = "data"
+"""Mirrors the caller's file system: its /home/ada/x.py is data/home/ada/x.py."""
+SETUP_FILE = ".accord/setup.pickle"
+CALLS_FILE = ".accord/calls.json"
+"""The ``CallSummary`` of each call of the task, without its outcome."""
+GROUP_FILE = ".accord/group.pickle"
+BLOB_DIR = ".accord/blobs"
+SUMMARY_OUTPUT = "calls.jsonl"
+"""A ``CallSummary`` for each call that ran. The batch page and ``accord batch results`` show them."""
+RECORDS_OUTPUT = "records"
+"""A pickled ``Record`` for each call that ran, then a ``Footer``. Each is preceded by its length."""
+LENGTH_BYTES = 8
+_MAX_SUMMARY_CHARS = 160
+
+Payload = tuple[bytes | str, tuple[str, ...]]
+"""A pickle or the digest of the blob that holds it, and the digests of its out-of-band buffers."""
+Arguments = tuple[tuple[str | None, ...] | None, tuple[Payload, ...]]
+"""``(None, one payload of (args, kwargs))``, or the keyword (None if positional) and payload of each."""
+
+
+class Setup(TypedDict):
+    """What is the same for all tasks of a worker. Paths are relative to ``PROJECT_DIR``."""
+
+    cwd: str
+    sys_path: list[str]
+    initializers: list[tuple[Payload, Arguments]]
+    max_calls: int | None
+    is_replicated: bool
+    """True if outputs are compared, so that they must not depend on timing."""
+
+
+class Group(TypedDict):
+    """The calls of one task."""
+
+    calls: list[tuple[Payload, Arguments]]
+    main_names: list[str]
+    """The classes and functions of the caller's ``__main__`` that results refer to by name."""
+    max_seconds: float
+    """No call is started after this long. The caller sends the rest again."""
+
+
+class CallSummary(TypedDict, total=False):
+    """A call as people and the cache see it."""
+
+    call: str
+    key: str
+    code: str
+    result: str
+    error: str
+    files: list[str]
+
+
+class Record(TypedDict, total=False):
+    """The outcome of a call."""
+
+    value: bytes
+    """The pickled result, or the exception if there is a ``traceback``. Missing if it cannot be pickled."""
+    error: str
+    traceback: str
+    seconds: float
+    warnings: list[tuple[bytes, str, str, int]]
+    """The pickled category, the message, the file and the line."""
+    files: list[tuple[str, str, bytes]]
+    """The path, how it was written (replace, append or modify), and the data."""
+    notices: list[str]
+    """What the call did that does not reach the caller."""
+
+
+class Footer(TypedDict):
+    """Shows that the worker ended the task by itself."""
+
+    initializer_error: str
+
+
+class _ShortRepr(reprlib.Repr):
+    """Calls no ``__repr__`` of the user's, which may be slow or contain an address."""
+
+    def repr_instance(self, value: Any, level: int) -> str:
+        name = type(value).__name__
+        if isinstance(value, bytes | bytearray):
+            return repr(value) if len(value) <= self.maxstring else f"<{len(value)} bytes>"
+        if value is None or isinstance(value, numbers.Number | PurePath | enum.Enum | range):
+            return repr(value)
+        if dataclasses.is_dataclass(value) and not isinstance(value, type):
+            fields = [field.name for field in dataclasses.fields(value) if field.repr]
+        elif isinstance(value, tuple):
+            fields = list(getattr(value, "_fields", ()))
+        else:
+            shape = getattr(value, "shape", None)
+            if isinstance(shape, tuple):
+                return f"<{name} {tuple(shape)}>" if shape else str(value)
+            return f"<{getattr(value, '__qualname__', name)}>"
+        shown = (f"{f}={self.repr1(getattr(value, f), level - 1)}" for f in fields if level > 0)
+        return f"{name}({', '.join(shown) or '...'})"
+
+
+_short_repr = _ShortRepr()
+_short_repr.maxlevel, _short_repr.maxstring = 3, 60
+
+
+def summarize(value: object) -> str:
+    """Return a short form of any value.
+
+    >>> summarize([0.5, b"x" * 100, object(), list(range(9))])
+    '[0.5, <100 bytes>, <object>, [0, 1, 2, 3, 4, 5, ...]]'
+    """
+    try:
+        return shorten(_short_repr.repr(value))
+    except Exception:  # noqa: BLE001  # an attribute of a user's object can raise anything
+        return f"<{type(value).__name__}>"
+
+
+def shorten(text: str) -> str:
+    """Return the start of a text as one printable line."""
+    if len(text) > _MAX_SUMMARY_CHARS:
+        text = text[: _MAX_SUMMARY_CHARS - 1] + "…"
+    return text if text.isprintable() else "".join(c if c.isprintable() else " " for c in text)

@@ -1,0 +1,127 @@
+"""A script's own modules, files and packages on the workers, and what comes back from there."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import certifi
+import cloudpickle
+import pathspec
+import urllib3
+
+import accord
+from accord.client import Client
+from tests.e2e.futures.conftest import Lab
+
+MODULES = {
+    "pkg/__init__.py": "",
+    "pkg/table.txt": "table",
+    "pkg/numbers.py": "N = 40",
+    "pkg/model.py": """
+        import functools, threading
+        from pathlib import Path
+        from accord.futures import Executor
+        LOCK = threading.Lock()
+        @functools.cache
+        def read(x):
+            from . import numbers
+            return numbers.N + x, (Path(__file__).parent / "table.txt").read_text()
+        def divide(x):
+            return 1 / x
+    """,
+    ".gitignore": "ignored.txt",
+    "ignored.txt": "",
+}
+
+
+def test_functions_use_the_modules_and_files_of_their_project(lab: Lab) -> None:
+    lab.write(MODULES)
+    stdout, _ = lab.run("""
+        import dataclasses, functools, pathlib
+        from pkg import model
+        HERE, STATE = pathlib.Path(__file__).parent, None
+        @dataclasses.dataclass
+        class Point:
+            x: int
+        @functools.cache
+        def fib(n):
+            return n if n < 2 else fib(n - 1) + fib(n - 2)
+        def init(value):
+            global STATE
+            STATE = value
+        def in_script():
+            path = HERE / "pkg" / "table.txt"
+            return Point(fib(10)), STATE, path.read_text(), path
+        with Executor(1, initializer=init, initargs=[3]) as executor:
+            print(executor.submit(model.read, 2).result())
+            assert executor.submit(in_script).result() == (Point(55), 3, "table", HERE / "pkg/table.txt")
+            print(executor.submit(model.divide, 0).exception().__cause__)
+            print(*executor.submit(open, "ignored.txt").exception().__notes__)
+    """)
+    assert stdout.startswith("(42, 'table')\n")
+    assert f'File "{lab.path}/pkg/model.py", line 11, in divide\n    return 1 / x\n' in stdout
+    assert f"did not send {lab.path}/ignored.txt: {lab.path}/.gitignore excludes it" in stdout
+
+
+def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
+    lab.write({"log.txt": "old\n", ".gitignore": "*.db", "local.db": "precious"})
+    stdout, stderr = lab.run("""
+        import os, sys, warnings
+        def work(n):
+            print("step", n)
+            os.system("echo from a child >&2")
+            warnings.warn("careful", RuntimeWarning)
+            os.makedirs("out", exist_ok=True)
+            with open(f"out/{n}.txt", "w") as new, open("log.txt", "a") as log:
+                new.write("x"), log.write("line\\n")
+        def stray():
+            open("/tmp/lost.txt", "w").close()
+            os.write(os.open("local.db", os.O_RDWR | os.O_CREAT), b"other")
+        with Executor() as executor:
+            list(executor.map(work, range(3)))
+            assert sorted(os.listdir("out")) == ["0.txt", "1.txt", "2.txt"]
+            executor.submit(stray).result()
+    """)
+    assert sorted(stdout.splitlines()) == ["step 0", "step 1", "step 2"]
+    assert stderr.count("from a child") == 3
+    assert f"{lab.path}/main.py:7: RuntimeWarning: careful" in stderr
+    assert (lab.path / "log.txt").read_text() == "old\n" + 3 * "line\n"
+    assert "stray() wrote /tmp/lost.txt, which stays in the sandbox" in stderr
+    assert sorted(path.read_text() for path in lab.path.glob("local*.db")) == ["other", "precious"]
+
+
+def test_a_virtual_environment_gives_one_environment(
+    lab: Lab, client: Client, tmp_path: Path
+) -> None:
+    site = tmp_path / "site-packages"
+    site.mkdir()
+    for module in (accord, certifi, cloudpickle, pathspec, urllib3):
+        (site / module.__name__).symlink_to(Path(str(module.__file__)).parent)
+    for name in ("first", "second"):
+        info = f"{site}/{name}-1.0.dist-info"
+        lab.write(
+            {
+                f"{site}/{name}.py": f"NAME = {name!r}",
+                f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 1.0\n",
+                f"{info}/WHEEL": "Tag: py3-none-any\n",
+                f"{info}/RECORD": f"{name}.py,,\n",
+            }
+        )
+    lab.write({"helper.py": "def name():\n    import second\n    return second.NAME"})
+    lab.python, lab.env["PYTHONPATH"] = [sys.executable, "-S"], str(site)
+    before = len(client.environments())
+    stdout, stderr = lab.run("""
+        import first, helper, sys
+        for function in (lambda: "none", lambda: first.NAME, helper.name):
+            print(Executor().submit(function).result(), file=sys.stderr)
+        print(type(Executor(environment=None).submit(helper.name).exception()).__name__)
+    """)
+    assert [line.split()[0] for line in stderr.splitlines()] == [
+        "none",
+        "Accord",
+        "first",
+        "second",
+    ]
+    assert stdout == "ModuleNotFoundError\n"
+    assert len(client.environments()) == before + 1

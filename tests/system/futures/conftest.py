@@ -1,0 +1,27 @@
+"""The server for the tests of functions."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import joblib
+import pytest
+
+from tests.support.running_server import RunningServer
+
+PACKAGES = str(Path(joblib.__file__).parent.parent)
+
+
+@pytest.fixture(scope="module")
+def sci(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    """A server whose sandboxes can import the packages of these tests. CPython's tests need five slots."""
+    running = RunningServer(
+        tmp_path_factory.mktemp("sci") / "data",
+        ACCORD_SANDBOX_MOUNTS=json.dumps([{"source": PACKAGES}]),
+        ACCORD_EXECUTOR_SLOTS="5",
+    )
+    running.start()
+    yield running
+    running.stop()

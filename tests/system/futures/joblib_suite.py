@@ -1,0 +1,19 @@
+"""A pytest plugin that runs joblib's own tests of its backends on Accord's, and no others."""
+
+from __future__ import annotations
+
+import pytest
+from joblib.test import test_parallel
+
+EXCEPTIONS: dict[str, str] = {}
+"""The tests that cannot pass, and why."""
+
+test_parallel.PROCESS_BACKENDS.append("accord")
+test_parallel.PARALLEL_BACKENDS.append("accord")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    items[:] = [item for item in items if "accord" in item.name]
+    for item in items:
+        if reason := EXCEPTIONS.get(item.originalname):
+            item.add_marker(pytest.mark.skip(reason=reason))
