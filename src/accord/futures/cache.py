@@ -98,7 +98,7 @@ class ResultCache:
         candidates = self._calls.pop(call.summary["key"], [])
         valid = [c for c in candidates if not self._describe_edits(c, call)]
         if not valid and self._ignores_edits:
-            valid = [c for c in candidates if c.task.is_done] or candidates
+            valid, call.has_old_code = candidates, bool(candidates)
         if candidates and not valid and not self._has_explained_miss:
             self._has_explained_miss = True
             edits = self._describe_edits(candidates[0], call)
@@ -106,6 +106,10 @@ class ResultCache:
                 f"The cache {self._name!r} has {call.summary['call']}, but {edits} "
                 "changed since, so calls run again. To keep their results, pass cache_ignores_edits=True."
             )
+            if not (task := candidates[0].task).is_done:
+                print_notice(
+                    f"The earlier calls still run. To stop them: accord batch cancel {task.batch}"
+                )
         return max(valid, key=lambda c: c.task.is_done, default=None)
 
     def _describe_edits(self, earlier: EarlierCall, call: Call) -> str:

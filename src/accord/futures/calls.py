@@ -87,3 +87,5 @@ class Call:
     arguments: wire.Arguments
     needs: Needs
     min_group_size: int = 1
+    has_old_code: bool = False
+    """True while it is attached to a run from before an edit, whose exception would prove nothing."""

@@ -400,7 +400,11 @@ class Dispatcher:
             self._retry(functools.partial(group.output.finish, streams))
         if footer and footer["initializer_error"]:
             raise _log_initializer_error(footer["initializer_error"])
-        ran = [(call, records[n]) for n, call in group.calls.items() if n < len(records)]
+        ran = {
+            call: records[n]
+            for n, call in group.calls.items()
+            if n < len(records) and not (call.has_old_code and "error" in records[n])
+        }
         failed = [] if footer else _find_failed_calls(group, result, len(records))
         if failed or (footer and result["verdict"] not in ("ok", "runtime_error")):
             reason = f"{self._retry(lambda: self._client.explain(task_id))} (Task {task_id}.)"
@@ -410,13 +414,12 @@ class Dispatcher:
                 call.future.task = task_id
                 call.future.fail(TaskFailed(reason))
         self._measure(group, result, records, has_died=footer is None)
-        for call, record in ran:  # all files first: one may be recorded with a later call
+        for call, record in ran.items():  # all files first: one may be recorded with a later call
             self.deliverer.save_files(call, record, task_id)
-        unrun = [c for n, c in group.calls.items() if n >= len(records) and c not in failed]
-        del records
-        while ran:  # hold no result longer than its future does
-            self.deliverer.resolve(*ran.pop(0), task_id)
-        self._release(group, unrun)
+        for call, record in ran.items():
+            self.deliverer.resolve(call, record, task_id)
+        settled = {*ran, *failed}
+        self._release(group, [call for call in group.calls.values() if call not in settled])
 
     def _measure(
         self,
@@ -440,6 +443,7 @@ class Dispatcher:
             if self.error is None:
                 self._groups.remove(group)
                 for call in reversed(unrun):
+                    call.has_old_code = False
                     self._grouper.add(call, is_retry=True)
                 self._form_groups()
             self._changed.notify_all()
@@ -452,7 +456,8 @@ def _find_failed_calls(group: _Group, result: Mapping[str, Any], finished: int) 
         return [] if is_expected else list(group.calls.values())
     # Earlier calls of the group have used part of the limit, so this one gets a task of its own.
     is_unfair = finished > 0 and result["verdict"] not in ("ok", "runtime_error")
-    return [] if is_unfair or finished not in group.calls else [group.calls[finished]]
+    call = group.calls.get(finished)
+    return [] if call is None or is_unfair or call.has_old_code else [call]
 
 
 def _log_initializer_error(traceback: str) -> BrokenExecutor:

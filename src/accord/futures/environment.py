@@ -56,7 +56,7 @@ class ImportScanner:
                 continue
             seen.add(name)
             for location in locate_module(name):
-                if is_installed(location) or not self._project.contains(location):
+                if is_in_package_dir(location):
                     return True
                 for path in self._project.files:
                     if path.suffix == ".py" and path.is_relative_to(location):
@@ -72,6 +72,11 @@ def locate_module(name: str) -> list[Path]:
         return []
     locations = spec.submodule_search_locations or ([spec.origin] if spec.has_location else [])
     return [Path(path).parent.resolve() / Path(path).name for path in locations if path]
+
+
+def is_in_package_dir(location: Path) -> bool:
+    """Return whether a top-level module was installed, possibly with ``pip install --target``."""
+    return is_installed(location) or any(location.parent.glob("*.dist-info"))
 
 
 def _scan_imports(path: Path) -> list[str]:

@@ -231,6 +231,7 @@ class Executor(futures.Executor):
             if not earlier.task.is_done:
                 self._dispatcher.attach(call, earlier)
                 return True
+            call.has_old_code = False
             if (record := self._cache.fetch(earlier)) is None:
                 return False
         self._dispatcher.deliverer.save_files(call, record, earlier.task.id, is_cached=True)
@@ -262,12 +263,11 @@ class Executor(futures.Executor):
             (fn, args, {}) for args in zip(*iterables, strict=False)
         )
         pending: deque[RemoteFuture[T]] = deque()
-        reference = weakref.ref(self)
 
         def submit_next(count: int) -> bool:
             step = list(itertools.islice(invocations, count))
-            if step and (executor := reference()):
-                pending.extend(executor.submit_all(step, chunksize))
+            if step:
+                pending.extend(self.submit_all(step, chunksize))
             return bool(step)
 
         if buffersize is not None:

@@ -96,11 +96,17 @@ def _find_main_script() -> Path | None:
     return path if path and path.is_file() and not is_installed(path) else None
 
 
+def is_hidden(path: Path) -> bool:
+    """Return whether a path is in a hidden directory that the caller is not in, as an editor's helpers are."""
+    own = (*Path.cwd().resolve().parts, *(_find_main_script() or Path()).parts)
+    return any(part.startswith(".") and part not in own for part in path.parts)
+
+
 def _is_source_dir(path: Path) -> bool:
     """Return whether an entry of ``sys.path`` holds the caller's own code."""
     return (
         path.is_dir()
-        and not is_installed(path)
+        and not (is_installed(path) or is_hidden(path))
         and not any(path.glob("*.dist-info"))  # made by pip install --target
         and not (path == _ACCORD_DIR.parent and path != Path.cwd().resolve())
         and path not in (Path(sys.prefix).resolve(), Path(sys.base_prefix).resolve())

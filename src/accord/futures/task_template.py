@@ -16,10 +16,15 @@ from accord.client import Client, spec
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
 from accord.client.specs import UploadRef
-from accord.futures.environment import ImportScanner, ensure_environment, locate_module
+from accord.futures.environment import (
+    ImportScanner,
+    ensure_environment,
+    is_in_package_dir,
+    locate_module,
+)
 from accord.futures.fingerprint import Fingerprint, fingerprint, hash_parts
 from accord.futures.pickling import MAX_INLINE_BYTES, BlobStore, CallPickler
-from accord.futures.project import RUNTIME_DIR, WORKER_PACKAGE, Project, is_installed, to_portable
+from accord.futures.project import RUNTIME_DIR, WORKER_PACKAGE, Project, is_hidden, to_portable
 from accord.futures.worker import wire
 
 Content = str | bytes | UploadRef
@@ -254,7 +259,7 @@ def upload_if_large(
 
 def _is_provided(location: Path, project: Project) -> bool:
     """Return whether a module is installed, is in the project, or was left out of it on purpose."""
-    if is_installed(location) or any(location.parent.glob("*.dist-info")) or not location.exists():
+    if is_in_package_dir(location) or is_hidden(location) or not location.exists():
         return True
     is_new_file = location.is_file() and location not in project.files
     is_skipped = any(path in project.skipped for path in (location, *location.parents))
