@@ -16,20 +16,21 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from joblib.parallel import (
-    AutoBatchingMixin,
     FallbackToBackend,
     ParallelBackendBase,
     SequentialBackend,
+    ThreadingBackend,
     parallel_config,
     register_parallel_backend,
 )
 
 from accord.client import Client, new_idempotency_key
 from accord.futures import Executor
+from accord.futures.project import WORKER_PACKAGE
 
 __all__ = ["AccordBackend"]
 
@@ -51,17 +52,21 @@ class _LoopExecutor(Executor):
 
     def _list_own_initializers(self) -> list[tuple[Callable[..., object], Sequence[Any]]]:
         backend, n_jobs = self._nested_backend
-        return [(functools.partial(parallel_config, backend, n_jobs=n_jobs), ())]
+        return [
+            (register_parallel_backend, ("accord", ThreadingBackend)),  # see the end of this module
+            (functools.partial(parallel_config, backend, n_jobs=n_jobs), ()),
+        ]
+
+    @property
+    def group_size(self) -> int:
+        return self._grouper.last_group_size
 
 
-class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
+class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
     """Runs each call of ``joblib.Parallel`` as a batch of tasks. Raises TypeError for an unknown option."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
-    MIN_IDEAL_BATCH_DURATION = 1.0
-    """In seconds. Joblib's batches only decide how far it submits ahead: the executor groups the calls."""
-    MAX_IDEAL_BATCH_DURATION = 10.0
 
     def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
         if unknown := options.keys() - _EXECUTOR_KEYWORDS:
@@ -71,7 +76,8 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         super().__init__(nesting_level=nesting_level)
         self._options = {"name": "joblib", **options}
         self._loop_options: dict[str, Any] = {}
-        self._executor: Executor | None = None
+        self._workers: _LoopExecutor | None = None
+        self._callbacks: ThreadPoolExecutor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return the number of concurrent calls. -1 means all slots of the cluster."""
@@ -97,8 +103,12 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         # The others are for joblib's own backends, and are always passed.
         given = {name: value for name, value in options.items() if name in _EXECUTOR_KEYWORDS}
         self._loop_options = {**self._options, **given, "max_workers": workers}
-        self._executor = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
+        self._workers = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
         return workers
+
+    def compute_batch_size(self) -> int:
+        """Return how many calls a task should have. It only decides how far joblib submits ahead."""
+        return self._workers.group_size if self._workers else 1
 
     def submit(
         self, func: Any, callback: Callable[[Future[Any]], None] | None = None
@@ -107,15 +117,20 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
 
         They are submitted one by one, so that the cache does not depend on how joblib has batched them.
         """
-        if self._executor is None:
-            raise RuntimeError("The backend has been terminated. Create a new Parallel.")
         batch: Future[Any] = Future()
-        if callback is not None:
-            batch.add_done_callback(callback)
+        if (workers := self._workers) is None:  # another thread has just aborted the loop
+            batch.set_exception(RuntimeError("The backend has been terminated."))
+            return batch
         try:
-            _gather(self._executor.submit_all(func.items), batch)
+            _gather(workers.submit_all(func.items), batch)
         except Exception as error:  # noqa: BLE001  # this may be a callback's thread, where nobody sees it
             batch.set_exception(error)
+        if callback is not None and batch.done():
+            # The callback submits the next batch, so a cached loop would recurse once for each.
+            self._callbacks = self._callbacks or ThreadPoolExecutor(1, "accord-joblib")
+            self._callbacks.submit(callback, batch)
+        elif callback is not None:
+            batch.add_done_callback(callback)
         return batch
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
@@ -124,7 +139,7 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
 
     def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002  # joblib's signature
         """Cancel all calls, including running ones."""
-        executor, self._executor = self._executor, None
+        executor, self._workers = self._workers, None
         if executor is None:
             return
         if isinstance(sys.exception(), KeyboardInterrupt):
@@ -132,14 +147,16 @@ class AccordBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         else:
             executor.abort()
         if ensure_ready:
-            self._executor = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
+            self._workers = _LoopExecutor(self.get_nested_backend(), **self._loop_options)
 
     def terminate(self) -> None:
         """Wait for outstanding calls and close the batch."""
-        if self._executor is not None:
-            self._executor.shutdown()
-            self._executor = None
-        self.reset_batch_stats()
+        if self._workers is not None:
+            self._workers.shutdown()
+            self._workers = None
+        if self._callbacks is not None:
+            self._callbacks.shutdown(wait=False)
+            self._callbacks = None
 
 
 def _gather(calls: Sequence[Future[Any]], batch: Future[Any]) -> None:
@@ -166,4 +183,7 @@ def _gather(calls: Sequence[Future[Any]], batch: Future[Any]) -> None:
         call.add_done_callback(functools.partial(collect, position))
 
 
-register_parallel_backend("accord", AccordBackend)
+# A worker cannot reach the server, so a loop inside a call runs in threads.
+register_parallel_backend(
+    "accord", ThreadingBackend if WORKER_PACKAGE in sys.modules else AccordBackend
+)

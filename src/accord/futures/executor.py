@@ -154,10 +154,11 @@ class Executor(futures.Executor):
         """Dask and others read it under this name, which the standard executors use."""
         self._progress_bar = ProgressBar(name) if progress else None
         self._submit_lock = threading.RLock()
+        self._grouper = Grouper(self._max_workers, is_capped=max_workers is not None)
         self._dispatcher = Dispatcher(
             self._client,
             self._blobs,
-            Grouper(self._max_workers, is_capped=max_workers is not None),
+            self._grouper,
             self._max_workers,
             {"name": name, "labels": {**(labels or {}), **({CACHE_LABEL: cache} if cache else {})}},
         )

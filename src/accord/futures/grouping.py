@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from accord.futures.calls import Call
 
-MIN_GROUP_SECONDS, _MAX_GROUP_SECONDS = 0.5, 10.0
+_MIN_GROUP_SECONDS, _MAX_GROUP_SECONDS = 0.5, 10.0
 """The duration to aim for. Results of a group arrive together, and others wait for its slot."""
 _MIN_WORK_PER_OVERHEAD = 4
 """Groups get longer if workers must start again often, as when users take turns on the slots."""
@@ -40,7 +40,9 @@ class Grouper:
         self._functions: dict[str, _Function] = {}
         self._waiting: dict[str, _Function] = {}
         """Those with unsent calls, the longest waiting first."""
-        self.group_seconds = MIN_GROUP_SECONDS
+        self.group_seconds = _MIN_GROUP_SECONDS
+        self.last_group_size = 1
+        """The best size for the function that was measured last."""
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
@@ -61,8 +63,16 @@ class Grouper:
         function = self._functions.setdefault(name, _Function())
         function.measured_calls += calls
         function.seconds_per_call = seconds / calls
-        wanted = max(_MIN_WORK_PER_OVERHEAD * overhead, MIN_GROUP_SECONDS)
+        wanted = max(_MIN_WORK_PER_OVERHEAD * overhead, _MIN_GROUP_SECONDS)
         self.group_seconds = (self.group_seconds + min(wanted, _MAX_GROUP_SECONDS)) / 2
+        self.last_group_size = self._choose_size(function)[0]
+
+    def _choose_size(self, function: _Function) -> tuple[int, bool]:
+        """Return the number of calls for a task, and whether it may grow once more are measured."""
+        ideal = int(self.group_seconds / max(function.seconds_per_call, 1e-9))
+        ideal = max(1, min(ideal, _MAX_GROUP_CALLS))
+        size = min(ideal, max(1, _MAX_GROWTH * function.measured_calls))
+        return size, size < ideal
 
     def forget(self, name: str) -> None:
         """Send a function's calls singly again, after one of them has killed its worker."""
@@ -79,16 +89,10 @@ class Grouper:
         if not has_free_worker and (self._is_capped or in_flight >= _MAX_TASKS_IN_FLIGHT):
             return []
         for name, function in self._waiting.items():
-            ideal = int(self.group_seconds / max(function.seconds_per_call, 1e-9))
-            ideal = max(1, min(ideal, _MAX_GROUP_CALLS))
-            size = min(ideal, max(1, _MAX_GROWTH * function.measured_calls))
+            size, may_grow = self._choose_size(function)
             if has_free_worker:
                 size = min(size, math.ceil(len(function.calls) / self._workers))
-            elif (
-                size < ideal
-                or len(function.calls) < size
-                or not (function.measured_calls or is_slow)
-            ):
+            elif may_grow or len(function.calls) < size or not (function.measured_calls or is_slow):
                 continue
             group = _take_fitting(function.calls, max(size, function.calls[0].min_group_size))
             del self._waiting[name]

@@ -97,7 +97,7 @@ def _find_main_script() -> Path | None:
 
 
 def is_hidden(path: Path) -> bool:
-    """Return whether a path is in a hidden directory that the caller is not in, as an editor's helpers are."""
+    """Return whether a path is in a hidden directory that the caller is not in, like a debugger's."""
     own = (*Path.cwd().resolve().parts, *(_find_main_script() or Path()).parts)
     return any(part.startswith(".") and part not in own for part in path.parts)
 

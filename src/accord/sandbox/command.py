@@ -203,6 +203,7 @@ class CommandRun:
                 self._limits, cpu=cpu + limits.cpu, wall=wall + limits.wall
             )
             self._wall_meter.set_limit(self._limits.wall)
+            self._next_sample_at = self._sampled_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
             output.remaining_bytes = limits.output
             peak_memory, self._lap_peak_memory = self._lap_peak_memory, 0
             return CommandResult(wall_time=wall, cpu_time=cpu, peak_memory=peak_memory)

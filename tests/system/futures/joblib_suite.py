@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 from joblib.test import test_parallel
 
-EXCEPTIONS: dict[str, str] = {}
+EXCEPTIONS = {
+    "test_dispatch_multiprocessing": "shared memory: workers append to a multiprocessing.Manager list",
+    "test_auto_memmap_on_arrays_from_generator": "shared memory: arguments must be np.memmap views of a file",
+    "test_memmapping_leaks": "shared memory: it looks for the memmap files in the caller's directory",
+    "test_backend_batch_statistics_reset": "private names: those of joblib's own batch statistics",
+}
 """The tests that cannot pass, and why."""
 
 test_parallel.PROCESS_BACKENDS.append("accord")

@@ -91,6 +91,21 @@ def test_a_memmap_is_refused_unless_writes_cannot_be_lost(tmp_path: Path) -> Non
     ]
 
 
+def test_a_cached_loop_of_any_length_runs_nothing_again(sci: RunningServer) -> None:
+    options = {
+        "url": sci.url,
+        "project": False,
+        "environment": None,
+        "env": {"PYTHONPATH": PACKAGES},
+    }
+    with joblib.parallel_config("accord", cache="loop", **options):
+        first, second = (
+            joblib.Parallel()(joblib.delayed(os.urandom)(8) for _ in range(600)) for _ in "12"
+        )
+    assert first == second
+    assert len(set(first)) == 600
+
+
 def test_scikit_learn_searches_a_grid_on_it(sci: RunningServer) -> None:
     features, labels = load_iris(return_X_y=True)
     search = GridSearchCV(LogisticRegression(max_iter=500), {"C": [0.01, 1.0]}, cv=2, n_jobs=-1)

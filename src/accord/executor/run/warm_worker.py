@@ -110,7 +110,7 @@ class _WarmWorker:
         self._workspace.open()
         self._workspace.prepare(outputs)
         stdin, self._requests = os.pipe()
-        self._resources.callback(os.close, self._requests)
+        requests = self._resources.enter_context(os.fdopen(self._requests, "wb", buffering=0))
         response_fd, responses = os.pipe()
         self._reader = self._resources.enter_context(os.fdopen(response_fd, "rb"))
         command = replace(
@@ -124,6 +124,7 @@ class _WarmWorker:
         with self._capture_output(outputs):
             thread.start()
             self._resources.callback(thread.join)
+            self._resources.callback(requests.close)  # which wakes the thread
             self._resources.callback(self._stop.set)
             with suppress(BrokenPipeError):  # it has exited, which is its result
                 write_all(self._requests, self._encode_header({}, []) + b"\n")
