@@ -86,6 +86,7 @@ def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
     if Verdict.MEMORY_LIMIT not in (result.verdict, *(case.verdict for case in result.cases)):
         return task
     available = max((info.memory for info in executor_infos()), default=1)
+    available -= task.spec.interactor.execute.limits.memory if task.spec.interactor else 0
     # The scheduler rounds a limit up to a power of two.
     memory = min(current_services().settings.caps.memory, 1 << max(0, available.bit_length() - 1))
     if memory <= task.spec.execute.limits.memory:

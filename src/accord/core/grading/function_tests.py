@@ -31,7 +31,7 @@ DEFAULT_TESTER = Interactor(
 TEST_PATH = ".accord-test.py"
 """A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
 NOT_ISOLABLE_MESSAGE = "The test cannot run apart from the program"
-"""Starts the error for a test that passes the program an instance of a class that the test defines."""
+"""Starts the error for a test that passes an object of its own, which no result of the program caused."""
 
 _FEEDBACK_CHECK = "test"
 _REPORT_START = b"\0report\0"

@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 
 FRAMEWORK_FILES = {
     "pytest": "/usr/bin/pytest-3",
@@ -214,6 +215,30 @@ def test_assertions_run_with_the_prelude(server, language, code, tests):
         evaluate(server, code.replace("N", n), {"type": "assert", **tests}, language) for n in "12"
     ]
     assert list(map(passed, results)) == [[True], [False]], json.dumps(results)
+
+
+def run_assertions(server, code, test, **extra):
+    tests = {"type": "assert", "test": test}
+    config = {"language": "python", "provided_data": {"test_cases": tests}, "extra": extra}
+    body = {"completion": f"```python\n{code}\n```", "config": config}
+    return post(server, "/common_evaluate_batch", body)
+
+
+def test_python_assertions_cannot_be_cheated(server):
+    assert [name for name in HACKS if run_assertions(server, HACKS[name], TEST)["accepted"]] == []
+    result = run_assertions(server, f"{HONEST_PROGRAM}exit()", TEST)
+    assert (result["accepted"], result["extra"]) == (True, {"isolated": True})
+    (wrong,) = run_assertions(server, "def triple(x): return x", TEST)["tests"]
+    assert "triple(2) returned 2, expected 6" in wrong["exec_info"]["run_result"]["stderr"]
+
+
+def test_python_assertions_that_are_not_isolated_are_flagged(server):
+    test = "class Box:\n    size = 2\nassert f(Box()) == 2"
+    right, wrong = (run_assertions(server, f"f = lambda box: box.size * {n}", test) for n in "12")
+    assert (right["accepted"], wrong["accepted"]) == (True, False)
+    on_request = run_assertions(server, "open('a', 'w')", "open('a')", isolated=False)
+    assert on_request["accepted"]
+    assert right["extra"] == on_request["extra"] == {"isolated": False}
 
 
 # -- Piston ----------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from accord.apps.compat.scalebox.assertions import AssertTests, assert_program
 from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
 from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
 from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
+from accord.core.grading.function_tests import NOT_ISOLABLE_MESSAGE
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.result import Verdict
@@ -59,6 +60,8 @@ class Extra(BaseModel):
     special_judge_program: str | None = None
     special_judge_language: str | None = None
     return_full_case: bool | None = None
+    isolated: bool | None = None
+    """Accord's own. False runs Python assertions in the program's process."""
 
 
 class Config(BaseModel):
@@ -100,24 +103,44 @@ def evaluate() -> Response:
     language = "nodejs" if config.language in ("javascript", "js") else config.language
     check_language(language, "config.language")
     if isinstance(tests, dict) and tests.get("type") == "assert":
-        code, full_code, suite = assert_program(
-            language, body.completion, AssertTests.model_validate(tests), config.resources(20, 20)
+        fields = _run_assertions(
+            language, body.completion, AssertTests.model_validate(tests), config
         )
-        schedule = Schedule()
     else:
-        code, full_code = _extract_code(body.completion, language, config), None
-        suite, schedule = _plan(language, code, config)
-    results = run_suite(suite, schedule)
+        code = _extract_code(body.completion, language, config)
+        fields = {"extracted_code": code, "tests": run_suite(*_plan(language, code, config))}
     return plain_json_response(
         {
             "id": body.id,
-            "accepted": all(test["passed"] for test in results),
-            "extracted_code": code,
-            "full_code": full_code,
-            "tests": results,
-            **dict.fromkeys(("test_code", "extracted_type", "extra")),
+            "accepted": all(test["passed"] for test in fields["tests"]),
+            **dict.fromkeys(("full_code", "test_code", "extracted_type", "extra")),
+            **fields,
         }
     )
+
+
+def _run_assertions(
+    language: str, completion: str, tests: AssertTests, config: Config
+) -> dict[str, Any]:
+    """Return the response's fields. Python tests are isolated, unless they cannot be."""
+    isolated = language == "python" and config.extra.isolated is not False
+    if config.extra.isolated and not isolated:
+        raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
+    while True:
+        code, full_code, suite = assert_program(
+            language, completion, tests, config.resources(20, 20), isolated=isolated
+        )
+        results = run_suite(suite, Schedule())
+        info = results[0]["exec_info"]
+        # Only the message of a task without a verdict is beyond the program's control.
+        is_not_isolable = (
+            info["status"] == "SandboxError" and NOT_ISOLABLE_MESSAGE in info["message"]
+        )
+        if not (isolated and is_not_isolable):
+            break
+        isolated = False
+    extra = {"isolated": isolated} if language == "python" else None
+    return {"extracted_code": code, "full_code": full_code, "tests": results, "extra": extra}
 
 
 def _extract_code(completion: str, language: str, config: Config) -> str:

@@ -5,7 +5,9 @@ The rules are those of ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for
 
 from __future__ import annotations
 
+import collections
 import re
+import typing
 from typing import NamedTuple
 
 from pydantic import BaseModel, Field
@@ -25,6 +27,13 @@ import math, re, sys, copy, datetime, itertools, collections, heapq, statistics,
 from typing import *
 from collections import *
 """
+_PRELUDE_NAME_PATTERN = re.compile(rf"\b(?:{'|'.join(typing.__all__ + collections.__all__)})\b")
+_PYTHON_LOADER = """\
+sys.modules["__main__"], __name__ = sys.modules[__name__], "__main__"
+with __import__("contextlib").suppress(SystemExit):
+    exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
+"""
+"""Runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
 _CPP_HEADERS = (
     "optional cassert stdlib.h algorithm cmath math.h numeric stdio.h vector set map queue stack list deque "
     "string climits cstring iostream sstream fstream"
@@ -72,17 +81,20 @@ class AssertProgram(NamedTuple):
 
 
 def assert_program(
-    language: str, completion: str, tests: AssertTests, resources: Resources
+    language: str, completion: str, tests: AssertTests, resources: Resources, *, isolated: bool
 ) -> AssertProgram:
-    """Return the program that runs the assertions on a completion. Raises Invalid."""
+    """Return the program that runs the assertions on a completion. Raises Invalid.
+
+    ``isolated`` makes Python assertions a function test. Otherwise they run in the program's process.
+    """
     if not tests.code:
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
     if language == "python":
         code = extract_code(completion, language)
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
-        prelude = python_prelude(code + tests.code)
-        suite = python_suite(prelude, code, tests.code + check, resources)
-        return AssertProgram(code, f"{prelude}{code}\n{tests.code}{check}", suite)
+        test = tests.code + check
+        suite = _python_suite(code, test, tests.entry_point or "", resources, isolated=isolated)
+        return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
     if language == "java":
@@ -100,12 +112,25 @@ def python_prelude(text: str) -> str:
     return numpy + _PYTHON_PRELUDE
 
 
-def python_suite(prelude: str, code: str, test: str, resources: Resources) -> Suite:
-    """Return the suite that runs ``test`` after the code. Both see the names of the prelude."""
-    load = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))'
-    main = f'{prelude}with __import__("contextlib").suppress(SystemExit):\n    {load}\n{test}\n'
-    program = build_program("python", main, resources, {"solution.py": code})
-    return Suite(program=program, cases=[{}], is_asserted=True)
+def _python_suite(
+    code: str, test: str, entry_point: str, resources: Resources, *, isolated: bool
+) -> Suite:
+    """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
+    main = python_prelude(code + test) + _PYTHON_LOADER
+    files = {"solution.py": code}
+    if not isolated:
+        program = build_program("python", f"{main}{test}\n", resources, files)
+        return Suite(program=program, cases=[{}], is_asserted=True)
+    # The prelude is slow, and a test gets the modules that it names without it.
+    needs_prelude = _NUMPY_PATTERN.search(test) or _PRELUDE_NAME_PATTERN.search(test)
+    imports = python_prelude(test) if needs_prelude else ""
+    imports += (
+        f"from main import {entry_point}\n"
+        if entry_point.isidentifier()
+        else "__import__('main')\n"
+    )
+    program = build_program("python", main, resources, files)
+    return Suite(program=program, cases=[{"test": imports + test}], is_asserted=True)
 
 
 def _extract_function(language: str, completion: str, tests: AssertTests) -> str:

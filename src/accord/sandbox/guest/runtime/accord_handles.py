@@ -245,8 +245,11 @@ class Program:
 
     # -- importing ---------------------------------------------------------------------------
 
+    def has_module(self, name: str | None) -> bool:
+        return (name or "").partition(".")[0] in self._modules
+
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> Any:
-        if name.partition(".")[0] not in self._modules:
+        if not self.has_module(name):
             return None
         return sys.modules["_frozen_importlib"].ModuleSpec(name, self, is_package=True)
 

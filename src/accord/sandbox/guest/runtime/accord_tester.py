@@ -110,7 +110,8 @@ class Test:
             message = (
                 f"passes a {kind.__name__} to the program. Pass only plain values and functions"
             )
-            return "not_isolable" if kind.__module__ == "__main__" else "invalid", message
+            is_own = kind.__module__ == "__main__" or not self._program.call_count
+            return "not_isolable" if is_own else "invalid", message
         if isinstance(error, ModuleNotFoundError) and not is_from_program:
             return "invalid", f"imports {error.name}, which is not installed. Use an environment"
         place = _find_last_test_frame(error.__traceback__)
@@ -124,6 +125,9 @@ class Test:
             return "failed", f"{call} did not return, because {error}{where}", location
         if is_from_program and operation_that_raised(error) in ("call", "import"):
             return "failed", f"{call} raised {_describe_error(error)}{where}", location
+        if type(error) is ImportError and self._program.has_module(error.name):
+            name = str(error).split("'")[1]  # cannot import name 'f' from 'main'
+            return "failed", f"The program does not define {name}.", location
         if isinstance(error, SystemExit) and not is_from_program:
             return "failed", _describe_exit(error)
         actual = _show(self._program.last_result)
