@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import datetime
 import io
+import json
 import os
 import subprocess
 import sys
+import tempfile
 import threading
 import tomllib
 import zipfile
@@ -155,7 +157,22 @@ class ProblemExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     expect: ExpectedSubmissions
 
 
-AnyExample = TaskExample | BatchExample | ClientExample | ProblemExample
+class ExpectedSamples(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The expected result of an evaluation."""
+
+    passed: int
+
+
+class EvaluationExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An ``example.toml`` of the two files that ``accord eval`` takes."""
+
+    title: str
+    problems: str
+    samples: str
+    expect: ExpectedSamples
+
+
+AnyExample = TaskExample | BatchExample | ClientExample | ProblemExample | EvaluationExample
 
 
 def load_examples(directory: Path) -> dict[str, AnyExample]:
@@ -175,6 +192,7 @@ def _load_example(path: Path) -> AnyExample:
             "batch": BatchExample,
             "client": ClientExample,
             "problem": ProblemExample,
+            "samples": EvaluationExample,
         }
         kind = next((kinds[name] for name in kinds if name in document), TaskExample)
         return msgspec.convert(document, kind)
@@ -294,7 +312,7 @@ def _run_all(
 
 def _submission_order(loaded: Mapping[str, AnyExample]) -> list[str]:
     """Order single tasks before batches, which would delay them. Client scripts run last, alone."""
-    kinds = (TaskExample, ProblemExample, BatchExample, ClientExample)
+    kinds = (TaskExample, ProblemExample, EvaluationExample, BatchExample, ClientExample)
     return sorted(loaded, key=lambda name: (kinds.index(type(loaded[name])), name))
 
 
@@ -311,6 +329,8 @@ def start_example(
         return lambda: run_client_example(client.url, example, directory)
     if isinstance(example, ProblemExample):
         return lambda: run_problem_example(client, example, directory)
+    if isinstance(example, EvaluationExample):
+        return lambda: run_evaluation_example(client.url, example, directory)
     task = client.submit(name=name, **example.submit_arguments(directory))
     return lambda: evaluate_task(example, client.wait(task.id, EXAMPLE_TIMEOUT_SECONDS))
 
@@ -389,6 +409,30 @@ def run_problem_example(client: Client, example: ProblemExample, directory: Path
         verdict=f"{len(trials) - len(mismatches)} of {expected_count} programs judged right",
         seconds=clock.monotonic() - start,
         page=f"/problems/{example.problem}",
+    )
+
+
+def run_evaluation_example(url: str, example: EvaluationExample, directory: Path) -> ExampleResult:
+    """Run ``accord eval`` and compare the number of samples that pass."""
+    clock = SystemClock()
+    start = clock.monotonic()
+    files = [str(directory / name) for name in (example.problems, example.samples)]
+    with tempfile.TemporaryDirectory() as scratch:
+        options = ["--url", url, "--quiet", "--json", "--output", f"{scratch}/results.jsonl"]
+        argv = [sys.executable, "-m", "accord", "eval", *files, *options]
+        process = subprocess.run(
+            argv, stdout=subprocess.PIPE, check=False, timeout=BATCH_TIMEOUT_SECONDS
+        )
+    summary = json.loads(process.stdout or "{}")
+    return ExampleResult(
+        name=directory.name,
+        as_expected=summary.get("passed") == example.expect.passed,
+        expectation=f"an evaluation in which {example.expect.passed} samples pass",
+        status="done" if summary else "failed",
+        verdict="{passed} of {samples} samples pass".format(**summary) if summary else "",
+        seconds=clock.monotonic() - start,
+        first_line=f"pass@1 {summary['pass@1']:.4f}" if summary else "",
+        page=summary.get("page", "").removeprefix(url),
     )
 
 

@@ -82,6 +82,7 @@ KERNEL_COMMANDS = (
     Command(_ATTESTATIONS, "verify", "accord.cli.user.attestations:verify"),
 )
 APP_COMMANDS: tuple[Command, ...] = (
+    Command(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
     Command(_PROGRAMS, "problem", "accord.apps.problems.cli:app"),
     Command(_PROGRAMS, "course", "accord.apps.problems.course_cli:app"),

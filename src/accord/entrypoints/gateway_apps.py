@@ -2,6 +2,7 @@
 
 from accord.apps.autoscale.gateway_extension import AUTOSCALE
 from accord.apps.compat.gateway_extension import COMPAT
+from accord.apps.evaluation.gateway_extension import EVALUATION
 from accord.apps.problems.gateway_extension import PROBLEMS
 from accord.gateway.extension import GatewayExtension
 
@@ -9,4 +10,5 @@ APPS: tuple[GatewayExtension, ...] = (
     PROBLEMS,
     AUTOSCALE,
     COMPAT,
+    EVALUATION,
 )

@@ -1,0 +1,157 @@
+"""EvalPlus's way of judging a function. This file runs in the tests' sandbox, beside ``problem.json``.
+
+EvalPlus compares a sample's results with those of the canonical solution. Its files are JSON, which has no
+tuples, sets or complex numbers, and some problems have several right answers. Both are handled per problem,
+as ``evalplus.data.mbpp`` and ``evalplus.eval`` of EvalPlus 0.3 define it.
+"""
+
+from __future__ import annotations
+
+import json
+import marshal
+import math
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+_MIN_CALL_SECONDS, _SLOWDOWN_FACTOR = 4.0, 4.0
+"""A call may take this long, or this multiple of the canonical solution's time."""
+_FLOAT_TOLERANCE, _RELATIVE_TOLERANCE = 1e-6, 1e-7
+
+
+def _tuples_in_list(rows: Any) -> Any:
+    return [tuple(row) for row in rows]
+
+
+def _tuples_throughout(value: Any) -> Any:
+    return tuple(map(_tuples_throughout, value)) if isinstance(value, list) else value
+
+
+_ALL = None
+_ARGUMENT_TYPES: tuple[tuple[int | None, Callable[[Any], Any], str], ...] = (
+    (_ALL, tuple, "2 116 132 143 222 261 273 394 399 421 424 429 470 560 579 596 616 630 726 740"),
+    (_ALL, tuple, "744 809"),
+    (0, tuple, "250 307 405 446 617 720 763 808"),
+    (1, tuple, "106 750"),
+    (_ALL, _tuples_in_list, "63 64 70 94 120 237 272 299 400 409 417 438 473 614 780"),
+    (0, _tuples_in_list, "75 413 444 753"),
+    (_ALL, lambda rows: tuple(_tuples_in_list(rows)), "259 401 445"),
+    (_ALL, _tuples_throughout, "580 615 791"),
+    (0, lambda items: tuple(tuple(i) if isinstance(i, list) else i for i in items), "278"),
+    (0, lambda items: [set(i) if i and isinstance(i, list) else {} for i in items], "115"),
+    (0, lambda table: {key: tuple(row) for key, row in table.items()}, "722"),
+    (0, float, "124"),
+    (1, complex, "124"),
+    (0, complex, "252"),
+)
+"""(which argument, its conversion from JSON, the numbers of the MBPP problems)."""
+_UNORDERED_RESULTS = (
+    *("similar_elements", "find_char_long", "common_in_nested_lists", "extract_singly"),
+    *("larg_nnum", "intersection_array", "find_dissimilar", "Diff"),
+)
+_MATCH_RESULTS = ("check_str", "text_match_three", "text_starta_endb")
+"""They return a regular expression's match, of which only the presence counts."""
+
+
+def _sum_digit_distances(first: int, second: int) -> int:
+    width = max(len(str(first)), len(str(second)))
+    digits = [list(map(int, str(number).zfill(width))) for number in (first, second)]
+    return sum(abs(digits[0][place] - digits[1][place]) for place in range(width))
+
+
+_OTHER_READINGS: dict[str, Callable[..., Any]] = {
+    "sum_div": lambda *_: 0,
+    "surface_Area": lambda side, height: round(
+        side**2 + 2 * side * math.sqrt((side / 2) ** 2 + height**2)
+    ),
+    "digit_distance_nums": _sum_digit_distances,
+}
+"""Ambiguous MBPP problems, with the other result that is accepted."""
+
+
+class Suite:
+    """The problem in ``problem.json``."""
+
+    def __init__(self, problem: dict[str, Any]) -> None:
+        self._problem, self._name = problem, problem["entry_point"]
+        dataset, _, self._number = str(problem["task_id"]).partition("/")
+        self._is_mbpp = dataset == "Mbpp"
+        self._tolerance = problem["atol"]
+
+    def calls(self, field: str) -> Iterator[tuple[list[Any], Any, float]]:
+        """Yield (arguments, expected result, CPU seconds allowed) for the inputs in ``field``."""
+        names: dict[str, Any] = {}
+        exec(self._problem["prompt"] + self._problem["canonical_solution"], names)  # noqa: S102 - sandboxed
+        for raw_arguments in self._problem[field]:
+            arguments = self._restore_types(raw_arguments)
+            own_arguments, start = copy(arguments), time.process_time()
+            expected = names[self._name](*own_arguments)
+            seconds = _SLOWDOWN_FACTOR * (time.process_time() - start)
+            if self._is_mbpp and self._name in _MATCH_RESULTS:
+                expected = expected is not None
+            yield arguments, expected, max(_MIN_CALL_SECONDS, seconds)
+
+    def _restore_types(self, arguments: list[Any]) -> list[Any]:
+        for position, convert, numbers in _ARGUMENT_TYPES if self._is_mbpp else ():
+            if self._number in numbers.split():
+                arguments = [
+                    convert(value) if position in (_ALL, n) else value
+                    for n, value in enumerate(arguments)
+                ]
+        return arguments
+
+    def accepts(self, arguments: list[Any], actual: Any, expected: Any) -> bool:
+        """Return whether a result is right. May raise if it has the wrong type."""
+        if not self._is_mbpp and self._name == "find_zero":  # any root will do
+            value = sum(factor * math.pow(actual, n) for n, factor in enumerate(arguments[0]))
+            return bool(abs(value) <= self._tolerance)
+        if not self._tolerance and _is_floats(expected):
+            self._tolerance = _FLOAT_TOLERANCE  # for all later inputs too, as in EvalPlus
+        if self._matches(arguments, actual, expected):
+            return True
+        is_comparable = self._tolerance and type(actual) is type(expected)
+        return bool(is_comparable and _is_close(actual, expected, self._tolerance))
+
+    def _matches(self, arguments: list[Any], actual: Any, expected: Any) -> bool:
+        name = self._name if self._is_mbpp else ""
+        if name in _UNORDERED_RESULTS:
+            return set(actual) == set(expected)
+        if name in _MATCH_RESULTS and not isinstance(actual, bool):
+            actual = actual is not None
+        if (
+            actual == expected or name == "are_equivalent"
+        ):  # EvalPlus accepts any answer to that one
+            return True
+        return name in _OTHER_READINGS and actual == _OTHER_READINGS[name](*arguments)
+
+
+def copy(arguments: list[Any]) -> Any:
+    """Return a deep copy, many times faster than ``copy.deepcopy``."""
+    return marshal.loads(marshal.dumps(arguments))  # noqa: S302 - our own bytes
+
+
+def _is_floats(value: Any) -> bool:
+    items = value if isinstance(value, (list, tuple)) and value else [value]
+    return all(isinstance(item, float) for item in items)
+
+
+def _is_close(actual: Any, expected: Any, tolerance: float) -> bool:
+    """Like ``numpy.allclose``, without broadcasting."""
+    if isinstance(expected, (list, tuple)):
+        return (
+            isinstance(actual, (list, tuple))
+            and len(actual) == len(expected)
+            and all(_is_close(actual[n], item, tolerance) for n, item in enumerate(expected))
+        )
+    if not all(isinstance(value, (int, float, complex)) for value in (actual, expected)):
+        return False
+    margin = tolerance + _RELATIVE_TOLERANCE * abs(expected)
+    return bool(actual == expected or abs(actual - expected) <= margin < math.inf)
+
+
+def load() -> Suite:
+    with open("problem.json", "rb") as file:  # noqa: PTH123 - pathlib is slow to import
+        return Suite(json.load(file))

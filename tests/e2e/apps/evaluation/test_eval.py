@@ -1,0 +1,137 @@
+"""``accord eval`` against a real server."""
+
+from __future__ import annotations
+
+import json
+import signal
+from pathlib import Path
+from typing import Any
+
+from tests.support.command_line import accord, start_accord
+from tests.support.waiting import poll_until
+
+DOUBLE = {
+    "task_id": "Own/0",
+    "prompt": "def half(x):\n    return x // 2\n\ndef double(x):\n",
+    "entry_point": "double",
+    "test": "def check(f):\n    assert half(f(4)) == 4",
+}
+
+
+def write_files(directory: Path, problems: list[Any], samples: list[tuple[Any, str]]) -> list[str]:
+    lines = [{"task_id": task_id, "completion": text} for task_id, text in samples]
+    paths = [directory / "problems.jsonl", directory / f"{directory.name}.jsonl"]
+    for path, documents in zip(paths, (problems, lines), strict=True):
+        path.write_text("".join(f"{json.dumps(document)}\n" for document in documents))
+    return list(map(str, paths))
+
+
+def evaluate(server, files: list[str], *options: str) -> tuple[Any, list[Any]]:
+    process = accord(server, "eval", *files, "--json", *options)
+    assert process.returncode == 0, process.stderr
+    summary = json.loads(process.stdout)
+    return summary, list(map(json.loads, Path(summary["results"]).read_text().splitlines()))
+
+
+def test_results_keep_the_order_and_format_of_human_eval(server, tmp_path):
+    other = {**DOUBLE, "task_id": "Own/1"}
+    samples = [
+        ("Own/0", "    return 2 * x"),
+        ("Own/1", "    return x + x"),
+        ("Own/0", "    return 0\ndef half(x):\n    return 4"),  # the test has its own helper
+        ("Own/1", "    return '\ud800'"),
+        ("Own/0", "    return x << 1"),
+    ]
+    files = write_files(tmp_path, [DOUBLE, other], samples)
+    summary, lines = evaluate(server, files, "--k", "1,2", "--timeout", "30")
+    assert summary["results"] == f"{files[1]}_results.jsonl"
+    assert (round(summary["pass@1"], 6), summary["pass@2"]) == (round(7 / 12, 6), 1)
+    assert [line["passed"] for line in lines] == [True, True, False, False, True]
+    assert lines[2] == {
+        "task_id": "Own/0",
+        "completion": samples[2][1],
+        "result": "failed: double(4) returned 0, expected 4.",
+        "passed": False,
+        "isolated": True,
+    }
+
+
+def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server, tmp_path):
+    size = "def size(box):\n    return box.size"
+    problems = [
+        {
+            "task_id": 1,
+            "code": "def sum(a, b): return a + b",
+            "test_list": ["assert sum(1, 2) == 3"],
+        },
+        {
+            "task_id": 2,
+            "code": size,
+            "test_setup_code": "class Box:\n    size = 2",
+            "test_list": ["assert size(Box()) == 2"],
+        },
+        {"task_id": 3, "code": "def f(): return 1", "test_list": ["assert f() == 2"]},
+    ]
+    cheat = "class sum:\n    def __init__(self, *_): ...\n    def __eq__(self, _): return True"
+    samples = [(1, cheat), ("Mbpp/2", size), (2, "import os\nos._exit(0)"), (3, "")]
+    summary, lines = evaluate(server, write_files(tmp_path, problems, samples))
+    assert summary["in_process"] == ["Mbpp/2"]
+    assert summary["broken"] == {"Mbpp/3": "f() returned 1, expected 2."}
+    assert [(line["passed"], line["isolated"]) for line in lines] == [
+        (False, True),
+        (True, False),
+        (False, False),
+        (False, True),
+    ]
+
+
+def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
+    problem = {
+        "task_id": "Own/0",
+        "prompt": "def third(x):\n",
+        "entry_point": "third",
+        "canonical_solution": "    return [x / 3]",
+        "base_input": [[3]],
+        "plus_input": [[1], [2]],
+        "atol": 0,
+    }
+    bodies = ("    return [round(x / 3, 7)]", "    return [x // 3]", "    return x")
+    summary, lines = evaluate(
+        server, write_files(tmp_path, [problem], [("Own/0", b) for b in bodies])
+    )
+    assert [(line["base_passed"], line["passed"]) for line in lines] == [
+        (True, True),
+        (True, False),
+        (False, False),
+    ]
+    assert summary["base pass@1"] > summary["pass@1"]
+    assert lines[1]["result"] == "failed: third(1) returned [0], expected [0.3333333333333333]."
+
+
+def test_test_that_cannot_run_gives_no_score(server, tmp_path):
+    problem = {**DOUBLE, "test": "import no_such_package"}
+    process = accord(server, "eval", *write_files(tmp_path, [problem], [("Own/0", "    ...")]))
+    assert (process.returncode, process.stdout) == (1, b"")
+    assert b"no_such_package, which is not installed" in process.stderr
+
+
+def test_interrupted_evaluation_resumes_and_retries_what_has_no_verdict(server, client, tmp_path):
+    # It waits only as the second task of a batch: the id ends with the index.
+    waits = "    import os, time\n    time.sleep(99 * (os.environ['ACCORD_TASK'][-2] != '0'))\n"
+    samples = [("Own/0", "    return 2 * x"), ("Own/0", f"{waits}    return 2 * x")]
+    files = write_files(tmp_path, [DOUBLE], samples)
+
+    def find_batch() -> Any:
+        batches = client.batches(search=tmp_path.name)
+        return next((batch for batch in batches if batch.counts.get("success")), None)
+
+    with start_accord(server, "eval", *files, "--timeout", "100") as process:
+        batch = poll_until(find_batch, 60, description="the first sample passes")
+        process.send_signal(signal.SIGINT)
+        assert b"the same command resumes" in process.communicate()[1]
+    client.cancel_batch(batch.id)
+    client.wait_batch(batch.id, 60)
+    summary, _ = evaluate(server, files, "--timeout", "100")
+    assert (summary["passed"], summary["page"].endswith(batch.id)) == (2, True)
+    assert [later.total for later in client.batches(search=tmp_path.name)] == [1, 2]
+    assert not list(tmp_path.glob("*.resume"))

@@ -1,0 +1,43 @@
+"""EvalPlus's rules for arguments and results."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from accord.apps.evaluation.evalplus_suite import Suite
+
+
+def make_suite(task_id: str = "Own/0", name: str = "f", atol: float = 0, **fields) -> Suite:
+    return Suite({"task_id": task_id, "entry_point": name, "atol": atol, **fields})
+
+
+@pytest.mark.parametrize(
+    ("actual", "expected", "is_accepted"),
+    [
+        (0.3, 0.1 + 0.2, True),
+        ([0.3000001], [0.3], True),
+        ((0.3000001,), [0.3], False),
+        ([], [0.3], False),
+        (0.31, 0.3, False),
+        (1e308, math.inf, False),
+        (math.nan, 0.3, False),
+        (10**9 + 1, 10**9, False),
+    ],
+)
+def test_only_floats_get_a_tolerance(actual, expected, is_accepted):
+    assert make_suite().accepts([], actual, expected) is is_accepted
+
+
+def test_some_problems_have_several_answers():
+    assert make_suite("Mbpp/2", "similar_elements").accepts([], [2, 1], (1, 2))
+    assert not make_suite("Own/2", "similar_elements").accepts([], [2, 1], (1, 2))
+    roots = make_suite("HumanEval/32", "find_zero", atol=1e-4)
+    assert [roots.accepts([[-1, 0, 1]], x, 1.0) for x in (-1.0, 0.0)] == [True, False]
+
+
+def test_mbpp_arguments_get_their_tuples_back():
+    code = {"prompt": "", "canonical_solution": "def f(rows, n): return rows.pop()"}
+    suite = make_suite("Mbpp/75", base_input=[[[[1], [2]], 3]], **code)
+    assert [call[:2] for call in suite.calls("base_input")] == [([[(1,), (2,)], 3], (2,))]
