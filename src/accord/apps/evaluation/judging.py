@@ -20,7 +20,13 @@ from accord.apps.evaluation.datasets import (
     problem_name,
     reference_program,
 )
-from accord.apps.evaluation.outcomes import BATCH_LABELS, FOLLOWS_LABEL, NOT_SUBMITTED, Outcome, read_outcome
+from accord.apps.evaluation.outcomes import (
+    BATCH_LABELS,
+    FOLLOWS_LABEL,
+    NOT_SUBMITTED,
+    Outcome,
+    read_outcome,
+)
 from accord.apps.evaluation.tasks import TaskBuilder
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client

@@ -38,6 +38,6 @@ def test_some_problems_have_several_answers():
 
 
 def test_mbpp_arguments_get_their_tuples_back():
-    code = {"prompt": "", "canonical_solution": "def f(rows, n): return rows.pop()"}
-    suite = make_suite("Mbpp/75", base_input=[[[[1], [2]], 3]], **code)
+    code = "def f(rows, n): return rows.pop()"
+    suite = make_suite("Mbpp/75", base_input=[[[[1], [2]], 3]], prompt="", canonical_solution=code)
     assert [call[:2] for call in suite.calls("base_input")] == [([[(1,), (2,)], 3], (2,))]
