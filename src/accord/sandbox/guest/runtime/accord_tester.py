@@ -240,6 +240,12 @@ def _shorten(text: str) -> str:
     return text if len(text) <= _MAX_VALUE_CHARS else f"{text[: _MAX_VALUE_CHARS - 1]}…"
 
 
+def _is_successful_exit(error: BaseException) -> bool:
+    if not isinstance(error, SystemExit) or operation_that_raised(error) is not None:
+        return False
+    return error.code is None or (isinstance(error.code, int) and error.code == 0)
+
+
 def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
     """Run the test, tell the program to exit, and return the report's fields."""
     try:
@@ -252,8 +258,7 @@ def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
     try:
         test.run(code, main_module)
     except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
-        is_success = isinstance(error, SystemExit) and error.code in (0, None)
-        failure = None if is_success and operation_that_raised(error) is None else error
+        failure = None if _is_successful_exit(error) else error
     failure = failure if isinstance(failure, ChannelBroken) else program.failure or failure
     operation = failure and operation_that_raised(failure)
     program.close(with_traceback=operation not in (None, "getattr"))
@@ -261,7 +266,7 @@ def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
         return ("passed",)
     try:
         return test.explain(failure)
-    except (Exception, ChannelBroken):  # noqa: BLE001 - the values are the program's choice
+    except BaseException:  # noqa: BLE001 - showing the program's values can raise anything
         return "failed", f"The test raised {type(failure).__name__}."
 
 

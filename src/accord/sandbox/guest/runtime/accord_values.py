@@ -63,7 +63,7 @@ _MUTABLE_TYPES = frozenset(
 
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
     numpy = __import__("numpy")
-    if numpy.dtype(dtype).kind not in _NUMPY_KINDS:
+    if type(dtype) is not str or numpy.dtype(dtype).kind not in _NUMPY_KINDS:
         raise ValueError(dtype)
     return numpy.zeros(shape, dtype)
 
