@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import io
 import os
 import subprocess
 import tarfile
 import threading
+import zipfile
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -196,6 +199,20 @@ def test_an_image_cannot_redirect_the_sandbox_s_own_paths(shared: Machine, busyb
     assert output.split()[1:] == ["box", "/box:", "/tmp:"]
 
 
+def test_the_init_needs_nothing_from_the_image_even_without_its_native_library(
+    tmp_path: Path, busybox: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accord.sandbox.launch.bwrap.open_native_library", lambda: None)
+    archive = io.BytesIO()
+    with zipfile.ZipFile(archive, "w", zipfile.ZIP_DEFLATED) as file:
+        file.writestr("cp437-X", "unzipped")
+    with closing(LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)) as own:
+        image = Machine(own, tmp_path).acquire_image(busybox)
+        with closing(own.open(0, 4 * MIB, image=image)) as sandbox:
+            sandbox.unpack([archive.getvalue().replace(b"cp437-X", b"cp437-\x82")])
+            assert run_script(sandbox, "cat cp437-é")[0] == "unzipped"
+
+
 def test_an_image_keeps_its_users(shared: Machine, busybox: bytes) -> None:
     image = shared.acquire_image(busybox, [entry("etc/passwd", "db:x:70:70::/:/bin/sh")])
     assert shared.run(image, "id -u db; id -un")[0] == "70\nbox\n"
@@ -220,6 +237,7 @@ UNCHANGED = {"dir/old", "dir/sub/old", "file"}
         ([entry("t/dir/.wh..wh..opq"), entry("t/dir/sub/new")], {"file", "dir/sub/new"}),
         ([entry("t/dir/sub/new"), entry("t/dir/.wh..wh..opq")], {"file", "dir/sub/new"}),
         ([entry("t/dir"), entry("t/file/"), entry("t/file/new")], {"dir", "file/new"}),
+        ([entry("t/dir"), entry("t/dir/.wh.old")], {"dir", "file"}),
         ([entry("t/link/new")], {*UNCHANGED, "dir/new"}),
         ([entry("t/.wh.link"), entry("t/link/new")], {*UNCHANGED, "link/new"}),
         ([symlink("t/up", "../../../../t"), entry("t/up/new")], {*UNCHANGED, "new"}),
@@ -291,7 +309,9 @@ def test_a_layer_with_the_wrong_digest_is_not_unpacked(machine: Machine) -> None
 
 
 def test_packages_are_compiled_and_deep_ones_are_kept_or_refused(machine: Machine) -> None:
-    root = Path(machine.acquire_packages([entry("a.py"), entry("d/" * 200 + "deep")]).source)
+    files = [entry("a.py"), entry("script", "#!/bin/sh"), entry("d/" * 200 + "deep")]
+    root = Path(machine.acquire_packages(files).source)
+    assert (root / "script").stat().st_mode & 0o777 == 0o755
     assert (root / ("d/" * 200 + "deep")).exists()
     assert len(list(root.glob("__pycache__/a.*.pyc"))) == 1
     with pytest.raises(Invalid, match="directories deep"):

@@ -21,7 +21,6 @@ import shutil
 import stat
 import sys
 import tarfile
-import zlib
 from typing import IO, TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -37,11 +36,11 @@ _MAX_SYMLINKS = 40
 """Per path, as in Linux."""
 _MAX_MTIME = 1 << 33
 _WHITEOUT_PREFIX, _OPAQUE_MARKER = ".wh.", ".wh..wh..opq"
-_ARCHIVE_ERRNOS = (errno.ENAMETOOLONG, errno.EILSEQ, errno.EMLINK, errno.EFBIG)
-"""Errors that an archive causes on any machine."""
-_PARSE_ERRORS = (tarfile.TarError, gzip.BadGzipFile, EOFError, zlib.error)
-_VALUE_ERRORS = (ValueError, OverflowError, RecursionError, IndexError)
-"""What ``tarfile`` and system calls raise for absurd headers."""
+_MACHINE_ERRNOS = (
+    *(errno.EIO, errno.EROFS, errno.ESTALE, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
+    *(errno.EPERM, errno.EACCES, errno.EOPNOTSUPP),
+)
+"""Errors that no archive causes. Any other is blamed on it, so that it cannot count against the executor."""
 
 
 class BadArchive(Exception):
@@ -221,10 +220,14 @@ class _Layer:
             raise BadArchive("its root is not a directory")
         if not parts or _is_device(entry):
             return
+        is_whiteout = self._is_image and parts[-1].startswith(_WHITEOUT_PREFIX)
         if parts[:-1] != self._last_parent[0]:
+            # Some tools list the deleted contents of a directory that has become a file.
+            if is_whiteout and not self._open_directory(parts[:-1], create=False):
+                return
             self._last_parent = parts[:-1], self._open_directory(parts[:-1])
         stack, name = self._last_parent[1], parts[-1]
-        if self._is_image and name.startswith(_WHITEOUT_PREFIX):
+        if is_whiteout:
             self._apply_whiteout(stack, name)
         elif entry.isdir():
             self._add_directory(stack, name, entry)
@@ -236,8 +239,11 @@ class _Layer:
             if os.path.realpath(path) == path and os.path.isdir(path):  # unless it was replaced
                 self._set_mtime(path, mtime)
 
-    def _open_directory(self, parts: Sequence[str]) -> Sequence[str]:
-        """Return a directory's stack. Follows links within the image, and creates what this layer lacks."""
+    def _open_directory(self, parts: Sequence[str], *, create: bool = True) -> Sequence[str]:
+        """Return a directory's stack. Follows links within the image, and creates what this layer lacks.
+
+        Without ``create``, the stack may lack this layer, and is empty if there is no such directory.
+        """
         stacks, pending, links = [self._root_stack], [*reversed(parts)], 0
         while pending:
             name = pending.pop()
@@ -250,6 +256,8 @@ class _Layer:
                 target, links = os.readlink(found[0][0]), links + 1
                 stacks = stacks[:1] if target.startswith("/") else stacks
                 pending += reversed(target.split("/"))
+            elif not create:
+                stacks.append(_find_directories(stacks[-1], name))
             elif not stat.S_ISDIR(mode):
                 raise BadArchive(f"{_quote('/'.join(parts))} is not a directory")
             elif len(stacks) > MAX_DEPTH:
@@ -279,11 +287,11 @@ class _Layer:
         """Programs own the image's files, but cannot override their modes as a container's root can."""
         return mode & 0o1777 | 0o700 if self._is_image else 0o755
 
-    def _file_mode(self, mode: int) -> int:
-        """Without the setuid and setgid bits, which have no effect in a sandbox."""
+    def _file_mode(self, mode: int, start: bytes = b"") -> int:
+        """Without setuid and setgid. Packages from Windows have no modes, so ``start`` counts too."""
         if self._is_image:
             return mode & 0o777 | 0o400
-        return 0o755 if mode & 0o111 else 0o644
+        return 0o755 if mode & 0o111 or start.startswith((b"#!", b"\x7fELF")) else 0o644
 
     def _add_file(self, path: str, entry: tarfile.TarInfo, tar: tarfile.TarFile) -> None:
         self._usage.add_file(entry.size if entry.isreg() else 0)
@@ -300,7 +308,9 @@ class _Layer:
         else:
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
             source: Any = tar.extractfile(entry)
-            with open(os.open(path, flags, self._file_mode(entry.mode)), "wb") as file:
+            start = source.read(4)
+            with open(os.open(path, flags, self._file_mode(entry.mode, start)), "wb") as file:
+                file.write(start)
                 shutil.copyfileobj(source, file, _CHUNK_BYTES)
         self._set_mtime(path, entry.mtime)
 
@@ -308,7 +318,7 @@ class _Layer:
         parts = _split_name(entry.linkname)
         stack = self._open_directory(parts[:-1])
         found = _find(stack, parts[-1]) if parts else []
-        if not found or stat.S_ISDIR(found[0][1].st_mode) or found[0][0].startswith(f"{path}/"):
+        if not found or stat.S_ISDIR(found[0][1].st_mode) or f"{stack[0]}/".startswith(f"{path}/"):
             raise BadArchive(f"the target of the hard link {_quote(entry.name)} is not a file")
         (source, status), target = found[0], f"{stack[0]}/{parts[-1]}"
         if source != target:  # other images share the lower layer, so its file is copied up
@@ -379,14 +389,14 @@ def main(action: str, archive: str, max_bytes: str, *root_stack: str) -> tuple[i
             unpack(archive, usage, root_stack, is_image=action == "image")
     except BadArchive as error:
         return EXIT_BAD_ARCHIVE, str(error)
-    except (*_PARSE_ERRORS, *_VALUE_ERRORS, MemoryError) as error:
-        return EXIT_BAD_ARCHIVE, f"it is not a tar archive, or is damaged ({error})"
     except OSError as error:
-        if error.errno in _ARCHIVE_ERRNOS:
-            return EXIT_BAD_ARCHIVE, f"one of its files cannot be created ({error.strerror})"
+        if error.errno in _MACHINE_ERRNOS:
+            raise
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return EXIT_NO_SPACE, str(error.strerror)
-        raise
+        return EXIT_BAD_ARCHIVE, f"its files cannot be created ({error.strerror or error})"
+    except Exception as error:  # noqa: BLE001 - absurd headers make tarfile raise nearly anything
+        return EXIT_BAD_ARCHIVE, f"it is not a tar archive, or is damaged ({error})"
     return 0, f"{usage.bytes} {usage.inodes}"
 
 
