@@ -316,6 +316,8 @@ class Problem(_ApiModel):
     max_score: float = 0.0
     languages: Sequence[str] = ()
     """The allowed languages. Empty allows all."""
+    environment: str | None = None
+    """The name of the environment that submissions run in."""
     limits: Mapping[str, float] = dataclasses.field(default_factory=dict)
     opens: str = ""
     """ISO 8601 in UTC, as is ``closes``. Empty means no restriction."""
@@ -364,6 +366,9 @@ class Executor(_ApiModel):
     isolation_reason: str = ""
     network: bool = False
     """True if tasks may use the network there."""
+    image_architecture: str = ""
+    """The architecture of the images that it can run, such as amd64. Empty if none."""
+    no_images_reason: str = ""
     credit: float = 0.0
     """The credit for its results, in seconds of a typical core."""
     reliability: Sequence[Mapping[str, Any]] = ()
