@@ -52,18 +52,18 @@ def push_package(
     if not force and not all(trial.passed for trial in trials):
         return None, trials
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
-    _set_full_score(problem["groups"], trials)
+    _raise_full_score(problem["groups"], trials, verifier.full_score)
     return client.put_problem(name, problem), trials
 
 
-def _set_full_score(groups: list[dict[str, Any]], trials: Sequence[Trial]) -> None:
-    """If the package does not bound what its programs award, let the best example define the full score."""
+def _raise_full_score(
+    groups: list[dict[str, Any]], trials: Sequence[Trial], full_score: float
+) -> None:
+    """If an example exceeds the full score because nothing bounds it, let it define the full score."""
     roots = [group for group in groups if not group.get("parent")]
-    is_awarded = any(group.get("unbounded") or "grader_args" in group for group in groups)
-    is_declared = any("max_points" in g for g in groups if g in roots or g.get("name") == "secret")
     best = max((trial.score or 0.0 for trial in trials), default=0.0)
-    if len(roots) == 1 and is_awarded and best and not is_declared:
-        roots[0]["max_points"] = best
+    if len(roots) == 1 and best > full_score:
+        roots[0].setdefault("max_points", best)
 
 
 def _resolve_files(

@@ -82,6 +82,11 @@ class Verifier:
         self.time_limit: float | None = problem.get("limits", {}).get("cpu")
         """In CPU seconds. None until it is derived, or if no example submission allows that."""
 
+    @property
+    def full_score(self) -> float:
+        """As the package gives it; 0 until an example submission has run."""
+        return max((stored.max_score for stored in self._versions.values()), default=0.0)
+
     def __enter__(self) -> Verifier:
         return self
 
