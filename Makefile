@@ -104,7 +104,7 @@ bench: $(DEV) programs ## Run the benchmarks, each against a control from the sa
 # and every preset language except Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
-  php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 \
+  php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 pandoc:pandoc pdftocairo:poppler-utils \
   /usr/bin/pytest-3:python3-pytest /usr/share/java/junit-platform-console.jar:junit5 \
   /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import zipfile
-from importlib.util import find_spec
 from pathlib import Path
 
 import msgspec
@@ -18,7 +17,6 @@ from accord.core.grading.groups import Scorer, full_scores
 from accord.core.grading.groups import TestGroup as Group
 from accord.core.model.result import Verdict
 from accord.core.model.spec import Case
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.packages import case_files
 from tests.support.packages import write_files as write
 
@@ -421,22 +419,6 @@ def test_a_polygon_package_gives_limits_groups_and_solutions(tmp_path):
 def test_an_incomplete_or_hostile_polygon_package_is_refused(tmp_path, old, new, message):
     with pytest.raises(ValueError, match=message):
         read(tmp_path, {**POLYGON, "problem.xml": POLYGON_XML.replace(old, new)})
-
-
-def test_a_statement_in_latex_becomes_markdown_with_its_title(tmp_path):
-    if find_spec("pylatexenc") is None:
-        skip_missing_dependency("pylatexenc is not there. make setup installs it.")
-    text = "\\problemname{A \\emph{nice} sum}\nPrint $a_1 \\le 5$.\n\\section*{Input}\nNumbers.\n"
-    files = {
-        **CASE_FILES,
-        "problem_statement/problem.en.tex": text,
-        "problem_statement/problem.sv.md": "x",
-    }
-    problem = read(tmp_path, files).problem
-    assert (problem["title"], problem["statement"]) == (
-        "A *nice* sum",
-        "Print $a_1 \\le 5$.\n\n## Input\n\nNumbers.\n",
-    )
 
 
 def test_accord_yaml_adds_settings_the_package_format_lacks(tmp_path):

@@ -53,7 +53,10 @@ def push_package(
         return None, trials
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
     _raise_full_score(problem["groups"], trials, verifier.full_score)
-    return client.put_problem(name, problem), trials
+    stored = client.put_problem(name, problem)
+    for warning in stored.statement_warnings:
+        report(warning)
+    return stored, trials
 
 
 def _raise_full_score(

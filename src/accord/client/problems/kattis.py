@@ -127,11 +127,10 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
         if is_configured
         else find_examples(root, packaged=True)
     )
-    title, statement = read_statement(root, {"name": ini.text("name"), **meta.values})
+    statement = read_statement(root, {"name": ini.text("name"), **meta.values})
     limits = meta.section("limits")
     problem = {
-        "title": title,
-        "statement": statement,
+        **statement.fields,
         "languages": [accord_language(code) for code in meta.words("languages") if code != "all"],
         "groups": tree.groups,
         "limits": _read_limits(root, limits, ini),
@@ -147,7 +146,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
         problem=problem,
         programs=examples,
         outputs=[*_sample_outputs(problem), *tree.example_outputs()] if is_batch else (),
-        notes=[*notes, *tree.notes],
+        notes=[*notes, *tree.notes, *statement.notes],
         timing=_read_timing(limits, version),
         score_ranges=tree.score_ranges,
         # Legacy graders depend on which test cases are skipped.

@@ -45,11 +45,10 @@ def read_plain(root: Path) -> ProblemPackage:
     if not hidden:
         raise ValueError(f"{hidden_dir} has no tests. Name them 1.in and 1.ans, and so on.")
     examples, notes = find_examples(root, packaged=False), list[str]()
-    title, statement = read_statement(root, {})
+    statement = read_statement(root, {})
     sample_group = {"name": "sample", "sample": True, "points": 0, "cases": samples}
     problem = {
-        "title": title,
-        "statement": statement,
+        **statement.fields,
         "groups": [*([sample_group] if samples else []), {"cases": hidden}],
         "expected": checker and {"type": "program", **_load_program(checker)},
         "interactor": interactor and _load_program(interactor),
@@ -60,7 +59,9 @@ def read_plain(root: Path) -> ProblemPackage:
         for case in (*samples, *hidden)
         if checker and not interactor and "expected" in case
     ]
-    return ProblemPackage(problem=problem, programs=examples, outputs=outputs, notes=notes)
+    return ProblemPackage(
+        problem=problem, programs=examples, outputs=outputs, notes=[*notes, *statement.notes]
+    )
 
 
 def _load_program(path: Path) -> dict[str, Any]:

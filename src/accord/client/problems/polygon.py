@@ -55,14 +55,13 @@ def read_polygon(root: Path) -> ProblemPackage:
     limits = Settings({child.tag: child.text for child in testset}, options.location)
     examples = list(_find_solutions(root, document))
     names = {name.get("language"): name.get("value") for name in document.findall("names/name")}
-    title, statement = read_statement(
+    statement = read_statement(
         root, {"name": names.get("english") or next(iter(names.values()), "")}
     )
     checking = _checking_fields(root, document, options)
     cases = list(_load_cases(root, testset, options, needs_answers="interactor" not in checking))
     problem = {
-        "title": title,
-        "statement": statement,
+        **statement.fields,
         "groups": _build_groups(root, testset, cases, show_samples="interactor" not in checking),
         "limits": {
             "cpu": limits.number("time-limit", 1000, minimum=10) / 1000,
@@ -73,6 +72,7 @@ def read_polygon(root: Path) -> ProblemPackage:
         **checking,
     }
     notes = [f"The testset {e.get('name')} has no effect." for e in testsets if e is not testset]
+    notes += statement.notes
     timing = Timing(multiplier=1, safety_margin=1)
     return ProblemPackage(
         problem=problem, programs=examples, notes=notes, timing=timing, judge_all_cases=True
