@@ -13,6 +13,7 @@ from accord.apps.problems import (
 )
 from accord.apps.problems.model import Problem, ProblemSubmission
 from accord.apps.problems.policy import SubmissionPolicy
+from accord.apps.problems.upload import pages as upload_pages
 from accord.core.model.user import Role
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
@@ -28,7 +29,7 @@ PROBLEMS = GatewayExtension(
         Problem: {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
         ProblemSubmission: {"language": "python", "source": "print(6 * 7)"},
     },
-    pages=[pages.blueprint, course_pages.blueprint, score_pages.blueprint],
+    pages=[pages.blueprint, course_pages.blueprint, score_pages.blueprint, upload_pages.blueprint],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
         MenuItem(1, "web.problems.index", "Problems", lambda caller: not caller.sees_machines),

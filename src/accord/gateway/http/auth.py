@@ -203,7 +203,7 @@ def _authenticate(services: Services) -> Caller:
     if token is None:
         raise Unauthenticated(
             "The token is not valid on this server. Send a valid one, or none."
-            if _request_secret()
+            if request_secret()
             else "This request has other credentials than a token, or came through a proxy (it has a "
             "forwarding header or uses HTTP/1.0). Send a token, which 'accord token create' issues."
         )
@@ -211,11 +211,12 @@ def _authenticate(services: Services) -> Caller:
 
 
 def _request_token(services: Services) -> Token | None:
-    secret = _request_secret()
+    secret = request_secret()
     return services.lookup_token(hash_token(secret)) if secret else None
 
 
-def _request_secret() -> str | None:
+def request_secret() -> str | None:
+    """Return the token or login that the current request carries, whether or not it is valid."""
     current = unwrap_proxy(request)
     return bearer_token(current) or _compat_api_secret(current) or current.cookies.get(TOKEN_COOKIE)
 
@@ -240,7 +241,7 @@ def bearer_token(request: Request) -> str | None:
 
 def make_token_check() -> Callable[[], None]:
     """Return a function that raises Unauthenticated once the request's token is invalid. For streams."""
-    services, secret = current_services(), _request_secret()
+    services, secret = current_services(), request_secret()
     if not secret:
         return lambda: None
     token_hash = hash_token(secret)

@@ -8,6 +8,7 @@ import json
 import re
 import shlex
 import ssl
+import stat
 import subprocess
 import sys
 import zipfile
@@ -156,6 +157,69 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     school.accord("course", "contest", "algo", "--ranking", "points")
     ranking = school.accord("course", "scores", "algo").splitlines()
     assert ranking[-2].split() == ["ada@uni.example", "1", "100", "100"]
+
+
+def zip_files(files: Mapping[str, str]) -> bytes:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for name, text in files.items():
+            entry = zipfile.ZipInfo(name)
+            if text.startswith("->"):
+                entry.external_attr = (stat.S_IFLNK | 0o777) << 16
+            archive.writestr(entry, text.removeprefix("->"))
+    return buffer.getvalue()
+
+
+def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browser: Browser) -> None:
+    teacher = sign_in(browser, f"{school.site}/sign-in#{school.teacher['ACCORD_TOKEN']}")
+    teacher.goto("/courses")
+    teacher.get_by_label("Name").fill("finals")
+    teacher.get_by_role("button", name="Create").click()
+    teacher.get_by_label("Starts").fill("2020-01-01T12:00")
+    teacher.get_by_label("Ends").fill("2999-01-01T12:00")
+    teacher.get_by_role("button", name="Make this a contest").click()
+    teacher.get_by_label("Or a class list").set_input_files(
+        {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
+    )
+    teacher.get_by_role("button", name="Add", exact=True).click()
+    link = teacher.get_by_label("New tokens").inner_text().split(",")[-1].strip()
+
+    good = {
+        "statement.md": "# Add\nPrint $a + b$. ![Plus](plus.svg)",
+        "plus.svg": '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>',
+        "secret/1.in": "1 2\n",
+        "secret/1.ans": "3\n",
+        "submissions/accepted/a.py": CORRECT_SOLUTION,
+    }
+    packages = {
+        "add": good,
+        "wrong": good | {"secret/1.ans": "4\n"},
+        "link": good | {"secret/1.in": "->/etc/passwd"},
+    }
+    teacher.get_by_role("link", name="Upload problems").click()
+    files: list[Any] = [
+        {"name": f"{name}.zip", "mimeType": "application/zip", "buffer": zip_files(package)}
+        for name, package in packages.items()
+    ]
+    teacher.get_by_label("Packages").set_input_files(files)
+    teacher.get_by_role("button", name="Upload and verify").click(no_wait_after=True)
+    teacher.locator("#finished").wait_for(timeout=5 * TIMEOUT_MILLISECONDS)
+    text = teacher.locator("main").inner_text()
+    assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
+    assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
+
+    team = sign_in(browser, link)
+    team.get_by_role("link", name="Add").click()
+    expect(team.locator(".statement math")).to_be_visible()
+    picture = team.get_by_role("img", name="Plus")
+    assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 9
+    submit(team, CORRECT_SOLUTION, "success")
+    team.goto("/problems")
+    team.get_by_role("link", name="Scoreboard").click()
+    expect(team.get_by_role("row").filter(has_text="red")).to_contain_text("1 try")
+    for opened in (team, teacher):
+        opened.context.close()
+    school.accord("course", "delete", "finals")
 
 
 def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: School) -> None:
