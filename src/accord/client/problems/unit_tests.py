@@ -71,14 +71,15 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         raise ValueError(f"{files['main.py']} has the name of the submission. Rename it.")
     if framework == "junit" and not any(name.endswith(".jar") for name in files):
         raise ValueError(f"Put junit-platform-console-standalone.jar into {directory}.")
-    title, statement = read_statement(root, {})
+    statement = read_statement(root, {})
     problem = {
-        "title": title,
-        "statement": statement,
+        **statement.fields,
         "languages": [language],
         "include": {language: describe_included_code(language, files, examples)},
     }
-    return ProblemPackage(problem=problem, programs=examples, unit_tests=tests)
+    return ProblemPackage(
+        problem=problem, programs=examples, unit_tests=tests, notes=statement.notes
+    )
 
 
 def _detect_language(reference: ExampleSubmission) -> str:
