@@ -137,10 +137,18 @@ class Verifier:
         summary = errors or describe_outcome(task, self._client)
         return self._client.file(task.id, "stdout") if task.cases else b"", summary
 
+    def _list_languages(self) -> Sequence[str]:
+        """Return the languages of the problem's image, or else those of the executors."""
+        if name := self._package.problem.get("environment"):
+            for environment in self._client.environments():
+                if environment["name"] == name and environment["image"]:
+                    return list(environment["image"]["languages"])
+        return self._client.languages()
+
     def check_submissions(self) -> list[Trial]:
         """Run the example submissions, and set ``time_limit`` if the package has none."""
         package, trials = self._package, dict[str, Trial]()
-        languages = self._client.languages() if package.programs else ()
+        languages = self._list_languages() if package.programs else ()
         for example in package.programs:
             if isinstance(source := _load_source(example, languages), str):
                 reason = f"not tried: {source}"
