@@ -312,7 +312,7 @@ def _load_source(example: ExampleSubmission, languages: Sequence[str]) -> Docume
     language = example.language or (
         detected.pop() if len(detected) == 1 else language_from_files(files)
     )
-    if language is None:
+    if language is None or example.language == "":
         return "its language is unknown"
     if language not in languages:
         return f"no executor has {language}"

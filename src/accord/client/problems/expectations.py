@@ -208,7 +208,12 @@ def _list_submissions(root: Path) -> Iterator[tuple[str, Path]]:
 
 
 def _special_language(path: Path) -> str | None:
-    """Return the language if the format decides it differently from Accord's file suffixes."""
+    """Return the language if the format decides it differently from Accord's file suffixes.
+
+    It is empty for Accord's languages that the format lacks.
+    """
+    if path.suffix.lower() in (".r", ".sql"):
+        return ""
     for file in list_files(path).values():
         if file.suffix == ".pl":
             return "prolog"

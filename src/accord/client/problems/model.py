@@ -48,7 +48,7 @@ class ExampleSubmission:
     path: Path
     """A file or a directory."""
     language: str | None = None
-    """Under Accord's name, if Accord has one. None if the file names decide."""
+    """Under Accord's name, if Accord has one. None if the file names decide; empty if it is unknown."""
     entrypoint: str = ""
     """The file with which a directory's program starts, if the package names it."""
     expectations: Sequence[Expectation] = ()
