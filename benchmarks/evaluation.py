@@ -2,7 +2,7 @@
 
 Usage: ``python -m benchmarks.evaluation DIRECTORY``, with a checkout of github.com/openai/human-eval.
 
-Each judges the 164 canonical solutions, three times each. Accord's time is that of the command, the server
+Each judges the 164 canonical solutions, twice each. Accord's time is that of the command, the server
 and both sandboxes. The control runs each solution and its test as a bare process. The harness and the
 control use the Python of the sandboxes.
 """
@@ -26,7 +26,7 @@ from benchmarks.compat_apis import descendant_cpu_seconds
 from benchmarks.echo import start_server
 
 ROUNDS = 3
-SAMPLES_PER_PROBLEM = 3
+SAMPLES_PER_PROBLEM = 2
 PYTHON = shutil.which("python3", path=DEFAULT_PATH) or sys.executable
 HARNESS = """
 import sys

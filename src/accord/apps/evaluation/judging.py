@@ -14,7 +14,6 @@ from typing import NamedTuple
 import msgspec
 
 from accord.apps.evaluation.datasets import (
-    EvalPlusProblem,
     Problem,
     Sample,
     problem_name,
@@ -123,17 +122,10 @@ class Judge:
             for name, outcome in zip(jobs, results, strict=True)
             if not outcome.passed and outcome.is_final
         }
-        retried = [  # a time limit may be chance, and EvalPlus's tests are Accord's own
-            name
-            for name, outcome in failed.items()
-            if not outcome.timed_out and not isinstance(problems[name], EvalPlusProblem)
-        ]
         results = self._run(
-            "references in one process", [jobs[name] for name in retried], {}, isolated=False
+            "references in one process", [jobs[name] for name in failed], {}, isolated=False
         )
-        in_process = [
-            name for name, outcome in zip(retried, results, strict=True) if outcome.passed
-        ]
+        in_process = [name for name, outcome in zip(failed, results, strict=True) if outcome.passed]
         return in_process, {n: o.reason for n, o in failed.items() if n not in in_process}
 
     def _run(

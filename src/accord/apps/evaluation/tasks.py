@@ -40,7 +40,7 @@ def start(seconds):
 """
 """Limits the CPU time of one call. A program that disables it still has the task's limit."""
 _EVALPLUS_TEST = """\
-from main import {entry_point} as candidate
+candidate = {entry_point}
 import call_timer, evalplus_suite
 suite, start_timer = evalplus_suite.load(), call_timer.start
 for arguments, expected, seconds in suite.calls({field!r}):
@@ -51,9 +51,13 @@ for arguments, expected, seconds in suite.calls({field!r}):
         assert suite.accepts(arguments, actual, expected)
 """
 """The first assertion is for its message."""
-_IN_PROCESS_RUNNER = (
-    "\ndef run_tests_in_process():\n    exec({test!r}, globals())\n    return True\n"
-)
+_IN_PROCESS_RUNNER = """
+def run_tests_in_process(case):
+    exec({tests!r}[case], globals())
+    return True
+"""
+_EVALPLUS_MEMORY_BYTES = 4 << 30
+"""EvalPlus's limit. Only results that are too large to send need it, and it would leave slots idle."""
 
 
 class TaskBuilder:
@@ -76,57 +80,61 @@ class TaskBuilder:
     ) -> None:
         self._upload = upload
         self._timeout, self._memory, self._environment = timeout, memory, environment
-        self._test_fields: dict[str, dict[str, Any]] = {}
+        self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
     def build(
         self, problem: Problem, program: str, sample: str, *, isolated: bool = True
     ) -> dict[str, Any]:
         """Return the task that judges a program. ``sample`` tells it from the problem's other programs.
 
-        Without ``isolated``, the tests run in the program's process; not for EvalPlus problems.
+        Without ``isolated``, the tests run in the program's process.
         """
-        name = problem_name(problem.task_id)
-        limits: dict[str, float] = {"wall": self._timeout or DEFAULT_TIMEOUT_SECONDS[type(problem)]}
-        limits |= {"memory": self._memory} if self._memory else {}
+        name, limits = problem_name(problem.task_id), self._limits(problem, isolated=isolated)
+        if name not in self._tests:
+            self._tests[name] = self._build_tests(problem)
+        contents, tester_files = self._tests[name]
+        tester: dict[str, Any] = {"protocol": "python", "limits": limits}
+        files: dict[str, Any] = {}
         if isinstance(problem, MbppProblem):  # in one process, the program could use them too
             program = "\n".join([program, *problem.test_imports])
-        if isolated or isinstance(problem, EvalPlusProblem):
-            if name not in self._test_fields:
-                self._test_fields[name] = self._build_test_fields(problem, limits)
-            fields = self._test_fields[name]
-        else:
-            program += _IN_PROCESS_RUNNER.format(test=assemble_test(problem))
-            fields = {"cases": [{"test": "assert run_tests_in_process()"}]}
-        helpers = {"call_timer.py": _CALL_TIMER} if isinstance(problem, EvalPlusProblem) else {}
+        elif isinstance(problem, EvalPlusProblem):
+            files["call_timer.py"] = _CALL_TIMER
+            tester |= {"source": {"files": tester_files}, "modules": ["main", "call_timer"]}
+        if not isolated:
+            program += _IN_PROCESS_RUNNER.format(tests=_tests_by_case(problem))
+            contents = {case: f"assert run_tests_in_process({case!r})" for case in contents}
+            files, tester = files | tester_files, {"protocol": "python"}
         return {
             "name": f"{name}, sample {sample}",
             "labels": {PROBLEM_LABEL: name, SAMPLE_LABEL: sample},
             "language": "python",
-            "source": {"files": {"main.py": self._content(program), **helpers}},
+            "source": {"files": {"main.py": self._content(program), **files}},
             "limits": limits,
+            "cases": [{"name": case, "test": test} for case, test in contents.items()],
+            "stop_at_failure": True,
+            "interactor": tester,
             **({"environment": self._environment} if self._environment else {}),
-            **fields,
         }
 
-    def _build_test_fields(self, problem: Problem, limits: dict[str, float]) -> dict[str, Any]:
-        tester: dict[str, Any] = {"protocol": "python", "limits": limits}
-        if not isinstance(problem, EvalPlusProblem):
-            test = _import_lines(problem) + assemble_test(problem)
-            return {"cases": [{"test": self._content(test)}], "interactor": tester}
-        suite = importlib.resources.files(__package__).joinpath("evalplus_suite.py")
-        files = {
-            "problem.json": self._content(json.dumps(msgspec.structs.asdict(problem))),
-            "evalplus_suite.py": self._content(suite.read_text(encoding="utf-8")),
-        }
-        tests = {
-            name: _EVALPLUS_TEST.format(entry_point=problem.entry_point, field=f"{name}_input")
-            for name in ("base", "plus")
-        }
-        return {
-            "cases": [{"name": name, "test": test} for name, test in tests.items()],
-            "stop_at_failure": True,
-            "interactor": tester | {"source": {"files": files}, "modules": ["main", "call_timer"]},
-        }
+    def _limits(self, problem: Problem, *, isolated: bool) -> dict[str, float]:
+        seconds = self._timeout or DEFAULT_TIMEOUT_SECONDS[type(problem)]
+        limits, memory = {"wall": seconds}, self._memory
+        if isinstance(problem, EvalPlusProblem):  # the canonical solution runs between the calls
+            limits = {"wall": 2 * seconds, "cpu": seconds if isolated else 2 * seconds}
+            memory = memory or (None if isolated else _EVALPLUS_MEMORY_BYTES)
+        return limits | ({"memory": memory} if memory else {})
+
+    def _build_tests(self, problem: Problem) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the isolated tests by the name of their case, and the files that they need."""
+        imports, files = _import_lines(problem), {}
+        if isinstance(problem, EvalPlusProblem):
+            suite = importlib.resources.files(__package__).joinpath("evalplus_suite.py")
+            files = {
+                "problem.json": self._content(json.dumps(msgspec.structs.asdict(problem))),
+                "evalplus_suite.py": self._content(suite.read_text(encoding="utf-8")),
+            }
+        tests = _tests_by_case(problem)
+        return {case: self._content(imports + test) for case, test in tests.items()}, files
 
     def _content(self, text: str) -> str | Mapping[str, str]:
         """Return text for a content field. A lone surrogate becomes the program's syntax error."""
@@ -136,8 +144,20 @@ class TaskBuilder:
         return text if text.isascii() else {"base64": base64.b64encode(data).decode()}
 
 
-def _import_lines(problem: HumanEvalProblem | MbppProblem) -> str:
+def _tests_by_case(problem: Problem) -> dict[str, str]:
+    """Return the tests as they would follow the program in one file, by the name of their case."""
+    if not isinstance(problem, EvalPlusProblem):
+        return {"": assemble_test(problem)}
+    return {
+        case: _EVALPLUS_TEST.format(entry_point=problem.entry_point, field=f"{case}_input")
+        for case in ("base", "plus")
+    }
+
+
+def _import_lines(problem: Problem) -> str:
     """Return the code that gives a test the program's function, and its own copy of the prompt's helpers."""
+    if isinstance(problem, EvalPlusProblem):
+        return f"from main import {problem.entry_point}\n"
     used = set(re.findall(r"\w+", assemble_test(problem)))
     reference = reference_program(problem)
     if isinstance(problem, MbppProblem):

@@ -108,6 +108,23 @@ def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
     assert lines[1]["result"] == "failed: third(1) returned [0], expected [0.3333333333333333]."
 
 
+def test_evalplus_results_that_cannot_be_sent_are_compared_in_process(server, tmp_path):
+    body = "    return types.SimpleNamespace(value=N)"
+    problem = {
+        "task_id": "Own/0",
+        "prompt": "import types\ndef wrap(x):\n",
+        "entry_point": "wrap",
+        "canonical_solution": body.replace("=N", "=x"),
+        "base_input": [[1]],
+        "plus_input": [[2]],
+        "atol": 0,
+    }
+    samples = [("Own/0", body.replace("=N", f"={value}")) for value in "x1"]
+    _, lines = evaluate(server, write_files(tmp_path, [problem], samples), "--memory", "256M")
+    flags = [(line["base_passed"], line["passed"], line["isolated"]) for line in lines]
+    assert flags == [(True, True, False), (True, False, False)]
+
+
 def test_test_that_cannot_run_gives_no_score(server, tmp_path):
     problem = {**DOUBLE, "test": "import no_such_package"}
     process = accord(server, "eval", *write_files(tmp_path, [problem], [("Own/0", "    ...")]))
