@@ -3,6 +3,7 @@
 from benchmarks import (
     bounds,
     capacity,
+    claim_conflicts,
     claims,
     cluster,
     compiles,
@@ -29,6 +30,7 @@ def main() -> None:
         million,
         cluster,
         claims,
+        claim_conflicts,
         startup,
     ):
         print(f"== {module.__name__}")
