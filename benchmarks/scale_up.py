@@ -153,7 +153,9 @@ def measure_many_slots() -> None:
     count = MANY_SLOTS * SLEEP_ROUNDS
     with open_server(MANY_SLOTS) as server, Client(server.url) as client:
         print_idle_cost(server, "before the first task")
-        client.put_problem("sleep", {"groups": [{"cases": [{"expected": ""}] * CASE_COUNT}]})
+        # Identical test cases would run only once.
+        cases = [{"stdin": str(number), "expected": ""} for number in range(CASE_COUNT)]
+        client.put_problem("sleep", {"groups": [{"cases": cases}]})
         program = {"language": "c", "source": SLEEP_SOURCE}
         for size in (MANY_SLOTS, count):  # the first batch starts the workers and sandboxes
             start, cpu_before = time.perf_counter(), server.cpu_seconds_by_role()
