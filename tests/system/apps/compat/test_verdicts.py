@@ -142,7 +142,7 @@ def test_custom_logic_chooses_the_code(server):
 
 
 def test_tests_may_be_larger_than_a_task(server):
-    tests = stdio(["x" * (5 << 20), "y"], [str(5 << 20), "1"])
+    tests = stdio(["x" * (5 << 20), "y\r\n"], [str(5 << 20), "1"])
     assert passed(evaluate(server, "print(len(input()))", tests)) == [True, True]
 
 

@@ -181,15 +181,11 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
             name = extra.special_judge_language or "python"
             check_language(name, "config.extra.special_judge_language")
             judge = build_special_judge(extra.special_judge_program, name)
-        suite = stdio_suite(
-            build_program(language, code, resources),
-            [
-                (_read_text(test.input, "stdin"), _read_text(test.output, "stdout"))
-                for test in tests
-            ],
-            judge,
-            full_info=bool(extra.return_full_case),
-        )
+        texts = [(_read_text(t.input, "stdin"), _read_text(t.output, "stdout")) for t in tests]
+        if is_in_process:  # its sys.stdin is a text file, which translates line endings
+            texts = [(stdin.replace("\r\n", "\n").replace("\r", "\n"), out) for stdin, out in texts]
+        program = build_program(language, code, resources)
+        suite = stdio_suite(program, texts, judge, full_info=bool(extra.return_full_case))
     else:
         raise Invalid(
             "type must be stdin_stdout, function_call or assert.", field=f"{_TESTS_FIELD}.type"
