@@ -26,7 +26,7 @@ from accord.client import (
 )
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.model import UNFINISHED_STATUSES
-from accord.futures.cache import EarlierCall
+from accord.futures.cache import CACHE_LABEL, EarlierCall
 from accord.futures.calls import Call, RemoteTraceback, TaskFailed
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, OutputForwarder, fetch_records, print_notice
@@ -223,7 +223,9 @@ class Dispatcher:
 
     def _form_groups(self) -> None:
         """Move calls to ``_unsent``. Requires the lock."""
-        is_slow = _read_clock() - self._last_progress_at > _SLOW_AFTER_SECONDS
+        # Only with a cache is anything gained if calls of unknown length outlive their caller.
+        has_cache = CACHE_LABEL in self._batch_fields["labels"]
+        is_slow = has_cache and _read_clock() - self._last_progress_at > _SLOW_AFTER_SECONDS
         while calls := self._grouper.take(self._in_flight, is_slow=is_slow):
             # As in a process pool, a call that a worker is about to get cannot be cancelled.
             is_next = self._in_flight < self._workers

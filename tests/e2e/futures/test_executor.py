@@ -133,7 +133,7 @@ def test_cancelled_call_is_cancelled_on_the_server(
 ) -> None:
     monkeypatch.setattr("accord.futures.dispatcher._SLOW_AFTER_SECONDS", 0.0)
     callback_called = threading.Event()
-    with Client(server.url) as client, open_executor(server) as executor:
+    with Client(server.url) as client, open_executor(server, cache="cancelled") as executor:
         older = {one.id for one in client.batches()}
         futures = [executor.submit(block_for, 600) for _ in range(executor._max_workers + 3)]
         (batch,) = poll_until(
