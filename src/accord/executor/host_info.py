@@ -97,8 +97,17 @@ def core_count() -> int:
 
 
 def memory_bytes() -> int:
-    """Return the host's memory or the lowest limit of the executor's cgroups, whichever is lower."""
-    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *read_memory_limits()])
+    """Return the lowest of the host's memory, the limits of the executor's cgroups and its Slurm job's."""
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical, *read_memory_limits(), *_read_slurm_memory_limits()])
+
+
+def _read_slurm_memory_limits() -> list[int]:
+    """Return the job's memory in bytes, from the variables of sbatch(1). Not every cluster uses cgroups."""
+    names = ("SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU", "SLURM_CPUS_ON_NODE")
+    values = (os.environ.get(name, "") for name in names)
+    per_node, per_cpu, cpus = (int(value) if value.isdecimal() else 0 for value in values)
+    return [megabytes << 20 for megabytes in (per_node, per_cpu * cpus) if megabytes]
 
 
 def executor_info(

@@ -83,3 +83,17 @@ def test_executor_info_describes_this_machine():
     assert info.cpu
     assert info.version
     assert host_info.slot_count(ExecutorSettings()) == host_info.core_count()
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"MEM_PER_NODE": "64"},
+        {"MEM_PER_CPU": "16", "CPUS_ON_NODE": "4"},
+        {"MEM_PER_NODE": "0", "MEM_PER_CPU": "64", "CPUS_ON_NODE": "1"},  # 0 means all
+    ],
+)
+def test_an_executor_offers_only_the_memory_of_its_slurm_job(monkeypatch, variables):
+    for name, value in variables.items():
+        monkeypatch.setenv(f"SLURM_{name}", value)
+    assert host_info.memory_bytes() == 64 << 20
