@@ -284,6 +284,7 @@ TWO_FILES = make_tar([entry("a", "data"), entry("b", "data")])
         ([entry("d/" * 1300 + "deep")], "more than 256 directories deep"),
         ([symlink("a", "d/" * 200), symlink("b", "a/" + "d/" * 200), entry("b/c")], "deep"),
         ([symlink("loop", "loop"), entry("loop/a")], "'loop' is not a directory"),
+        (make_tar([entry("again/")])[: tarfile.BLOCKSIZE] * 17_000, "larger than"),
         ([entry("x" * 300)], "File name too long"),
         ([entry(".wh...")], "names no file"),
         (TWO_FILES[:514], "truncated"),
@@ -365,7 +366,11 @@ def test_a_full_disk_evicts_idle_layers_and_otherwise_keeps_its_reserve(tmp_path
         held = machine.acquire_image(megabyte("a"))
         with pytest.raises(NoSpace, match="no room for the environment test"):
             machine.acquire_image(megabyte("b"))
-        assert os.statvfs(tmp_path).f_bavail > 200
+        # This copy would fit, but only by taking the reserve.
+        lower = [entry("c", bytes(480 << 10))]
+        with pytest.raises(NoSpace, match="disk is full"):
+            machine.acquire_image(lower, [hard_link("copy", "c")])
+        assert os.statvfs(tmp_path).f_bavail > 100
         machine.cache.release(held)
         assert [machine.acquire_image(megabyte("b")).layers[0]] == [
             path.name for path in machine.list_files("layers")

@@ -223,7 +223,8 @@ class EnvironmentCache:
                     size = self._unpack_packages(staging, max_bytes, unpacker, slot)
                 else:
                     lower_dirs = [layer.path for layer in lower]
-                    size = unpacker.unpack_layer(staging, max_bytes, lower_dirs).size
+                    free_bytes = need.size + max(0, -self._measure_lacking_bytes())
+                    size = unpacker.unpack_layer(staging, max_bytes, lower_dirs, free_bytes).size
             (staging / ARCHIVE_NAME).unlink()
             syscalls.sync_file_system(str(staging))
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
@@ -272,14 +273,15 @@ class EnvironmentCache:
                 self._reservations.remove(need)
 
     def _measure_lacking_bytes(self) -> int:
-        """Return how much must be freed for the reservations. A missing inode counts as a block."""
+        """Return how much the reservations lack; negative if there is more. An inode counts as a block."""
         disk = os.statvfs(self._layers_dir)
         reserve = min(
             _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
         )
         with self._lock:
             size, inodes = map(sum, zip(*self._reservations, strict=True))
-        lacking_inodes = inodes + _RESERVED_INODES - disk.f_favail if disk.f_files else 0
+        free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
+        lacking_inodes = inodes + _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Sequence
 from pathlib import Path
@@ -76,9 +77,14 @@ class Unpacker:
     def unpack_packages(self, staging: Path, max_bytes: int) -> DiskNeed:
         return self._run_script("packages", staging, max_bytes)
 
-    def unpack_layer(self, staging: Path, max_bytes: int, lower_layers: Sequence[Path]) -> DiskNeed:
-        """Unpack an image's layer. ``lower_layers`` share one parent directory; the lowest comes first."""
-        return self._run_script("image", staging, max_bytes, lower_layers)
+    def unpack_layer(
+        self, staging: Path, max_bytes: int, lower_layers: Sequence[Path], free_bytes: int
+    ) -> DiskNeed:
+        """Unpack an image's layer. ``lower_layers`` share one parent directory; the lowest comes first.
+
+        Links can make it take more than was measured, so it stops before it exceeds ``free_bytes``.
+        """
+        return self._run_script("image", staging, max_bytes, lower_layers, free_bytes)
 
     def compile_bytecode(self, staging: Path, slot: int) -> bool:
         """Replace the archive with one of the unpacked packages' bytecode. Return whether there is any.
@@ -103,7 +109,12 @@ class Unpacker:
             return result.exit_code == 0 and result.limit is None and archive.tell() > 0
 
     def _run_script(
-        self, action: str, staging: Path, max_bytes: int, lower_layers: Sequence[Path] = ()
+        self,
+        action: str,
+        staging: Path,
+        max_bytes: int,
+        lower_layers: Sequence[Path] = (),
+        free_bytes: int = sys.maxsize,
     ) -> DiskNeed:
         mounts = [self._mount(staging, "/staging", writable=True)]
         root = mounts[0].target or mounts[0].source
@@ -111,7 +122,7 @@ class Unpacker:
         if lower_layers:
             mounts.append(self._mount(lower_layers[0].parent, "/layers"))
         script = read_source("accord.sandbox.guest.unpack_layer")
-        arguments = (action, f"{root}/{ARCHIVE_NAME}", str(max_bytes), *paths)
+        arguments = (action, f"{root}/{ARCHIVE_NAME}", str(max_bytes), str(free_bytes), *paths)
         seconds = self._seconds_left()
         command = Command(
             argv=(self._provider.python, "-I", "-S", "-c", script, *arguments),

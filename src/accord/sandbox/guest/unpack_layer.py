@@ -2,7 +2,7 @@
 
 This file runs in a sandbox as a script under ``python3 -I -S``:
 
-    unpack_layer.py measure|image|packages ARCHIVE MAX_BYTES [DIRECTORY [LOWER_DIRECTORY...]]
+    unpack_layer.py measure|image|packages ARCHIVE MAX_BYTES FREE_BYTES [DIRECTORY [LOWER_DIRECTORY...]]
 
 It prints the bytes and inodes that the files take, or the reason for its exit code. ``measure`` only reads
 the archive. ``image`` applies it as the OCI image specification says (layer.md), over the lower layers, top
@@ -48,10 +48,11 @@ class BadArchive(Exception):
 
 
 class _Usage:
-    """Counts disk usage, and raises BadArchive above the limits."""
+    """Counts disk usage, and raises BadArchive above the limits, or OSError above ``free_bytes``."""
 
-    def __init__(self, max_bytes: int) -> None:
+    def __init__(self, max_bytes: int, free_bytes: int) -> None:
         self._max_bytes = max_bytes
+        self._free_bytes = free_bytes
         self.bytes = self.inodes = 0
 
     def add_file(self, size: int = 0) -> None:
@@ -63,6 +64,8 @@ class _Usage:
             )
         if self.inodes > MAX_INODES:
             raise BadArchive(f"it has more than {MAX_INODES:,} files")
+        if self.bytes > self._free_bytes:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 # -- reading ---------------------------------------------------------------------------------
@@ -153,18 +156,18 @@ def _check_type(entry: tarfile.TarInfo, parts: Sequence[str]) -> None:
 
 
 def measure(archive: str, usage: _Usage) -> None:
-    """Check the entries, and count what unpacking will take, except for copies of lower layers' files."""
+    """Check the entries, and count what unpacking will take, except for what links make it copy or create."""
     current_dir: list[str] = []
     for entry, _ in _read_entries(archive):
         parts = _split_name(entry.name)
         _check_type(entry, parts)
-        directory = parts if entry.isdir() else parts[:-1]
+        directory = parts[:-1]
         known = os.path.commonprefix([current_dir, directory])  # noqa: RUF071 - lists, not strings
         for _new_dir in directory[len(known) :]:
             usage.add_file()
-        current_dir = directory
-        if not entry.isdir():
-            usage.add_file(entry.size if entry.isreg() else 0)
+        current_dir = parts if entry.isdir() else directory
+        # Even a repeated entry counts, or a small archive could take hours to read.
+        usage.add_file(entry.size if entry.isreg() else 0)
 
 
 # -- writing ---------------------------------------------------------------------------------
@@ -379,9 +382,11 @@ def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], *, is_image: 
     layer.finish()
 
 
-def main(action: str, archive: str, max_bytes: str, *root_stack: str) -> tuple[int, str]:
+def main(
+    action: str, archive: str, max_bytes: str, free_bytes: str, *root_stack: str
+) -> tuple[int, str]:
     """Return the exit code and the output."""
-    usage = _Usage(int(max_bytes))
+    usage = _Usage(int(max_bytes), int(free_bytes))
     try:
         if action == "measure":
             measure(archive, usage)
