@@ -420,11 +420,15 @@ def _removal_phases(
         if snapshot.now - since >= snapshot.drain_settle_seconds:
             phases[name] = RemovalPhase.REMOVED
     for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
-        if (
-            name
-            and snapshot.now - since >= record.pool.max_startup_seconds
-            and not machines[name].running
-        ):
+        if not name or machines[name].running:
+            continue
+        # Other machines start soon, and are drained then. A job could wait in the queue for days.
+        is_unwanted_job = (
+            record.pool.scaler == "slurm"
+            and phases.get(name) is RemovalPhase.DRAINING
+            and machines[name].executor is None
+        )
+        if is_unwanted_job or snapshot.now - since >= record.pool.max_startup_seconds:
             phases[name] = RemovalPhase.REMOVED
     return phases
 

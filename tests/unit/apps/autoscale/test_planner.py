@@ -166,6 +166,17 @@ def test_starting_machines_are_removed_before_idle_ones():
     assert plan.record.removal_phases == {"lab-2": RemovalPhase.DRAINING}
 
 
+def test_a_queued_slurm_job_is_cancelled_once_it_is_not_needed():
+    pool = msgspec.structs.replace(POOL, scaler="slurm")
+    record, timers, removed = RECORD, ScalingTimers(), []
+    for seconds, pending in ((0, {PYTHON: 1}), (900, {PYTHON: 1}), (901, {}), (961, {}), (962, {})):
+        view = make_view(PoolMachine(ExecutorName("lab-1")), now=1e9 + seconds, pending=pending)
+        plan = plan_pool(pool, record, timers, view)
+        record, timers = plan.record, plan.timers
+        removed.append(plan.remove)
+    assert removed == [(), (), (), (), ("lab-1",)]
+
+
 def test_short_tasks_may_share_a_slot():
     short = msgspec.structs.replace(POOL, tasks_per_slot=10)
     assert (
