@@ -14,7 +14,7 @@ from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.problems.courses import CourseMethods
-from accord.client.specs import EnvValue, Source, UploadRef, spec
+from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
 from accord.client.transport import (
     LONG_POLL_SECONDS,
     Transport,
@@ -80,8 +80,8 @@ class Client(CourseMethods):
         stdin: str | bytes | UploadRef | None = None,
         args: Sequence[str] = (),
         env: Mapping[str, EnvValue] | None = None,
-        compile: str | Sequence[str] | None = None,  # noqa: A002  # the API's name
-        execute: str | Sequence[str] | None = None,
+        compile: Step | None = None,  # noqa: A002  # the API's name
+        execute: Step | None = None,
         limits: Mapping[str, float] | None = None,
         name: str = "",
         labels: Mapping[str, str] | None = None,
@@ -98,7 +98,8 @@ class Client(CourseMethods):
 
         ``source`` is the content of one file, or a mapping from path to content; ``archive`` is a zip file
         instead. ``language`` selects preset commands. Without it, give ``execute`` and optionally
-        ``compile``: a string is a bash script, a list is a program and its arguments. ``limits`` apply to
+        ``compile``: a string is a bash script, a list is a program and its arguments, and a mapping is
+        a whole step, such as ``{"command": "make", "limits": {"wall": 300}}``. ``limits`` apply to
         the execute step. An ``env`` value of ``{"secret": value}`` is visible only to the program and is
         masked in responses. ``redundancy`` runs several replicas and compares their results, for example
         ``{"min_quorum": 2, "comparator": "lines"}``.

@@ -13,6 +13,8 @@ Source = str | bytes | UploadRef | Mapping[str, str | bytes | UploadRef]
 
 EnvValue = str | Mapping[str, str]
 """An environment variable's value. ``{"secret": value}`` is masked in responses."""
+Step = str | Sequence[str] | Mapping[str, Any]
+"""A bash script, a program with its arguments, or the API's object with ``command``, ``limits`` and so on."""
 
 
 def spec(
@@ -27,6 +29,8 @@ def spec(
 
     >>> spec("print({n})", language="python", limits={"wall": 10})
     {'language': 'python', 'source': 'print({n})', 'limits': {'wall': 10}}
+    >>> spec(compile={"command": "make", "limits": {"wall": 9}}, execute={"command": "./a"}, args=["b"])
+    {'compile': {'command': 'make', 'limits': {'wall': 9}}, 'execute': {'args': ['b'], 'command': './a'}}
     """
     document = build_task_body(source, **options)
     if archive is not None:
@@ -44,8 +48,8 @@ def build_task_body(
     language: str | None = None,
     args: Sequence[str] = (),
     env: Mapping[str, EnvValue] | None = None,
-    compile: str | Sequence[str] | None = None,  # noqa: A002  # the API's name
-    execute: str | Sequence[str] | None = None,
+    compile: Step | None = None,  # noqa: A002  # the API's name
+    execute: Step | None = None,
     limits: Mapping[str, float] | None = None,
     name: str = "",
     labels: Mapping[str, str] | None = None,
@@ -60,12 +64,14 @@ def build_task_body(
         step["args"] = list(args)
     if env:
         step["env"] = dict(env)
-    if execute is not None:
-        step["command"] = execute if isinstance(execute, str) else list(execute)
+    given = _encode_step(execute) or {}
+    if twice := sorted(step.keys() & given.keys()):
+        raise ValueError(f"{twice[0]} is given both by itself and in execute. Remove one.")
+    step |= given
     document: dict[str, Any] = {
         "language": language,
         "source": _encode_source(source),
-        "compile": _encode_command(compile),
+        "compile": _encode_step(compile),
         "execute": step or None,
         "limits": dict(limits) if limits else None,
         "name": name or None,
@@ -109,7 +115,9 @@ def _encode_source(source: Source | None) -> Any:
     return {"files": {path: _encode_content(data) for path, data in source.items()}}
 
 
-def _encode_command(command: str | Sequence[str] | None) -> dict[str, Any] | None:
-    if command is None:
+def _encode_step(step: Step | None) -> dict[str, Any] | None:
+    if step is None:
         return None
-    return {"command": command if isinstance(command, str) else list(command)}
+    if isinstance(step, Mapping):
+        return dict(to_json_value(step))
+    return {"command": step if isinstance(step, str) else list(step)}
