@@ -40,7 +40,9 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None
     try:
-        with Workspace(run, spec, slot=slot, mounts=request.mounts) as workspace:
+        with Workspace(
+            run, spec, slot=slot, mounts=request.mounts, preload_module=request.preload_module
+        ) as workspace:
             verdict = _open_prepared(workspace, outputs, snapshot)
             if verdict is not Verdict.OK:
                 stderr = _read_start(outputs, "compile_stderr")

@@ -79,6 +79,8 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     on_start: Callable[[], None] = _do_nothing
     """Called once the checker has been started."""
     mounts: tuple[Mount, ...] = ()
+    preload_module: str = ""
+    """A Python module that may be imported before it starts."""
 
 
 class CheckerRunner:
@@ -182,7 +184,13 @@ class CheckerRunner:
 
         def run_tester(pipes: Pipes, on_start: Callable[[], None]) -> CheckerOutput:
             return self._run(
-                CheckerRequest(spec=tester_spec, files=files, pipes=pipes, on_start=on_start)
+                CheckerRequest(
+                    spec=tester_spec,
+                    files=files,
+                    pipes=pipes,
+                    on_start=on_start,
+                    preload_module="accord_tester",
+                )
             )
 
         interaction = run_interaction(run_program, run_tester)
