@@ -696,3 +696,10 @@ def test_oom_killed_init_is_a_memory_limit(dedicated_provider, monkeypatch):
     ran = sandbox.run(command, lambda _: sandbox._running.kill(), lambda _: None, threading.Event())
     assert (ran.limit, ran.signal, ran.killed) == ("memory", 9, False)
     sandbox.close()
+
+
+def test_the_wipe_after_the_last_command_does_not_hide_a_full_disk(provider):
+    for _ in range(10):  # a sample sometimes sees it first
+        with open_sandbox(provider, MIB) as sandbox:
+            result = bash(sandbox, "head -c 2000000 /dev/zero > a; true", last=True, disk=MIB).ran
+        assert result.limit == "disk", result

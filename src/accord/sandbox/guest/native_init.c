@@ -19,6 +19,7 @@
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <sys/xattr.h>
@@ -504,6 +505,13 @@ static int try_clean(const int *roots, int first)
 
 /* -- request handling ----------------------------------------------------------------------- */
 
+/* Whether the executor must see the files to tell if the program hit its disk or file size limit. */
+static int may_show_limit(int work, unsigned long status)
+{
+    struct statfs disk;
+    return status != 0 || fstatfs(work, &disk) != 0 || disk.f_bfree == 0;
+}
+
 /* Waits for a program to exit and sends the "done" frame. */
 static void wait_and_report(int connection, const int *roots, pid_t pid, const struct request *request)
 {
@@ -514,7 +522,7 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
     numbers[0] = used.status;
     numbers[1] = used.micros;
     numbers[2] = used.rss;
-    numbers[3] = request->last && try_clean(roots, request->last - 1);
+    numbers[3] = request->last && !may_show_limit(roots[0], used.status) && try_clean(roots, request->last - 1);
     numbers[4] = start_micros;
     numbers[5] = used.ended;
     numbers[6] = used.active;
