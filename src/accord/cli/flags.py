@@ -41,6 +41,8 @@ def _process_value(param: Any, ctx: Any, value: Any) -> Any:
     """Like Typer's method, but without a validator for a missing or plainly valid value."""
     if value in (None, ()) and not param.required:
         value = () if param.multiple or param.nargs == -1 else None
+    elif isinstance(value, float) and value == param.default:
+        return value
     elif (plain := _convert_plain_value(param.type_descriptor, value)) is not None:
         value = plain
     else:
