@@ -140,9 +140,9 @@ class InterruptedFile(io.BytesIO):
         self.half, self.happen = len(data) // 2, happen
         self.starts: list[int] = []
 
-    def seek(self, *position):
-        self.starts.append(super().seek(*position))
-        return self.starts[-1]
+    def seek(self, offset, whence=os.SEEK_SET):
+        self.starts += [offset] if whence == os.SEEK_SET else []
+        return super().seek(offset, whence)
 
     def read(self, size=-1):
         if self.starts and self.tell() >= self.half and self.happen:
