@@ -10,7 +10,7 @@ from pathlib import PurePath
 from typing import Any, TypedDict
 
 PROJECT_DIR = "data"
-"""Mirrors the caller's file system: its /home/ada/x.py is data/home/ada/x.py."""
+"""Mirrors the caller's file system: its /srv/lab/x.py is data/srv/lab/x.py."""
 SETUP_FILE = ".accord/setup.pickle"
 CALLS_FILE = ".accord/calls.json"
 """The ``CallSummary`` of each call of the task, without its outcome."""
