@@ -384,8 +384,10 @@ class Examples:
         assert not msgpack.decode(self.client.adjustments(self.make_problem(), ""))["items"]
 
     def adjust(self) -> None:
-        change = msgpack.encode({"fields": ["points"], "values": {"points": 5.0}})
-        assert self.fault(self.client.adjust, self.make_problem(), "bob", change).field == "user"
+        change = msgpack.encode({"fields": ["points"], "values": {"points": None}})
+        assert not msgpack.decode(self.client.adjust(self.make_problem(), "bob", change)).get(
+            "points"
+        )
 
     def counts(self) -> None:
         self.make_task()
