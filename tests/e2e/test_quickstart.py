@@ -14,6 +14,9 @@ from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
+# The server of make run takes the default port, where accord run would find it.
+pytestmark = pytest.mark.xdist_group("default_port")
+
 EXAMPLES = ROOT / "examples"
 
 
