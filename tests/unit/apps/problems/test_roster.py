@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import csv
+from collections.abc import Iterator
+
 import pytest
 
 from accord.apps.problems.roster import decode_roster, extract_user_names, parse_roster
@@ -34,6 +37,15 @@ def test_each_student_of_an_export_gets_a_user_name(data: bytes, users: list[str
     assert extract_user_names(parse_roster(decode_roster(data))) == users
 
 
+@pytest.fixture
+def _default_field_limit() -> Iterator[None]:
+    """The limit is global, and the CSV checker raises it when another test calls it in this process."""
+    previous = csv.field_size_limit(128 << 10)
+    yield
+    csv.field_size_limit(previous)
+
+
+@pytest.mark.usefixtures("_default_field_limit")
 @pytest.mark.parametrize(
     ("data", "advice"),
     [
