@@ -247,7 +247,11 @@ def examples(
     ).parent,
     data: Data = None,
     port: Annotated[
-        int, Option(help="The port of the website. If it is in use, a free one is taken.")
+        int,
+        Option(
+            envvar="ACCORD_GATEWAY_PORT",
+            help="The port of the website. If it is in use, a free one is taken.",
+        ),
     ] = 7000,
 ) -> None:
     """Start a server, run the examples on it, and show their results."""

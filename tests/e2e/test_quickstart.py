@@ -9,13 +9,11 @@ import sys
 import pytest
 from examples.run import SKIP_EXIT_CODE
 
+from accord.cli.admin.launcher import find_free_ports
 from tests.support.command_line import run_accord
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
-
-# The server of make run takes the default port, where accord run would find it.
-pytestmark = pytest.mark.xdist_group("default_port")
 
 EXAMPLES = ROOT / "examples"
 
@@ -36,17 +34,18 @@ def test_make_run_starts_a_server_and_all_examples_pass(tmp_path):
     for name in ("Makefile", "constraints.txt", "examples", "pyproject.toml"):
         (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / ".venv").symlink_to(sys.prefix)  # and it is new enough
+    port = find_free_ports(3)[0]  # on the default one, other tests' commands would find this server
     result = subprocess.run(
         ["make", "--old-file=.venv/.run", "run"],
         cwd=tmp_path,
         capture_output=True,
         text=True,
-        env=clean_env(),
+        env=clean_env(ACCORD_GATEWAY_PORT=str(port)),
     )
     assert result.returncode == 0, result.stdout + result.stderr
     passed = {line.split()[1] for line in result.stdout.splitlines() if line.startswith("✓")}
     assert passed == {path.parent.name for path in EXAMPLES.glob("*/example.toml")}
-    assert "The website is at http://" in result.stdout
+    assert f"The website is at http://127.0.0.1:{port}" in result.stdout
 
 
 def test_crawler_reports_that_tasks_have_no_network(server):

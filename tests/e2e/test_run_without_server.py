@@ -21,9 +21,6 @@ from tests.support.other_user import needs_root
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
 
-# The server of make run takes the default port, where accord run would find it.
-pytestmark = pytest.mark.xdist_group("default_port")
-
 FILES = {
     "echo.py": "import sys; print(sys.argv[1:], len(sys.stdin.read())); sys.exit('bye')",
     "double.py": "print(2 * int(input()))",
