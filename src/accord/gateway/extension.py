@@ -17,10 +17,12 @@ EXTENSIONS_KEY = "accord.extensions"
 
 
 class MenuItem(msgspec.Struct, frozen=True):
-    """A link in the website's menu."""
+    """A page in the website's menu."""
 
     position: int
-    """The menu is sorted by it. The kernel's items are at multiples of ten."""
+    """Pages are sorted by it, and sections by their first page. The kernel uses multiples of ten."""
+    section: str
+    """The entry of the top bar that it belongs to, such as Admin. A new name adds an entry."""
     endpoint: str
     label: str
     is_visible_to: Callable[[Caller], bool]

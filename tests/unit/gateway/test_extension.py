@@ -64,13 +64,29 @@ def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
     assert read_menu(kernel, teacher) == "Run, Tasks"
 
 
-def test_app_menu_items_are_in_order(auth_site):
-    assert read_menu(auth_site, auth_site.token("root", Role.ADMIN)) == (
-        "Run, Tasks, Batches, Dead letters, Problems, Courses, Executors, Pools, Judicators, Users, "
-        "Storage, API"
-    )
-    teacher = auth_site.token("grace", Role.TEACHER)
-    assert read_menu(auth_site, teacher) == "Problems, Courses, Scores, Run, Tasks"
+def test_the_menu_has_one_section_per_job(auth_site):
+    admin, user = auth_site.token("root", Role.ADMIN), auth_site.token("ada", Role.SUBMITTER)
+    assert read_menu(auth_site, admin) == "Run, Tasks, Batches, Problems, Admin, Docs"
+    assert read_menu(auth_site, user) == "Run, Tasks, Batches, Problems, Docs"
+    assert read_menu(auth_site, auth_site.token("grace", Role.TEACHER)) == "Problems, Run, Tasks"
+
+
+@pytest.mark.parametrize(
+    ("role", "path", "section", "tabs"),
+    [
+        (Role.ADMIN, "/pools", "Admin", "Executors, Pools, Judicators, Users, Storage"),
+        (Role.ADMIN, "/dead-letters", "Tasks", "Tasks, Dead letters"),
+        (Role.SUBMITTER, "/storage", "Tasks", "Tasks, Dead letters, Storage"),
+        (Role.TEACHER, "/courses", "Problems", "Problems, Courses, Scores"),
+        (Role.SUBMITTER, "/problems", "Problems", ""),
+    ],
+)
+def test_the_pages_of_a_section_are_tabs(auth_site, role, path, section, tabs):
+    page = auth_site.get(path, token=auth_site.token("ada", role)).text
+    top_bar, _, rest = page.partition("<main")[0].partition("</nav>")
+    assert re.findall(r'aria-current="true"[^>]*>([^<]*)', top_bar) == [section]
+    assert ", ".join(re.findall(r">([^<]*)</a>", rest)) == tabs
+    assert re.findall(r'aria-current="page" href="([^"]*)', rest) == ([path] if tabs else [])
 
 
 @pytest.mark.parametrize("path", ["/problems", "/courses", "/pools"])

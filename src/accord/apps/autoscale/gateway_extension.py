@@ -22,7 +22,7 @@ def _collect_pool_metrics() -> list[Sample]:
 AUTOSCALE = GatewayExtension(
     apis=[api.api],
     pages=[pages.blueprint],
-    menu=[MenuItem(55, "web.pools.index", "Pools", lambda who: who.manages_cluster)],
+    menu=[MenuItem(65, "Admin", "web.pools.index", "Pools", lambda who: who.manages_cluster)],
     includes={"executors.html": "pool_summary.html"},
     metrics=_collect_pool_metrics,
 )

@@ -19,8 +19,8 @@ from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
 
 
-def _is_teacher(caller: Caller) -> bool:
-    return not caller.sees_machines and caller.role.includes(Role.TEACHER)
+def _can_teach(caller: Caller) -> bool:
+    return caller.role.includes(Role.TEACHER)
 
 
 PROBLEMS = GatewayExtension(
@@ -32,11 +32,12 @@ PROBLEMS = GatewayExtension(
     pages=[pages.blueprint, course_pages.blueprint, score_pages.blueprint, upload_pages.blueprint],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
-        MenuItem(1, "web.problems.index", "Problems", lambda caller: not caller.sees_machines),
-        MenuItem(2, "web.courses.index", "Courses", _is_teacher),
-        MenuItem(3, "web.scores.index", "Scores", _is_teacher),
-        MenuItem(41, "web.problems.index", "Problems", lambda caller: caller.sees_machines),
-        MenuItem(42, "web.courses.index", "Courses", lambda caller: caller.manages_cluster),
+        MenuItem(
+            1, "Problems", "web.problems.index", "Problems", lambda who: not who.sees_machines
+        ),
+        MenuItem(51, "Problems", "web.problems.index", "Problems", lambda who: who.sees_machines),
+        MenuItem(52, "Problems", "web.courses.index", "Courses", _can_teach),
+        MenuItem(53, "Problems", "web.scores.index", "Scores", _can_teach),
     ],
     includes={"task.html": "task_problem.html", "users.html": "student_tokens.html"},
     task_policy=SubmissionPolicy(),

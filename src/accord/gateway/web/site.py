@@ -43,10 +43,9 @@ from accord.gateway.api.cluster import (
 )
 from accord.gateway.api.responses import StoreMemberOut, SummaryOut, executor_out, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input, submit_task
-from accord.gateway.extension import MenuItem, current_extensions
+from accord.gateway.extension import current_extensions
 from accord.gateway.http.auth import (
     TOKEN_COOKIE,
-    Caller,
     current_caller,
     current_services,
     is_token_required,
@@ -56,6 +55,7 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import render_cooperatively
 from accord.gateway.http.parsing import parse_json
 from accord.gateway.web.filters import FILTERS
+from accord.gateway.web.menu import MenuSection, build_menu
 from accord.gateway.web.pages import batches, forms, task_list, users
 from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
@@ -103,7 +103,7 @@ class Viewer(msgspec.Struct, frozen=True):
     signed_in: bool
     quota_warning: str
     """Advice for a user who is close to the storage quota."""
-    menu: Sequence[MenuItem]
+    menu: Sequence[MenuSection]
     can_see_machines: bool
     """True if the user may see the machines that run programs."""
     can_teach: bool
@@ -134,30 +134,9 @@ def _current_viewer() -> Viewer | None:
         can_submit=principal.role.includes(Role.SUBMITTER),
         signed_in=signed_in,
         quota_warning=warning,
-        menu=_menu_for(principal),
+        menu=build_menu(principal),
         can_see_machines=principal.sees_machines,
         can_teach=principal.role.includes(Role.TEACHER),
-    )
-
-
-_MENU = (
-    MenuItem(10, "web.submit", "Run", lambda who: who.role.includes(Role.SUBMITTER)),
-    MenuItem(20, "web.tasks.index", "Tasks", lambda _: True),
-    MenuItem(30, "web.batches.index", "Batches", lambda who: who.sees_machines),
-    MenuItem(40, "web.dead_letter_groups", "Dead letters", lambda who: who.sees_machines),
-    MenuItem(50, "web.executors", "Executors", lambda who: who.manages_cluster),
-    MenuItem(60, "web.judicators", "Judicators", lambda who: who.manages_cluster),
-    MenuItem(70, "web.users.index", "Users", lambda who: who.manages_cluster),
-    MenuItem(80, "web.storage", "Storage", lambda who: who.sees_machines),
-    MenuItem(90, "web.api_start", "API", lambda who: who.sees_machines),
-)
-
-
-def _menu_for(principal: Caller) -> list[MenuItem]:
-    """Return the core and app menu items that the caller may see, in order."""
-    items = [*_MENU, *(item for app in current_extensions() for item in app.menu)]
-    return sorted(
-        (item for item in items if item.is_visible_to(principal)), key=lambda item: item.position
     )
 
 
@@ -175,7 +154,7 @@ def home() -> PageResponse:
     """Show the cluster overview. Redirect users who may not see it to their first menu item."""
     principal = current_caller()
     if not principal.sees_machines:
-        return redirect(url_for(_menu_for(principal)[0].endpoint), 302)
+        return redirect(url_for(build_menu(principal)[0].pages[0].endpoint), 302)
     overview = current_services().overview("")
     recent_query = TaskQuery(
         user=None if principal.admin else principal.user,
