@@ -43,7 +43,7 @@ from accord.gateway.http import auth, errors, middleware, parsing
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.http.routing import LazyApiBlueprint, LazyRule
-from accord.gateway.web import site
+from accord.gateway.web import docs, site
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator
 
@@ -126,6 +126,7 @@ def make_app(
     """
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
+    app.register_blueprint(docs.blueprint)
     for extension in extensions:
         # Under "web", so that the site's error handler applies.
         for page_blueprint in extension.pages:

@@ -1,0 +1,29 @@
+"""Serves the documentation site that ``make docs`` builds. It is the same for everyone, so it is public."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flask import Blueprint, Response, make_response, render_template, send_from_directory
+
+SITE_DIR = Path(__file__).parent / "static" / "docs"
+"""Inside the package, so that a wheel contains the documentation of its own version."""
+
+_CONTENT_SECURITY_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
+    "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+"""The theme and the diagrams use inline styles. Scripts stay restricted: the origin holds the login."""
+
+blueprint = Blueprint("docs", __name__, url_prefix="/docs")
+
+
+@blueprint.get("/")
+@blueprint.get("/<path:path>")
+def page(path: str = "index.html") -> Response:
+    """Return a file of the site or, if the site was not built, a page that says where to read on."""
+    if not (SITE_DIR / "index.html").is_file():
+        return make_response(render_template("docs_not_built.html"))
+    response = send_from_directory(SITE_DIR, path)
+    response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
+    return response
