@@ -11,6 +11,11 @@ GROUP := $(VENV)/.group-
 DEV := $(addprefix $(GROUP),unit integration e2e lint)
 # Built from npm packages if npm is installed. Without it, the website falls back to a plain text area.
 EDITOR := src/accord/gateway/web/static/editor.js
+# The gateway serves the documentation site from here, and the wheel includes it.
+DOCS_SITE := src/accord/gateway/web/static/docs
+# Draws the site's diagrams. Without npm, they are shown as text.
+MERMAID_VERSION := 11.17.2
+MERMAID := $(if $(shell command -v npm 2>/dev/null),$(VENV)/mermaid-$(MERMAID_VERSION).js)
 MINUTES ?= 60
 # Number of parallel test workers. Integration and e2e tests often wait, so the default is one more than
 # two cores. 0 runs the tests serially.
@@ -22,7 +27,7 @@ PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
-.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor bench deps-system clean
+.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor docs dist bench deps-system clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -73,7 +78,7 @@ test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbo
 test: lint programs ## Run lint and the unit, integration and e2e tests
 	$(PYTEST) tests/unit tests/integration tests/e2e
 
-test-system: $(DEV) $(VENV)/.clients programs ## Run the cluster, fault, container and third-party client tests
+test-system: $(DEV) $(VENV)/.clients $(GROUP)release $(MERMAID) programs ## Run the cluster, fault, container and third-party client tests
 	$(PYTEST) tests/system
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
@@ -97,12 +102,27 @@ editor: $(EDITOR) ## Build the website's code editor (needs Node and npm)
 $(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
 	cd editor && npm ci --silent --no-audit --no-fund && npm run --silent build -- --log-level=warning
 
+docs: $(GROUP)release $(MERMAID) ## Build the documentation site, which the website shows under Docs
+	$(PY) docs/site/build.py $(DOCS_SITE) $(MERMAID)
+	@echo 'Open $(DOCS_SITE)/index.html, or Docs on the website.'
+
+# Only the bundle is needed. Installing the package would add over a hundred others.
+$(VENV)/mermaid-%.js: | $(RUN)
+	cd $(VENV) && npm pack --silent mermaid@$* >/dev/null
+	tar -xzOf $(VENV)/mermaid-$*.tgz package/dist/mermaid.min.js > $@.new
+	@rm $(VENV)/mermaid-$*.tgz && mv $@.new $@
+
+# The wheel is built from the sdist, which shows that the sdist is complete.
+dist: docs ## Build the sdist and the wheel into dist/, with the editor and the documentation site
+	rm -rf dist
+	$(PY) -m build --quiet
+
 bench: $(DEV) programs ## Run the benchmarks, each against a control from the same run
 	$(PY) -m benchmarks
 
 # Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
 # and every preset language except Kotlin, which needs 350 MB.
-TOOLS := chromium:chromium thrift:thrift-compiler make:make gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
+TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 pandoc:pandoc pdftocairo:poppler-utils \
   /usr/bin/pytest-3:python3-pytest /usr/share/java/junit-platform-console.jar:junit5 \
@@ -149,6 +169,6 @@ deps-system: $(APIS) $(PYTHON_TESTS) ## Install the Debian packages for the full
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
 clean: ## Remove .venv, caches and build output; ./data is kept
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
+	rm -rf $(VENV) $(DOCS_SITE) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

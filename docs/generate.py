@@ -53,7 +53,7 @@ def render_settings() -> str:
             [f"`{setting.name}`", format_default(setting.default), setting.description]
             for setting in group_settings
         ]
-        title = f"### `[{group}]`\n\n" if group else ""
+        title = f"## `[{group}]`\n\n" if group else ""
         parts.append(title + markdown_table(["setting", "default", "meaning"], rows))
     return "\n\n".join(parts)
 

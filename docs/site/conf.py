@@ -1,0 +1,34 @@
+"""Sphinx's settings for the documentation site. ``build.py`` runs it."""
+
+from pygments.lexers.special import TextLexer
+from sphinx.application import Sphinx
+
+from accord import __version__
+
+project = "Accord"
+release = __version__
+
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+myst_heading_anchors = 6
+highlight_language = "text"
+suppress_warnings = ["misc.highlighting_failure"]  # examples shorten JSON with an ellipsis
+
+autodoc_default_options = {"members": True, "undoc-members": True}
+autodoc_member_order = "bysource"
+autodoc_mock_imports = ["joblib"]  # not a dependency: its users bring it
+autodoc_preserve_defaults = True
+python_maximum_signature_line_length = 100
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"Accord {release}"
+html_favicon = "../../src/accord/gateway/web/static/icon.svg"
+html_static_path = ["static"]
+html_css_files = ["site.css"]
+html_js_files = [("diagrams.js", {"type": "module"})]
+html_copy_source = False
+html_show_copyright = False
+
+
+def setup(app: Sphinx) -> None:
+    app.add_lexer("mermaid", TextLexer)  # diagrams.js draws these blocks
