@@ -72,11 +72,17 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, ledger: Path) -> Iterator[
 
 @pytest.fixture
 def client(cluster: RunningCluster) -> Iterator[Client]:
-    """A client of the cluster, all of whose nodes run."""
-    if "stopped" in cluster.states().values():
-        cluster.start()
     with Client(cluster.url) as client:
         yield client
+
+
+@pytest.fixture
+def own_cluster(tmp_path: Path) -> Iterator[RunningCluster]:
+    """A cluster for a test that kills nodes."""
+    running = RunningCluster(tmp_path / "nodes", executors=1)
+    running.start()
+    yield running
+    running.stop()
 
 
 def submit_squares(client: Client, number: int) -> str:
@@ -147,22 +153,23 @@ def test_one_judicator_leads_and_all_servers_are_reported(
 
 
 def test_the_command_line_kills_nodes_by_their_role_and_starts_them_again(
-    cluster: RunningCluster, client: Client
+    own_cluster: RunningCluster,
 ) -> None:
     """What such faults do under load is the subject of ``tests/system/faults/test_cluster.py``."""
-    leader = cluster.wait_for_leader("leader")
-    cluster.accord("kill", "leader")
-    assert cluster.states()[leader] == "stopped"
-    assert cluster.wait_for_leader("leader", excluding=leader) != leader
-    cluster.start()
-    primary = cluster.wait_for_leader("mongodb-primary")
-    mongod = cluster.pid(primary, "mongodb")
-    cluster.accord("kill", primary, "--service", "mongodb")
+    leader = own_cluster.wait_for_leader("leader")
+    own_cluster.accord("kill", "leader")
+    assert own_cluster.states()[leader] == "stopped"
+    assert own_cluster.wait_for_leader("leader", excluding=leader) != leader
+    own_cluster.start()
+    primary = own_cluster.wait_for_leader("mongodb-primary")
+    mongod = own_cluster.pid(primary, "mongodb")
+    own_cluster.accord("kill", primary, "--service", "mongodb")
     poll_until(
-        lambda: cluster.pid(primary, "mongodb") != mongod, 60.0, "Boot starts another mongod"
+        lambda: own_cluster.pid(primary, "mongodb") != mongod, 60.0, "Boot starts another mongod"
     )
-    cluster.start()  # returns when all is healthy, as the other tests of this cluster expect it
-    check_squares(client, submit_squares(client, 5), 5)
+    own_cluster.start()  # returns when all is healthy
+    with Client(own_cluster.url) as client:
+        check_squares(client, submit_squares(client, 5), 5)
 
 
 def test_live_output_is_seen_whichever_judicator_the_executor_reports_to(client: Client) -> None:

@@ -21,7 +21,7 @@ from tests.support.missing_dependency import skip_missing_dependency
 report_progress = partial(print, end="")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def campaign(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campaign]:
     """Three judicators, two executors and a gateway, each on a network of its own."""
     reason = network.probe_namespaces() or nodes.probe_small_disks()
@@ -32,12 +32,14 @@ def campaign(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campaign]:
         yield Campaign(cluster, directory / "ledgers", report_progress)
 
 
-@pytest.mark.timeout(400)
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.description)
-def test_nothing_is_lost_after_fault(campaign, fault):
-    outcome = campaign.run_fault(fault)
-    assert outcome.violations == []
-    assert outcome.added == outcome.done > 0
+@pytest.mark.timeout(120 * len(FAULTS))
+def test_nothing_is_lost_after_each_fault(campaign, subtests):
+    """One cluster suffers all faults in turn, as a real one does."""
+    for fault in FAULTS:
+        with subtests.test(fault.description):
+            outcome = campaign.run_fault(fault)
+            assert outcome.violations == []
+            assert outcome.added == outcome.done > 0
     assert campaign.history.claims, "the judicators' logs record claims"
     assert campaign.history.stored_results, "and of results"
     assert campaign.history.terms, "and of terms"

@@ -36,20 +36,12 @@ def no_nodes(tmp_path) -> Iterator[MongodbNodes]:
     nodes.close()
 
 
-@pytest.fixture(scope="module")
-def three_nodes(tmp_path_factory) -> Iterator[MongodbNodes]:
-    """Three nodes that began together. Every test leaves them as it found them."""
-    nodes = MongodbNodes(tmp_path_factory.mktemp("three"))
-    nodes.add("abc", together="abc", hang_timeout=4.0)
-    yield nodes
-    nodes.close()
-
-
 @pytest.fixture
-def healthy_nodes(three_nodes: MongodbNodes) -> MongodbNodes:
-    """The three nodes, all healthy."""
-    three_nodes.await_members("abc")
-    return three_nodes
+def healthy_nodes(no_nodes: MongodbNodes) -> MongodbNodes:
+    """Three nodes that began together."""
+    no_nodes.add("abc", together="abc", hang_timeout=4.0)
+    no_nodes.await_members("abc")
+    return no_nodes
 
 
 def write_marker(nodes: MongodbNodes, marker: str) -> None:

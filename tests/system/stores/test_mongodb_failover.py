@@ -27,9 +27,9 @@ from tests.support.waiting import poll_until
 NAME = "failover"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def replica_set() -> Iterator[ReplicaSet]:
-    """A replica set of this file's own, since its members are killed."""
+    """A replica set of the test's own, since its members are killed."""
     with mongodb_server.replica_set(members=3) as started:
         yield started
 
