@@ -117,7 +117,7 @@ dist: docs ## Build the sdist and the wheel into dist/, with the editor and the 
 	rm -rf dist
 	$(PY) -m build --quiet
 
-bench: $(DEV) programs ## Run the benchmarks, each against a control from the same run
+bench: $(DEV) programs ## Measure the table of docs/benchmarks.md (five minutes)
 	$(PY) -m benchmarks
 
 # Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,

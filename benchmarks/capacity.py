@@ -12,7 +12,7 @@ import argparse
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -135,27 +135,35 @@ SCENARIOS: dict[str, Callable[[BenchmarkServer, int, int], None]] = {
 }
 
 
+def measure_cores(scenarios: Iterable[str], slots: int, tasks: int) -> dict[str, float]:
+    """Print the judicator's CPU time per task. Return, by scenario, the cores that it can keep busy."""
+    cores = {}
+    with start_drained_server() as server, waiting_executor(server.judicator, slots):
+        with Client(server.url) as client:
+            client.put_problem("scale", {"groups": [{"cases": make_inline_cases()}]})
+        judicator = psutil.Process(server.pid_of("judicator"))
+        for name in scenarios:
+            SCENARIOS[name](server, 4 * slots, slots)  # warm up
+            cpu_before, start = cpu_seconds(judicator), time.perf_counter()
+            SCENARIOS[name](server, tasks, slots)
+            rate = tasks / (time.perf_counter() - start)
+            seconds = (cpu_seconds(judicator) - cpu_before) / tasks
+            cores[name] = RUN_SECONDS / seconds
+            print(
+                f"{name}: {rate:.0f} tasks/s, judicator {1000 * seconds:.2f} ms per task, "
+                f"enough for {cores[name]:.0f} cores",
+                flush=True,
+            )
+    return cores
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--tasks", type=int, default=TASKS)
     parser.add_argument("--slots", type=int, default=SLOTS)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=", ".join(SCENARIOS))
     options = parser.parse_args()
-    with start_drained_server() as server, waiting_executor(server.judicator, options.slots):
-        with Client(server.url) as client:
-            client.put_problem("scale", {"groups": [{"cases": make_inline_cases()}]})
-        judicator = psutil.Process(server.pid_of("judicator"))
-        for name in options.scenarios or SCENARIOS:
-            SCENARIOS[name](server, 4 * options.slots, options.slots)  # warm up
-            cpu_before, start = cpu_seconds(judicator), time.perf_counter()
-            SCENARIOS[name](server, options.tasks, options.slots)
-            rate = options.tasks / (time.perf_counter() - start)
-            seconds = (cpu_seconds(judicator) - cpu_before) / options.tasks
-            print(
-                f"{name}: {rate:.0f} tasks/s, judicator {1000 * seconds:.2f} ms per task, "
-                f"enough for {RUN_SECONDS / seconds:.0f} cores",
-                flush=True,
-            )
+    measure_cores(options.scenarios or SCENARIOS, options.slots, options.tasks)
 
 
 if __name__ == "__main__":

@@ -51,7 +51,8 @@ def print_timings(name: str, seconds: list[float]) -> None:
     print(f"{name:24} median {statistics.median(ordered):6.2f} ms, p90 {p90:6.2f} ms")
 
 
-def measure(provider: LinuxSandboxProvider, user: str, pairs: int) -> None:
+def measure(provider: LinuxSandboxProvider, user: str, pairs: int) -> float:
+    """Print the time of each phase. Return the median overhead in seconds."""
     spawns, tasks = [], []
     for _ in range(pairs):
         spawns.append(time_direct_spawn())
@@ -62,6 +63,7 @@ def measure(provider: LinuxSandboxProvider, user: str, pairs: int) -> None:
         print_timings(f"  {phase}", [task[index] for task in tasks])
     print_timings("task in a sandbox", [sum(task) for task in tasks])
     print_timings("over the bare spawn", overheads)
+    return statistics.median(overheads)
 
 
 def main() -> None:

@@ -126,8 +126,8 @@ def judge_requests(client: Client, count: int) -> Callable[[], float]:
 
 def measure_cores(
     judge: Callable[[Client, int], Callable[[], float]], slots: int, count: int
-) -> None:
-    """Print each shared process's CPU time per task, and the cores that the busiest one can serve."""
+) -> float:
+    """Print each shared process's CPU time per task. Return the cores that the busiest one can serve."""
     with open_server(slots) as server, Client(server.url) as client:
         client.put_problem("scale", {"groups": [{"cases": make_inline_cases()}]})
         judge(client, 20)  # start the workers and sandboxes
@@ -145,7 +145,9 @@ def measure_cores(
     shared_ms["gateway"] /= gateways
     for name, ms in sorted(shared_ms.items(), key=lambda item: item[0] != "gateway"):
         print(f"    {name} {ms:.2f} ms, enough for {program_ms / ms:.1f} cores")
-    print(f"  cores of programs that can be kept busy: {program_ms / max(shared_ms.values()):.1f}")
+    cores = program_ms / max(shared_ms.values())
+    print(f"  cores of programs that can be kept busy: {cores:.1f}")
+    return cores
 
 
 def measure_many_slots() -> None:
@@ -192,7 +194,7 @@ def main() -> None:
     parser.add_argument("--slots", type=int, default=0, help="0: one per core")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="batch, requests, slots")
     options = parser.parse_args()
-    scenarios: dict[str, Callable[[], None]] = {
+    scenarios: dict[str, Callable[[], object]] = {
         "batch": lambda: measure_cores(judge_batch, options.slots, options.tasks),
         "requests": lambda: measure_cores(judge_requests, options.slots, options.tasks),
         "slots": measure_many_slots,
