@@ -17,18 +17,13 @@ from tests.support.running_server import SERVICES, RunningServer, clean_env
 from tests.support.waiting import poll_until
 
 
-@pytest.fixture(scope="module")
-def restartable_server(tmp_path_factory):
-    running = RunningServer(tmp_path_factory.mktemp("restarts") / "data")
+@pytest.fixture
+def dedicated_server(tmp_path):
+    """A server that the test may stop or kill."""
+    running = RunningServer(tmp_path / "data")
+    running.restore()
     yield running
     running.stop()
-
-
-@pytest.fixture
-def dedicated_server(restartable_server):
-    """A server that a test may stop or kill. It is healthy and idle when the test starts."""
-    restartable_server.restore()
-    return restartable_server
 
 
 @pytest.fixture

@@ -21,7 +21,8 @@ if (folder / (name + ".broken")).exists():
     print("I cannot work", flush=True)
     sys.exit(3)
 print('{"message": "I speak JSON"}', "I do not", sep="\\n", flush=True)
-(folder / (name + ".up")).write_text(str(os.getpid()))
+(folder / (name + ".new")).write_text(str(os.getpid()))
+(folder / (name + ".new")).rename(folder / (name + ".up"))  # so that no test reads it empty
 end.wait()
 with (folder / "story").open("a") as story:
     story.write(f"{name} stopped\\n")
@@ -38,7 +39,7 @@ def toy(
         argv=(sys.executable, "-c", _PROGRAM, name, str(directory)),
         env={},
         cwd=directory,
-        ready=lambda: up.exists() and up.stat().st_size > 0,
+        ready=up.exists,
         prepare=lambda: up.unlink(missing_ok=True),
         depends_on=needs,
         stop_timeout=stop_timeout,

@@ -72,11 +72,11 @@ def run_with_client(gateway: FakeGateway, use: Any) -> Any:
 
 
 def test_many_concurrent_waits_use_no_threads_and_few_connections() -> None:
-    gateway, threads = FakeGateway(), threading.active_count()
+    gateway, threads = FakeGateway(), set(threading.enumerate())
 
     async def use(client: AsyncClient) -> list[str]:
         tasks = await asyncio.gather(*(client.wait(f"t{n}") for n in range(TASK_COUNT)))
-        assert threading.active_count() == threads
+        assert set(threading.enumerate()) <= threads
         return [task.id for task in tasks]
 
     assert run_with_client(gateway, use) == [f"t{n}" for n in range(TASK_COUNT)]

@@ -74,7 +74,7 @@ def test_a_killed_worker_fails_only_its_replica_and_leaves_nothing(cluster, vict
     assert task.replicas[1].result.execute.stdout.inline == b"012"
     wait_until_gone(programs)
     pattern = f"accord-{pid_namespace()}-{worker.pid}-*"
-    assert not [path for depth in range(1, 5) for path in cgroups_at(depth, pattern)]
+    poll_until(lambda: not any(cgroups_at(depth, pattern) for depth in range(1, 5)))
 
 
 def cgroups_at(depth: int, pattern: str) -> list[Path]:

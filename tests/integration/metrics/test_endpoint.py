@@ -20,6 +20,7 @@ from accord.metrics.catalog import CLAIMS, REPLICA_RUN_SECONDS, Sample
 from accord.metrics.counters import SampleCollector, create_histogram
 from accord.metrics.endpoint import TOKEN_CACHE_TTL_SECONDS, MetricsEndpoint, TokenChecker
 from tests.support.clock import FakeClock
+from tests.support.waiting import poll_until
 
 TOKEN = Token(
     id=TokenId("t"), user=UserName("p"), role=Role.READER, hash=hash_token("good"), created=0
@@ -121,6 +122,11 @@ def test_connections_beyond_the_limit_are_closed(monkeypatch: pytest.MonkeyPatch
         get(endpoint)
 
 
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def test_binding_is_retried_while_the_port_is_in_use(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -132,4 +138,5 @@ def test_binding_is_retried_while_the_port_is_in_use(
             clock.wait_for_waiters(1)
             other.close()
             clock.advance(10)
+            poll_until(lambda: is_listening(port))
             assert get(endpoint).status_code == 200

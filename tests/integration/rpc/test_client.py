@@ -35,6 +35,7 @@ from tests.support.rpc_helpers import (
     serving,
 )
 from tests.support.thrift_library import write
+from tests.support.waiting import poll_until
 from tests.support.wire import METHODS
 
 ID = TaskId("0" * 26)
@@ -172,7 +173,7 @@ def test_timeout_is_unavailable_and_not_retried_on_the_same_server():
     with peer(never_reply) as server, remote_client(server.address, response_timeout=0.1) as client:
         with pytest.raises(Unavailable):
             client.ping()
-        assert server.requests == ["ping"]
+        assert poll_until(lambda: server.requests) == ["ping"]
 
 
 def test_long_poll_timeout_is_its_wait_plus_the_call_timeout():
@@ -259,22 +260,20 @@ def test_idempotent_call_is_retried_once(name, arguments):
 # -- addresses -----------------------------------------------------------------------------
 
 
-def find_free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        return f"127.0.0.1:{sock.getsockname()[1]}"
+CLOSED_ADDRESS = "127.0.0.1:1"
+"""Not an ephemeral port, which another test could be given."""
 
 
-@pytest.mark.parametrize("addresses", [[], [find_free_address()], ["127.0.0.1:x"], ["nonsense"]])
+@pytest.mark.parametrize("addresses", [[], [CLOSED_ADDRESS], ["127.0.0.1:x"], ["nonsense"]])
 def test_no_listener_raises_unavailable(addresses):
     with remote_client(*addresses) as client, pytest.raises(Unavailable):
         client.ping()
 
 
 def test_client_fails_over_to_the_next_address():
-    free = find_free_address()
     lookups: list[int] = []
     with serving() as server:
-        client = RemoteJudicator(lambda: lookups.append(1) or [free, server.address])  # type: ignore[func-returns-value]  # it notes
+        client = RemoteJudicator(lambda: lookups.append(1) or [CLOSED_ADDRESS, server.address])  # type: ignore[func-returns-value]  # it notes
         assert client.ping() == PING_RESPONSE
         assert client.ping() == PING_RESPONSE
         assert len(lookups) == 2, "addresses are asked for at each call"
@@ -283,17 +282,16 @@ def test_client_fails_over_to_the_next_address():
 
 def test_failed_addresses_are_reported_to_the_callback():
     failed: list[str] = []
-    free = find_free_address()
 
     def raise_unavailable():
         raise Unavailable
 
     with serving() as server, serving(ScriptedHandler(counts=raise_unavailable)) as idle:
-        order = [free, idle.address, server.address]
+        order = [CLOSED_ADDRESS, idle.address, server.address]
         client = RemoteJudicator(lambda: order, on_failure=failed.append)
         with pytest.raises(Unavailable):
             client.counts()
-        assert failed == [free, idle.address]
+        assert failed == [CLOSED_ADDRESS, idle.address]
         order.reverse()
         assert client.ping() == PING_RESPONSE
         client.close()

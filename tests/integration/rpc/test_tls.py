@@ -144,7 +144,9 @@ def test_plain_text_is_refused(served: TlsJudicator, caplog: pytest.LogCaptureFi
                 pass
     with remote_client(served.server.address) as client, pytest.raises(Unavailable):
         client.ping()
-    assert "the TLS handshake failed" in str([getattr(r, "reason", "") for r in caplog.records])
+    poll_until(  # the server logs after the client has seen the end
+        lambda: any("the TLS handshake failed" in getattr(r, "reason", "") for r in caplog.records)
+    )
 
 
 def test_silent_connections_block_nobody(served: TlsJudicator) -> None:

@@ -32,6 +32,7 @@ from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.integration.sandbox.test_sandbox_parts import FakeInit
 from tests.support.archives import make_zip
+from tests.support.leaks import open_descriptors
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import DISK_BYTES, PATH, bash, execute, open_sandbox, python
 from tests.support.uids import FIRST_UID
@@ -149,14 +150,10 @@ def sandbox_operations(sandbox: Sandbox) -> Iterator[Callable[[], Any]]:
     ]
 
 
-def count_open_descriptors() -> int:
-    return sum(1 for _ in Path("/proc/self/fd").iterdir())
-
-
 def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
     """Run one malicious init per seed; count the operations that succeeded and failed."""
     counts = {"well": 0, "refused": 0}
-    before = count_open_descriptors()
+    before = open_descriptors()
     for seed in seeds:
         liar = FakeInit()
         thread = threading.Thread(target=serve_fuzzed_responses, args=(seed, liar, descriptors.all))
@@ -176,7 +173,7 @@ def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
             assert not thread.is_alive()
             liar.close()
         # Other tests' threads may hold a few; a leak in every tenth init would exceed this.
-        assert count_open_descriptors() < before + 5, seed
+        assert len(open_descriptors() - before) < 5, seed
     return counts
 
 
@@ -425,11 +422,11 @@ def test_fake_bubblewrap_is_an_error(scenario, tmp_path, monkeypatch):
     )
     program.chmod(0o755)
     settings = msgspec.structs.replace(SETTINGS, bwrap=str(program), backend=BWRAP_USERNS)
-    before = count_open_descriptors()
+    before = open_descriptors()
     provider = LinuxSandboxProvider(settings, SystemClock(), FIRST_UID + 20)
     try:
         with pytest.raises(SandboxError):
             provider.open(0, DISK_BYTES)
     finally:
         provider.close()
-    assert count_open_descriptors() == before
+    assert open_descriptors() <= before

@@ -8,7 +8,6 @@ import os
 import shutil
 import tempfile
 import threading
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -21,6 +20,7 @@ from accord.sandbox.launch import code_bundle
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.pool import RunningSandbox, wait_for_exit
 from tests.integration.sandbox.test_sandbox import SETTINGS, leakable_resources
+from tests.support.leaks import open_descriptors
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
     DISK_BYTES,
@@ -595,14 +595,14 @@ def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
             bash(sandbox, "setsid sleep 60 & echo up > b" if number % 2 else "true")
             sandbox.close()
         # A fork of the init may be about to end.
-        poll_until(lambda: leakable_resources(provider) == before)
+        poll_until(lambda: leakable_resources(provider) <= before)
     finally:
         provider.close()
 
 
 def test_closing_the_provider_closes_every_sandbox():
     provider = make_provider()
-    before = sum(1 for _ in Path("/proc/self/fd").iterdir())
+    before = len(open_descriptors())
     idle = provider.open(0, DISK_BYTES, user=USER)
     pidfds = [os.dup(idle._started.pidfd)]
     idle.close()
@@ -611,7 +611,7 @@ def test_closing_the_provider_closes_every_sandbox():
     assert all(wait_for_exit(fd, 10.0) for fd in pidfds)
     for fd in pidfds:
         os.close(fd)
-    assert sum(1 for _ in Path("/proc/self/fd").iterdir()) < before
+    assert len(open_descriptors()) < before
     assert not provider._pool._worker.is_alive()
 
 

@@ -32,6 +32,7 @@ from accord.sandbox.diagnose import diagnose
 from accord.sandbox.launch import bwrap
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
+from tests.support.leaks import open_descriptors
 from tests.support.suites.sandbox_suite import (
     EXHAUSTS_ITS_UID,
     LIMITS,
@@ -228,21 +229,19 @@ def mounts(pid):
 
 
 def leakable_resources(provider):
-    """Return everything that a sandbox could leak."""
-    groups = []
-    for base in getattr(provider._accounting, "_bases", ()):
-        groups += [group.name for group in base.glob("accord-*")]
-    return {
-        "processes": sorted(descendants(os.getpid())),
-        "descriptors": sum(1 for _ in Path("/proc/self/fd").iterdir()),
-        "threads": threading.active_count(),
-        "groups": [
-            name for name in groups if name.startswith(f"accord-{hierarchy.unique_process_name()}")
-        ],
-        "mounts": mounts("self"),
-        "spawner's mounts": mounts(provider._spawner._process.pid),
-        "files": list(Path(tempfile.gettempdir()).iterdir()),
+    """Return everything that a sandbox could leak, as (kind, name) pairs."""
+    bases = getattr(provider._accounting, "_bases", ())
+    pattern = f"accord-{hierarchy.unique_process_name()}*"
+    resources = {
+        "process": descendants(os.getpid()),
+        "descriptor": open_descriptors(),
+        "thread": threading.enumerate(),
+        "cgroup": [group for base in bases for group in base.glob(pattern)],
+        "mount": mounts("self"),
+        "spawner's mount": mounts(provider._spawner._process.pid),
+        "file": Path(tempfile.gettempdir()).iterdir(),
     }
+    return {(kind, name) for kind, names in resources.items() for name in names}
 
 
 @pytest.mark.parametrize("kind", ["auto", "poll"])
@@ -265,7 +264,7 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
             end = sandbox.kill if number % 4 == 1 else stop.set
             sandbox.run(command, lambda _, end=end: end(), lambda _: None, stop)
             sandbox.close()
-        assert leakable_resources(provider) == before
+        assert leakable_resources(provider) <= before
     finally:
         provider.close()
 

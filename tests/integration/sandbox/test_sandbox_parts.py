@@ -38,6 +38,7 @@ from accord.sandbox.launch.bwrap import StartedSandbox
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider, choose_accounting
 from accord.sandbox.pool import RunningSandbox
 from tests.support.archives import make_zip
+from tests.support.leaks import open_descriptors
 
 # -- the filter ------------------------------------------------------------------------------
 
@@ -499,10 +500,10 @@ def test_only_regular_files_of_the_reported_size_are_collected(liar):
 
             thread = threading.Thread(target=lie)
             thread.start()
-            before = sum(1 for _ in Path("/proc/self/fd").iterdir())
+            before = open_descriptors()
             assert list(liar.sandbox.collect(["*"], 10, 1000)) == ["a"]
             thread.join()
-            assert sum(1 for _ in Path("/proc/self/fd").iterdir()) == before
+            assert open_descriptors() <= before
     os.close(reading)
     os.close(writing)
 

@@ -8,7 +8,6 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -24,6 +23,7 @@ from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
+from tests.support.leaks import open_descriptors
 from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
 
 
@@ -41,13 +41,7 @@ def store(path):
 
 def open_files(path):
     """How many descriptors of this process are open on the store's files."""
-    links = []
-    for entry in os.scandir("/proc/self/fd"):
-        try:
-            links.append(str(Path(entry.path).readlink()))
-        except FileNotFoundError:  # scandir's own
-            continue
-    return sum(link.startswith(str(path)) for link in links)
+    return sum(str(target).startswith(str(path)) for _, target in open_descriptors())
 
 
 # -- durability ----------------------------------------------------------------------------
