@@ -22,7 +22,6 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from benchmarks import capacity, echo, judging, sandbox, scale_up
 
 ROUNDS = 3
-SCALE_UP_TASKS = 150
 
 
 class Metric(NamedTuple):
@@ -76,7 +75,7 @@ def measure_cores() -> Iterator[tuple[Metric, float]]:
     metric = partial(Metric, unit="cores")
     judges = {"a batch": scale_up.judge_batch, "single requests": scale_up.judge_requests}
     for name, judge in judges.items():
-        cores = scale_up.measure_cores(judge, 0, SCALE_UP_TASKS)
+        cores = scale_up.measure_cores(judge, 0, scale_up.TASKS)
         yield metric(f"cores that one server can keep busy: {name}", module="scale_up"), cores
     loaded = capacity.measure_cores(capacity.SCENARIOS, capacity.SLOTS, capacity.TASKS)
     for name, cores in zip(judges, loaded.values(), strict=True):
