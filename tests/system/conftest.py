@@ -38,7 +38,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
-    """``accord up`` for one module, which may kill its services."""
+    """``accord up`` for one module. A test that kills a service needs its own, or a module to itself."""
     running = RunningServer(tmp_path_factory.mktemp("server") / "data")
     running.start()
     yield running

@@ -9,14 +9,16 @@ import psutil
 import pytest
 
 from accord.client import Client
+from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
 
 @pytest.fixture
-def dedicated_server(server):
-    """The module's server, healthy and idle when the test starts."""
-    server.restore()
-    return server
+def dedicated_server(tmp_path):
+    running = RunningServer(tmp_path / "data")
+    running.restore()
+    yield running
+    running.stop()
 
 
 def test_programs_die_with_a_killed_executor(dedicated_server):

@@ -227,7 +227,9 @@ def tasks_extension(meanwhile):
     return Tasks()
 
 
-def test_long_mcp_calls_survive_gateway_restart_and_run_once(server):
+def test_long_mcp_calls_survive_gateway_restart_and_run_once(dedicated_server):
+    server = dedicated_server
+
     def items(path):
         return server.get(f"/api/v1/{path}")[1]["items"]
 
