@@ -146,6 +146,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds that running tasks get to finish after SIGTERM. Other executors then run the rest."""
     first_uid: int = 200_000
     """If the executor runs as root, slot n runs under this UID plus n. Checkers add another 1,000.
+    Executors on one machine need 3,000 UIDs each.
     Under a root ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
     """
     lease: float = 15.0

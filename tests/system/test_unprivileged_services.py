@@ -16,6 +16,7 @@ import pytest
 
 from accord.boot import uwsgi
 from accord.boot.data_dir import DataLayout
+from accord.boot.services import UIDS_PER_EXECUTOR
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.tls.authority import generate_website_certificate
@@ -126,7 +127,7 @@ def test_malformed_anonymous_requests_hold_nothing(running: RunningServer) -> No
 def test_without_mount_namespaces_it_warns(tmp_path: Path) -> None:
     argv = ["setpriv", "--bounding-set=-sys_admin", sys.executable, "-m", "accord", "up"]
     argv += ["--port", "0", "--slots", "1", "--data", str(tmp_path / "data")]
-    env = clean_env(ACCORD_EXECUTOR_FIRST_UID=str(OWN_SERVER_UID + 2000))
+    env = clean_env(ACCORD_EXECUTOR_FIRST_UID=str(OWN_SERVER_UID + UIDS_PER_EXECUTOR))
     with subprocess.Popen(
         argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as boot:

@@ -26,6 +26,7 @@ from accord.config import (
 )
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import Digest
+from accord.core.scheduling.executor import MAX_SLOTS, SETUP_SLOT
 from accord.ports.clock import Clock
 
 if TYPE_CHECKING:
@@ -35,8 +36,11 @@ SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 """The services that a node can run, as named on the command line."""
 POOL_SHUTDOWN_GRACE_SECONDS = 20.0
 """Time for a pool's executors to exit, in addition to the drain time."""
-UIDS_PER_EXECUTOR = 2000
-"""Host uids for one executor's slots and checkers. Executors on the same machine must not share any."""
+UIDS_PER_EXECUTOR = SETUP_SLOT + MAX_SLOTS
+"""The distance between the ``first_uid`` of executors on one machine, which must not share any uid.
+
+Commands without a server start at one of the executor's last slots, so their uids reach this far.
+"""
 HEARTBEAT_TIMEOUT_SECONDS = 15.0
 """An executor without a heartbeat for this long is considered hung."""
 

@@ -23,7 +23,7 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     if os.geteuid() != 0 or first_uid <= 0 or count >= MAX_SLOTS - 1:
         yield first_uid
         return
-    # Not the very last slot: its checker has the uid of the next server's unprivileged services.
+    # Not the very last slot: its ``SETUP_SLOT`` has the uid of the next server's unprivileged services.
     for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
         with ExitStack() as held:
             if all(_try_lock(uid, held) for uid in range(first, first + count)):

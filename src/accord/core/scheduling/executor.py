@@ -20,6 +20,8 @@ from accord.core.scheduling.reputation import DAY_SECONDS, Reliability, TrustPol
 
 MAX_SLOTS = 1_000
 """Per executor. Higher slot numbers are reserved for checker sandboxes."""
+SETUP_SLOT = 2 * MAX_SLOTS
+"""For sandboxes that precompile libraries or unpack environments. Under root, its uid owns the layers."""
 MAX_BENCHMARK = 1000.0
 
 

@@ -29,6 +29,7 @@ from accord.core.model.limits import MIB
 from accord.core.model.result import Content
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
+from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import (
@@ -53,6 +54,8 @@ _log = logs.get_logger("executor.environments")
 
 UnpackedEnvironment = Mount | ImageRoot
 """A mount of Python packages, or an image."""
+_ErrorKey = tuple[str, ...]
+"""Identifies a whole environment. Its layers share its CPU time, so one that fails may work in another."""
 
 
 class EnvironmentSource(Protocol):
@@ -95,15 +98,14 @@ class EnvironmentCache:
         self._max_bytes = max_bytes
         self._provider = provider
         self._inputs = inputs
-        self._clock = clock
-        self._owner = first_uid if os.geteuid() == 0 else 0
+        self._owner = first_uid + SETUP_SLOT if os.geteuid() == 0 else 0
         self._singleflight = SingleFlight(clock)
         self._lock = threading.Lock()
         self._layers: OrderedDict[str, _Layer] = OrderedDict()
         """By key, the most recently used last."""
         self._reservations: list[DiskNeed] = []
-        self._errors: OrderedDict[str, Invalid] = OrderedDict()
-        """By key, so that a batch does not fetch a bad archive once per task."""
+        self._errors: OrderedDict[_ErrorKey, str] = OrderedDict()
+        """So that a batch does not fetch a bad archive once per task."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
 
@@ -126,8 +128,8 @@ class EnvironmentCache:
         ``Unpacker`` and ``InputFetcher.chunks``.
         """
         mount = require_mount(self._provider, self._layers_dir, PACKAGES_MOUNT_POINT)
-        timeout = requested.max_fetch_seconds / 2  # the rest is for the download
-        unpacker = Unpacker(requested.name, self._provider, self._clock, timeout, stop)
+        cpu_seconds = requested.max_fetch_seconds / 2  # the rest is for the download
+        unpacker = Unpacker(requested.name, self._provider, cpu_seconds, stop)
         layers: list[_Layer] = []
         key = f"{'image' if requested.image else 'packages'} {self._owner}"
         try:
@@ -179,12 +181,13 @@ class EnvironmentCache:
         with self._singleflight.join(key, unpacker.stop):  # no result is shared, so runs take turns
             if (layer := self._hold(key)) is not None:
                 return layer
-            if (known := self._errors.get(f"{key} {requested.name}")) is not None:
-                raise Invalid(known.message, field="environment")
+            error_key = (requested.name, key, *(archive.digest for archive in requested.layers))
+            if (message := self._errors.get(error_key)) is not None:
+                raise Invalid(message, field="environment")
             try:
                 return self._fetch(key, requested, lower, unpacker, slot)
             except Invalid as error:
-                self._remember_error(f"{key} {requested.name}", error)
+                self._remember_error(error_key, error.message)
                 raise
             except OSError as error:
                 if error.errno not in (errno.ENOSPC, errno.EDQUOT):
@@ -194,9 +197,9 @@ class EnvironmentCache:
                     f"{error.strerror}. Free some, or use a smaller environment."
                 ) from error
 
-    def _remember_error(self, key: str, error: Invalid) -> None:
+    def _remember_error(self, key: _ErrorKey, message: str) -> None:
         with self._lock:
-            self._errors[key] = Invalid(error.message)
+            self._errors[key] = message
             if len(self._errors) > _MAX_REMEMBERED_ERRORS:
                 self._errors.popitem(last=False)
 

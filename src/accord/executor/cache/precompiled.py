@@ -25,7 +25,7 @@ from accord import logs
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
-from accord.core.scheduling.executor import MAX_SLOTS
+from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.toolchains import Toolchain, sandbox_env
 from accord.ports.clock import Clock
@@ -56,8 +56,6 @@ _BUILD_LIMITS = Limits(
     disk=_MAX_LIBRARY_BYTES,
     open_files=1024,
 )
-_BUILD_SLOT = 2 * MAX_SLOTS
-"""Above the slots of programs and checkers."""
 _FIXED_MTIME = 1_000_000_000
 """Given to all library files, because Java's class archive records the mtime of its jar file."""
 
@@ -205,7 +203,7 @@ class LibraryCache:
         for leftover in (staging, directory):
             shutil.rmtree(leftover, ignore_errors=True)
         try:
-            sandbox = self._provider.open(_BUILD_SLOT, _BUILD_LIMITS.disk, toolchain.mounts)
+            sandbox = self._provider.open(SETUP_SLOT, _BUILD_LIMITS.disk, toolchain.mounts)
             try:
                 if preset.helper_file:
                     sandbox.write(

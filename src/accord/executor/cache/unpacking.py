@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
-from accord.core.model.limits import MIB, Limits
-from accord.core.scheduling.executor import MAX_SLOTS
+from accord.core.model.limits import MIB, MIN_LIMITS, Limits
+from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import Stopped
 from accord.executor.cache.precompiled import mount_for
 from accord.executor.toolchains import sandbox_env
-from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider
 from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE
 from accord.sandbox.launch.code_bundle import read_source
@@ -22,12 +21,11 @@ from accord.sandbox.launch.code_bundle import read_source
 ARCHIVE_NAME, FILES_NAME = "archive", "files"
 """In a staging directory."""
 PACKAGES_MOUNT_POINT = "/env"
-_UNPACK_SLOT = 2 * MAX_SLOTS - 1
-"""The same for all, so that under root one uid owns the layers. The last of the executor's uids."""
 _SANDBOX_DISK_BYTES = MIB
 _MEMORY_BYTES = 1024 * MIB
 _MAX_BYTECODE_BYTES = 512 * MIB
 _MAX_COMPILE_SECONDS = 300.0
+_MAX_DISK_WAIT_SECONDS = 300.0
 _COMPILE_BYTECODE_SCRIPT = """
 import glob, importlib.util, os, py_compile, sys, tarfile
 os.chdir(sys.argv[1])
@@ -50,24 +48,23 @@ class DiskNeed(NamedTuple):
 
 
 class Unpacker:
-    """Unpacks the archives of one environment, within ``timeout`` seconds in all.
+    """Unpacks the archives of one environment, within ``cpu_seconds`` in all.
 
-    Each method works on a staging directory. They raise Invalid for a bad archive, NoSpace, Stopped, Starved
-    after the timeout, and SandboxError.
+    Each method works on a staging directory. They raise Invalid for a bad archive, which includes one that
+    needs more CPU time; Starved if the machine is too busy or its disk hangs; NoSpace, Stopped and
+    SandboxError.
     """
 
     def __init__(
         self,
         name: str,
         provider: SandboxProvider,
-        clock: Clock,
-        timeout: float,
+        cpu_seconds: float,
         stop: threading.Event,
     ) -> None:
         self._name = name
         self._provider = provider
-        self._clock = clock
-        self._deadline = clock.monotonic() + timeout
+        self._max_cpu_seconds = self._cpu_seconds_left = cpu_seconds
         self.stop = stop
 
     def measure(self, staging: Path, max_bytes: int) -> DiskNeed:
@@ -95,7 +92,7 @@ class Unpacker:
         mount = self._mount(staging / FILES_NAME, PACKAGES_MOUNT_POINT)
         root = mount.target or mount.source
         env = sandbox_env(package_variables(mount, sandbox_env()["PATH"]))
-        seconds = min(_MAX_COMPILE_SECONDS, self._seconds_left() / 2)
+        seconds = min(_MAX_COMPILE_SECONDS, self._cpu_seconds_left / 2)
         limits = Limits(wall=seconds, cpu=seconds, memory=_MEMORY_BYTES, output=_MAX_BYTECODE_BYTES)
         argv = ("python3", "-IB", "-c", _COMPILE_BYTECODE_SCRIPT, root)
         with (staging / ARCHIVE_NAME).open("wb") as archive:
@@ -123,27 +120,35 @@ class Unpacker:
             mounts.append(self._mount(lower_layers[0].parent, "/layers"))
         script = read_source("accord.sandbox.guest.unpack_layer")
         arguments = (action, f"{root}/{ARCHIVE_NAME}", str(max_bytes), str(free_bytes), *paths)
-        seconds = self._seconds_left()
+        seconds = self._cpu_seconds_left
         command = Command(
             argv=(self._provider.python, "-I", "-S", "-c", script, *arguments),
             env=sandbox_env(),
             limits=Limits(
-                wall=seconds, cpu=seconds, memory=_MEMORY_BYTES, file=1 << 50, open_files=1024
+                wall=seconds + _MAX_DISK_WAIT_SECONDS,
+                cpu=seconds,
+                memory=_MEMORY_BYTES,
+                file=1 << 50,
+                open_files=1024,
             ),
         )
         stdout, stderr = bytearray(), bytearray()
         result = self._run(
-            command, _UNPACK_SLOT, _SANDBOX_DISK_BYTES, mounts, stdout.extend, stderr.extend
+            command, SETUP_SLOT, _SANDBOX_DISK_BYTES, mounts, stdout.extend, stderr.extend
         )
         self._raise_for_result(result, (stdout or stderr[-500:]).decode(errors="replace").strip())
         return DiskNeed(*map(int, stdout.split()))
 
     def _raise_for_result(self, result: CommandResult, output: str) -> None:
         subject = f"The environment {self._name} cannot be unpacked"
-        if result.limit in ("wall", "cpu"):
-            raise Starved(f"{subject} in time on this executor.")
-        if result.limit == "memory" or result.exit_code == EXIT_BAD_ARCHIVE:
-            reason = "its headers are too large" if result.limit else output
+        if result.limit == "wall":  # no archive makes the script sleep
+            raise Starved(f"{subject} in time, because the executor's disk does not respond.")
+        reason_by_limit: dict[str | None, str] = {
+            "cpu": f"it takes more than {self._max_cpu_seconds:.0f} s of CPU time",
+            "memory": "its headers are too large",
+        }
+        if result.limit in reason_by_limit or result.exit_code == EXIT_BAD_ARCHIVE:
+            reason = reason_by_limit.get(result.limit, output)
             raise Invalid(
                 f"{subject}: {reason}. Change that, and create it again.", field="environment"
             )
@@ -168,10 +173,8 @@ class Unpacker:
             sandbox.close()
         if result.killed:
             raise Stopped
+        self._cpu_seconds_left = max(MIN_LIMITS.cpu, self._cpu_seconds_left - result.cpu_time)
         return result
-
-    def _seconds_left(self) -> float:
-        return max(1.0, self._deadline - self._clock.monotonic())
 
     def _mount(self, directory: Path, target: str, *, writable: bool = False) -> Mount:
         mount = require_mount(self._provider, directory, target)

@@ -35,6 +35,7 @@ _CHUNK_BYTES = 1 << 20
 _MAX_SYMLINKS = 40
 """Per path, as in Linux."""
 _MAX_MTIME = 1 << 33
+_MAX_OUTPUT_CHARS = 1000
 _WHITEOUT_PREFIX, _OPAQUE_MARKER = ".wh.", ".wh..wh..opq"
 _MACHINE_ERRNOS = (
     *(errno.EIO, errno.EROFS, errno.ESTALE, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
@@ -407,5 +408,5 @@ def main(
 
 if __name__ == "__main__":
     exit_code, output = main(*sys.argv[1:])
-    sys.stdout.write(output)
+    sys.stdout.write(output[:_MAX_OUTPUT_CHARS])
     sys.exit(exit_code)
