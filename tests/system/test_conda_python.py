@@ -76,7 +76,9 @@ def test_a_file_runs_without_a_server(shell):
 
 
 def test_the_doctor_finds_a_safe_sandbox(shell):
-    assert "attacks were blocked" in shell(".venv/bin/accord doctor")
+    output = shell(".venv/bin/accord doctor")
+    assert "attacks were blocked" in output
+    assert "tasks can run in images" in output
 
 
 def test_a_server_runs_tasks_and_batches(shell):

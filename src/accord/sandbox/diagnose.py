@@ -192,6 +192,7 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     has_systemd: bool = False
     has_cgroup_v2: bool = False
     """False if the controllers are on v1, which systemd does not delegate to users."""
+    in_slurm_job: bool = False
 
 
 def inspect_host() -> HostFacts:
@@ -204,6 +205,7 @@ def inspect_host() -> HostFacts:
         landlock_version=landlock_version(),
         has_systemd=Path("/run/systemd/system").is_dir(),
         has_cgroup_v2=Path("/sys/fs/cgroup/cgroup.controllers").exists(),
+        in_slurm_job="SLURM_JOB_ID" in os.environ,
     )
 
 
@@ -230,6 +232,8 @@ def explain_weak_isolation(isolation: Isolation, min_isolation: str, machine: Ho
             "Note: cgroups are not used, so memory and CPU limits are approximate, and "
             f"{_PAGE_CACHE_RISK}."
         )
+        if machine.in_slurm_job:  # there is nothing to fix
+            return f"{summary} {accounting_advice(machine)}"
         return "\n".join((summary, cause, f"  Fix: {accounting_advice(machine)}"))
     if level == ProcAccounting.level:
         fixes = [accounting_advice(machine)]
@@ -312,6 +316,8 @@ def _landlock_advice(version: int) -> tuple[str, str]:
 
 def accounting_advice(machine: HostFacts) -> str:
     """Return how to enable cgroups, which measure memory and CPU time exactly."""
+    if machine.in_slurm_job:
+        return "A Slurm job cannot have cgroups of its own. Run untrusted code on other executors."
     if machine.container and machine.is_root:
         return (
             "Give the container write access to its cgroup: docker run --cgroupns=host -v "

@@ -375,6 +375,14 @@ def test_weak_isolation_is_explained_for_the_system(machine, level, min_isolatio
     assert [phrase for phrase in phrases if phrase not in text] == []
 
 
+def test_a_slurm_job_gets_no_advice_that_it_cannot_follow(monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_ID", "1")
+    text = explain_weak_isolation(Isolation(level="bwrap+poll"), "bwrap+poll", inspect_host())
+    assert "approximate" in text
+    assert "Slurm job" in text
+    assert "Fix:" not in text
+
+
 @needs_landlock
 def test_doctor_diagnoses_ubuntu_userns_restriction(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)

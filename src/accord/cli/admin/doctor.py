@@ -7,6 +7,7 @@ import pkgutil
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -18,7 +19,7 @@ from accord.cli.connection import load_settings
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import SandboxError, Unavailable
 from accord.core.model.units import format_size
 from accord.programs.locate import (
     ETCD,
@@ -92,6 +93,7 @@ def run_checks(
     yield _check_port(settings.gateway.host, settings.gateway.port, "site")
     yield _check_program(ETCD, settings.etcd.program)
     yield _check_program(MONGOD, settings.mongodb.program)
+    yield _check_skopeo()
     yield from _check_sandbox(settings, app_checks)
 
 
@@ -109,6 +111,14 @@ def _check_program(program: SystemProgram, configured: str) -> MachineCheck:
     return MachineCheck(program.name, "ok", f"{format_version(version)} at {path}")
 
 
+def _check_skopeo() -> MachineCheck:
+    if path := shutil.which("skopeo"):
+        return MachineCheck("skopeo", "ok", f"at {path}")
+    detail = "not found; only accord env create --image needs skopeo"
+    remedy = "On Debian: apt-get install skopeo. Without root: conda install -c conda-forge skopeo"
+    return MachineCheck("skopeo", "warning", detail, remedy)
+
+
 def _check_python() -> MachineCheck:
     version = ".".join(str(part) for part in sys.version_info[:3])
     if sys.platform != "linux":
@@ -118,9 +128,13 @@ def _check_python() -> MachineCheck:
     return MachineCheck("python", "ok", f"{version} on Linux {os.uname().release}")
 
 
+def _find_nearest_existing(data: Path) -> Path:
+    return next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
+
+
 def _check_disk(data: Path) -> MachineCheck:
     remedy = "Choose another directory with --data."
-    nearest_existing = next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
+    nearest_existing = _find_nearest_existing(data)
     if not os.access(nearest_existing, os.W_OK):
         return MachineCheck("disk", "error", f"{nearest_existing} cannot be written", remedy)
     free = shutil.disk_usage(nearest_existing).free
@@ -153,9 +167,25 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Ma
         )
         yield MachineCheck(diagnosis.topic, state, diagnosis.detail, diagnosis.remedy)
     if all_ok:
+        yield _check_images(settings)
         yield from _check_languages(settings)
         for target in app_checks:
             yield from pkgutil.resolve_name(target)(settings)
+
+
+def _check_images(settings: Settings) -> MachineCheck:
+    """Repeat the self-test in an image on the data directory's file system, as an executor does."""
+    from accord.executor.probe import create_sandbox_provider
+
+    directory = _find_nearest_existing(Path(settings.data))
+    with closing(create_sandbox_provider(settings)) as provider:
+        try:
+            reason = provider.check_images(str(directory))
+        except SandboxError as error:
+            return MachineCheck("images", "error", "are not safe here", error.message)
+    if reason:
+        return MachineCheck("images", "warning", "tasks in an image cannot run here", reason)
+    return MachineCheck("images", "ok", f"tasks can run in images that are kept under {directory}")
 
 
 def _check_languages(settings: Settings) -> Iterator[MachineCheck]:

@@ -6,6 +6,7 @@ import errno
 import os
 import shutil
 import socket
+import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -309,7 +310,8 @@ def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) 
                     print_progress(warning)
                 on_ready(launcher)
             stop_requested.wait()
-            print_progress("Stopping. Press Ctrl-C again to stop at once")
+            hint = ". Press Ctrl-C again to stop at once" if sys.stderr.isatty() else ""
+            print_progress(f"Stopping{hint}")
         finally:
             launcher.stop()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import platform
 import signal
+import sys
 import threading
 from pathlib import Path
 from typing import Annotated, Any
@@ -160,8 +161,9 @@ def join(context: Context) -> None:
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
         settings = with_node_defaults(_with_node_name(settings))
-        name = settings.node.name
-        ready_message = f"{name} runs tasks now. Ctrl-C stops it, and accord join starts it again"
+        ready_message = f"{settings.node.name} runs tasks now"
+        if sys.stderr.isatty():  # not in the log of a service or a Slurm job
+            ready_message += ". Ctrl-C stops it, and accord join starts it again"
         run_until_stopped(settings, lambda _: print_progress(ready_message))
         return 0
 
