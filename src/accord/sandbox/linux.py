@@ -39,6 +39,7 @@ from accord.ports.sandbox import (
 )
 from accord.sandbox.accounting import cgroup
 from accord.sandbox.accounting.base import Accounting
+from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.hierarchy import CgroupUnavailable
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.command import CommandRun, InitExited
@@ -128,6 +129,7 @@ class LinuxSandboxProvider:
         self._reuse_self_test = reuse_self_test
         self._temp_dir = temp_dir
         self._accounting = choose_accounting(settings.cgroup, clock)
+        self._copy_ups = CopyUpMonitor()
         self._spawner = Spawner()
         self._backends = BackendSelector(settings, self._spawner, has_cgroup=self._has_cgroup)
         self._pool = SandboxPool(self._start_sandbox, clock)
@@ -377,7 +379,9 @@ class LinuxSandboxProvider:
             confidential=key.confidential,
         )
         name = f"{key.slot}-{next(_SANDBOX_IDS)}"
-        return RunningSandbox(started, name, self._accounting, confidential=key.confidential)
+        return RunningSandbox(
+            started, name, self._accounting, self._copy_ups, confidential=key.confidential
+        )
 
     def _uid_for_slot(self, slot: int) -> int:
         return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
@@ -385,6 +389,7 @@ class LinuxSandboxProvider:
     def close(self) -> None:
         with self._lock:
             self._pool.close()
+            self._copy_ups.close()
             self._spawner.close()
             self._backends.launcher.close()
             self._accounting.close()
@@ -574,6 +579,12 @@ class LinuxSandbox:
         finally:
             self._cpu_allocator.release(cpus)
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
+        # A kill also interrupts a copy, and then has its own reason.
+        if self._running.poll_copy_up_failure() and not (result.limit or result.killed):
+            free_bytes = command.limits.disk - run.disk_usage[0].used_bytes
+            file_limit = "file" if result.exit_code != 0 else None  # as for any other file
+            limit = file_limit if command.limits.file < free_bytes else "disk"
+            result = msgspec.structs.replace(result, limit=limit)
         if self._running.has_modified_image:
             return msgspec.structs.replace(result, modified_image=True)
         return result

@@ -20,6 +20,7 @@ from accord.core.model.errors import SandboxError
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox.accounting.base import Account, Accounting
+from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.disk import DiskUsage
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.launch.bwrap import StartedSandbox
@@ -40,6 +41,7 @@ class RunningSandbox:
         started: StartedSandbox,
         name: str,
         accounting: Accounting,
+        copy_ups: CopyUpMonitor,
         *,
         confidential: bool = False,
     ) -> None:
@@ -54,6 +56,10 @@ class RunningSandbox:
         """The disk usage to expect after a wipe, without and with reused files."""
         self._parent_state = self._read_parent_state()
         self._image_state = self._read_image_state()
+        self._copy_ups = copy_ups
+        self._copy_up_watch = (
+            copy_ups.watch(started.overlay_fds[1]) if started.overlay_fds else None
+        )
         self.reused_files: ReusedFiles | None = None
         """The files kept from the previous test case for the next one."""
         try:
@@ -104,11 +110,15 @@ class RunningSandbox:
     def has_modified_image(self) -> bool:
         return self._read_image_state() != self._image_state
 
+    def poll_copy_up_failure(self) -> bool:
+        """Return whether the last command tried to change a file of its image that was too large."""
+        return self._copy_up_watch is not None and self._copy_ups.poll_failure(self._copy_up_watch)
+
     def _read_image_state(self) -> list[tuple[int, ...]]:
         """Return what any change to the image changes: it first copies a top-level entry up."""
         return [
             (upper.st_ctime_ns, upper.st_mode, upper.st_size)
-            for upper in map(os.fstat, self.started.upper_fds)
+            for upper in map(os.fstat, self.started.overlay_fds[:1])
         ]
 
     def _read_parent_state(self) -> tuple[int, ...]:
@@ -200,6 +210,8 @@ class RunningSandbox:
 
     def _release(self) -> None:
         self._released = True
+        if self._copy_up_watch is not None:
+            self._copy_ups.forget(self._copy_up_watch)
         self._drop_reused_files()
         self.started.connection.socket.close()
         for fd in (
@@ -207,7 +219,7 @@ class RunningSandbox:
             self.started.launcher_pidfd,
             self.started.stderr,
             *self.started.root_fds,
-            *self.started.upper_fds,
+            *self.started.overlay_fds,
         ):
             os.close(fd)
 

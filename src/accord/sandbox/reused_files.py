@@ -6,20 +6,15 @@ wiped and they are copied again. If it only adds files, those are removed.
 
 from __future__ import annotations
 
-import ctypes
 import os
-import struct
 
-_INOTIFY_EVENT = struct.Struct("iIII")
-_INOTIFY_INIT_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
+from accord.sandbox.inotify import Inotify
+
 _CHANGE_EVENTS_MASK = 0x002 | 0x004 | 0x008 | 0x040 | 0x080 | 0x100 | 0x200 | 0x400 | 0x800
 """IN_MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE, DELETE_SELF and MOVE_SELF."""
 _IN_DONT_FOLLOW = 0x0200_0000
 _OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _MAX_WATCHED_FILES = 10_000
-_READ_BUFFER_BYTES = 64 << 10
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class ReusedFiles:
@@ -33,7 +28,7 @@ class ReusedFiles:
         self._top_level_names = {os.fsencode(name) for name in os.listdir(root_fd)}
         # While it is open, its inode number cannot be reused.
         self._snapshot_fd = os.dup(snapshot_fd)
-        self._inotify_fd = _check_errno(_libc.inotify_init1(_INOTIFY_INIT_FLAGS))
+        self._inotify = Inotify()
         try:
             self._root_watch = self._watch_tree(root_fd)
         except BaseException:
@@ -42,7 +37,7 @@ class ReusedFiles:
 
     def _watch_tree(self, dir_fd: int) -> int:
         path = b"/proc/self/fd/%d" % dir_fd
-        watch = self._add_watch(path, 0)
+        watch = self._inotify.add_watch(path, _CHANGE_EVENTS_MASK)
         with os.scandir(dir_fd) as entries:
             for entry in entries:
                 self.inodes.add(entry.inode())
@@ -55,13 +50,9 @@ class ReusedFiles:
                     finally:
                         os.close(child_fd)
                 else:  # watch the file itself: its directory misses changes made through a hard link
-                    self._add_watch(path + b"/" + os.fsencode(entry.name), _IN_DONT_FOLLOW)
+                    file_path = path + b"/" + os.fsencode(entry.name)
+                    self._inotify.add_watch(file_path, _CHANGE_EVENTS_MASK | _IN_DONT_FOLLOW)
         return watch
-
-    def _add_watch(self, path: bytes, flags: int) -> int:
-        return _check_errno(
-            _libc.inotify_add_watch(self._inotify_fd, path, _CHANGE_EVENTS_MASK | flags)
-        )
 
     def is_from_snapshot(self, snapshot_fd: int) -> bool:
         return os.path.sameopenfile(self._snapshot_fd, snapshot_fd)
@@ -73,33 +64,15 @@ class ReusedFiles:
         A subdirectory that had new files counts as changed, because its metadata still reveals how many.
         """
         modified: bool | None = False
-        while events := self._read_events():
-            offset = 0
-            while offset < len(events):
-                watch, _, _, length = _INOTIFY_EVENT.unpack_from(events, offset)
-                offset += _INOTIFY_EVENT.size + length
-                name = events[offset - length : offset].rstrip(b"\0")
-                # No name: also overflow.
-                if not name or watch != self._root_watch or name in self._top_level_names:
-                    modified = True
-                elif not modified:
-                    modified = None
+        for watch, _, name in self._inotify.read_events():
+            # No name: also overflow.
+            if not name or watch != self._root_watch or name in self._top_level_names:
+                modified = True
+            elif not modified:
+                modified = None
         return modified
-
-    def _read_events(self) -> bytes:
-        try:
-            return os.read(self._inotify_fd, _READ_BUFFER_BYTES)
-        except BlockingIOError:
-            return b""
 
     def close(self) -> None:
         """Stop watching the files."""
-        os.close(self._inotify_fd)
+        self._inotify.close()
         os.close(self._snapshot_fd)
-
-
-def _check_errno(fd: int) -> int:
-    if fd < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return fd

@@ -192,11 +192,40 @@ def test_the_overlay_and_the_work_directory_share_the_disk_limit(
     assert shared.run(image, "true", disk=4096)[1].limit is None
 
 
+@pytest.mark.parametrize(
+    ("script", "limit"),
+    [
+        ("echo >> /large", "disk"),
+        ("chmod 600 /opt/large; true", "disk"),
+        ("echo >> /small; echo >> /small; : > /large; rm /small /opt/large", None),
+    ],
+)
+def test_changing_a_file_that_is_too_large_to_copy_exceeds_the_disk_limit(
+    shared: Machine, busybox: bytes, script: str, limit: str | None
+) -> None:
+    layer = [entry("large", bytes(100_000)), entry("opt/large", bytes(100_000)), entry("small")]
+    image = shared.acquire_image(busybox, layer)
+    assert shared.run(image, script, disk=50_000)[1].limit == limit
+    assert shared.run(image, "cat /large > /dev/null", disk=50_000)[1].limit is None
+
+
 def test_an_image_cannot_redirect_the_sandbox_s_own_paths(shared: Machine, busybox: bytes) -> None:
     links = [symlink(name, "/usr") for name in ("proc", "dev", "sandbox", "box", "tmp", "etc")]
     script = "cat /dev/null /proc/self/comm; id -un; ls /tmp /box"
     output, _ = shared.run(shared.acquire_image(busybox, links), script)
     assert output.split()[1:] == ["box", "/box:", "/tmp:"]
+
+
+@pytest.mark.parametrize(
+    "target",
+    ["/proc", "/tmp/etc", "sandbox/box", "etc", "usr/bin/busybox", "x" * 300, "d/" * 2000, "/"],
+    ids=lambda target: target[:15],
+)
+def test_no_link_of_an_image_keeps_its_sandbox_from_starting(
+    shared: Machine, busybox: bytes, target: str
+) -> None:
+    image = shared.acquire_image(busybox, [symlink("etc", target)])
+    assert shared.run(image, "id -un; grep -c 127 /etc/hosts")[0] == "box\n1\n"
 
 
 def test_the_init_needs_nothing_from_the_image_even_without_its_native_library(
@@ -213,9 +242,37 @@ def test_the_init_needs_nothing_from_the_image_even_without_its_native_library(
             assert run_script(sandbox, "cat cp437-é")[0] == "unzipped"
 
 
-def test_an_image_keeps_its_users(shared: Machine, busybox: bytes) -> None:
-    image = shared.acquire_image(busybox, [entry("etc/passwd", "db:x:70:70::/:/bin/sh")])
-    assert shared.run(image, "id -u db; id -un")[0] == "70\nbox\n"
+USERS = "db:x:70:70::/:/bin/sh"
+
+
+@pytest.mark.parametrize(
+    "layer",
+    [
+        [entry("etc/passwd", USERS)],
+        [entry("nix/passwd", USERS), symlink("etc/passwd", "../../nix/passwd")],
+        [entry("usr/etc/passwd", USERS), symlink("etc", "/bin/../etc")],
+    ],
+    ids=["file", "linked file", "linked directory"],
+)
+def test_an_image_keeps_its_users_and_the_rest_of_etc(
+    shared: Machine, busybox: bytes, layer: list[Entry]
+) -> None:
+    image = shared.acquire_image(busybox, layer, [entry("etc/motd", "kept\n")])
+    script = "id -u db; id -un; cat /etc/motd; grep -c 127 /etc/hosts; ls /etc/accord"
+    assert shared.run(image, script)[0].split() == ["70", "box", "kept", "1", "python"]
+
+
+def test_a_mount_under_a_link_of_the_image_hides_nothing_else(
+    shared: Machine, busybox: bytes, tmp_path: Path
+) -> None:
+    tmp_path.chmod(0o755)
+    (tmp_path / "mounted").touch()
+    image = shared.acquire_image(busybox, [entry("usr/opt/own"), symlink("opt", "usr/opt")])
+    mounts = [Mount(source=str(tmp_path), target="/opt/data")]
+    with closing(shared.provider.open(0, 4 * MIB, mounts, image=image)) as sandbox:
+        assert run_script(sandbox, "echo /opt/* /opt/*/*")[0].split() == [
+            *("/opt/data", "/opt/own", "/opt/data/mounted")
+        ]
 
 
 # -- layers ------------------------------------------------------------------------------------
@@ -264,6 +321,20 @@ def test_links_modes_and_times_are_kept_but_not_setuid_bits(
     script = "cd /t; stat -c '%a %h %Y' same; test lower -ef dir/old -a -p pipe && cat lower"
     image = shared.acquire_image(busybox, LOWER, layer)
     assert shared.run(image, script)[0] == "751 2 1234\ndir/old"
+
+
+def test_a_layer_changes_nothing_in_the_layers_of_other_images(machine: Machine) -> None:
+    def read_files() -> dict[Path, tuple[int, int]]:
+        paths = Path(victim.directory, victim.layers[0]).rglob("*")
+        return {path: (path.lstat().st_ctime_ns, path.lstat().st_nlink) for path in paths}
+
+    victim = machine.acquire_image(LOWER)
+    before, stolen = read_files(), f"/layers/{victim.layers[0]}/t"
+    changes = [hard_link("t/same", "t/file"), entry("t/link/old", "evil"), entry("t/", mode=0o700)]
+    machine.acquire_image(LOWER, [*changes, symlink("out", stolen), entry("out/file", "evil")])
+    with pytest.raises(Invalid, match="is not a file"):
+        machine.acquire_image([symlink("out", stolen)], [hard_link("copy", "out/file")])
+    assert read_files() == before
 
 
 def test_an_archive_may_end_without_padding(shared: Machine, busybox: bytes) -> None:
@@ -355,6 +426,20 @@ def test_a_decompression_bomb_evicts_nothing_and_is_fetched_once(machine: Machin
         with pytest.raises(Invalid, match=r"executor\.environment_bytes"):
             machine.acquire_image(bomb)
     assert (len(machine.downloads), len(machine.list_files("layers"))) == (2, 1)
+
+
+def test_a_layer_that_takes_too_long_to_unpack_is_bad_input_and_is_tried_once(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    crowded = [entry(f"d/{number}") for number in range(500)]
+    machine.acquire_image(crowded)
+    slow = gzip.compress(make_tar([entry("d/.wh..wh..opq")])[: tarfile.BLOCKSIZE] * 5000)
+    monkeypatch.setattr("accord.core.model.spec._MIN_FETCH_SECONDS", 1.0)
+    for _ in range(2):
+        with pytest.raises(Invalid, match="s of CPU time"):
+            machine.acquire_image(crowded, slow)
+    assert len(machine.downloads) == 2
+    assert machine.list_files("staging") == []
 
 
 @pytest.mark.skipif(not can_mount(), reason="only root can mount a small disk")

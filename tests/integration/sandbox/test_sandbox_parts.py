@@ -29,6 +29,7 @@ from accord.core.model.globs import compile_globs
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command
 from accord.sandbox.accounting import disk as disk_usage
+from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
@@ -412,7 +413,7 @@ class FakeInit:
             stderr=os.open("/dev/null", os.O_RDONLY),
             root_fds=tuple(os.open("/tmp", os.O_RDONLY) for _ in range(3)),
         )
-        self.running = RunningSandbox(started, "0", ProcAccounting("a test"))
+        self.running = RunningSandbox(started, "0", ProcAccounting("a test"), CopyUpMonitor())
         settings, clock = SandboxSettings(), SystemClock()
         self.sandbox = LinuxSandbox(
             self.running, lambda: False, settings, clock, CpuAllocator(), has_cgroup=False

@@ -23,13 +23,16 @@ from accord.sandbox.guest.privileges import Confinement
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
 LAYERS_DIR, SCAFFOLD_DIR, NEW_ROOT = b"/.image/layers", b"/.image/scaffold", b"/.image/root"
 """bubblewrap creates these. The scaffold is the top layer, and holds the sandbox's mount points."""
 OVERLAY_INODES = 4
 """What an unused overlay takes on the tmpfs: its directory, ``upper``, ``work`` and ``work/work``."""
+_ACCOUNT_FILES = (b"/etc/passwd", b"/etc/group")
 _MAX_ACCOUNTS_BYTES = 1 << 20
+_MAX_LOOKUP_STEPS = _MAX_PATH_BYTES = 255
+"""For following an image's links, so that it can neither delay the init nor make it fail."""
 _CLONE_NEWNS = 0x20000
 _MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 1, 2, 4, 0x400
 _MS_RECURSIVE_BIND = 0x1000 | 0x4000
@@ -71,13 +74,13 @@ def main(
     """
     _forbid_imports()
     try:
-        upper_fd = _enter_image(scratch_dir, layers.split(b":"), kept_paths)
+        overlay_fds = _enter_image(scratch_dir, layers.split(b":"), kept_paths)
         _drop_capabilities()
         _load_filter(int(filter_fd))
     except OSError as error:
         raise SystemExit(f"the init cannot mount an image: {error}") from None
     try:
-        serve(socket_fd, WRITABLE_DIRS, int(library_fd), Confinement(), upper_fds=[upper_fd])
+        serve(socket_fd, WRITABLE_DIRS, int(library_fd), Confinement(), overlay_fds=overlay_fds)
     except ConnectionBroken:
         os._exit(0)
 
@@ -87,71 +90,135 @@ def _forbid_imports() -> None:
     sys.meta_path.clear()
 
 
-def _enter_image(scratch_dir: bytes, layers: Sequence[bytes], kept_paths: Sequence[bytes]) -> int:
-    """Make the image the root, and return a descriptor of the directory that receives its changes."""
+def _enter_image(
+    scratch_dir: bytes, layers: Sequence[bytes], kept_paths: Sequence[bytes]
+) -> list[int]:
+    """Make the image the root, and return descriptors of the overlay's upper and work directory."""
     # bubblewrap's mount namespace belongs to an outer user namespace.
     _call("unshare", _CLONE_NEWNS)
     lower_dirs = [LAYERS_DIR + b"/" + layer for layer in reversed(layers)]
     _call("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755")
-    mount_points = [path for path in kept_paths if _add_to_scaffold(path, scratch_dir)]
-    for path in (b"/etc/passwd", b"/etc/group"):
-        _add_accounts(path, lower_dirs)
+    # What is inside a mount comes with that mount.
+    kept_paths = [
+        path
+        for path in kept_paths
+        if not _is_inside(path, kept_paths)
+        and not _is_inside(os.path.realpath(os.path.dirname(path)) + b"/", [scratch_dir])
+    ]
+    account_files = [path for path in _ACCOUNT_FILES if not _is_inside(path + b"/", kept_paths)]
+    targets = _choose_targets({*kept_paths, *account_files}, lower_dirs)
+    mounts = [
+        path for path in targets if path in kept_paths and _add_to_scaffold(path, targets[path])
+    ]
+    for path in account_files:
+        _add_accounts(path, targets[path], lower_dirs)
     overlay_dir = scratch_dir + b"/.overlay"
-    upper_fd = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
-    for path in mount_points:
-        _call("mount", path, NEW_ROOT + path, None, _MS_RECURSIVE_BIND, None)
+    overlay_fds = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
+    for path in mounts:
+        _call("mount", path, NEW_ROOT + targets[path], None, _MS_RECURSIVE_BIND, None)
     # Changing the upper directory behind the overlay's back is undefined.
     _call("mount", b"tmpfs", NEW_ROOT + overlay_dir, b"tmpfs", _MS_RDONLY, b"mode=555")
     os.chdir(NEW_ROOT)
     _call("syscall", _SYS_PIVOT_ROOT[os.uname().machine], b".", b".")
     _call("umount2", b".", _MNT_DETACH)
     os.chdir(b"/")
-    return upper_fd
+    return overlay_fds
 
 
-def _add_to_scaffold(path: bytes, scratch_dir: bytes) -> bool:
-    """Copy a link, or create a mount point and return True. The image then cannot redirect either."""
-    parent = os.path.dirname(path)
-    if (os.path.realpath(parent) + b"/").startswith(scratch_dir + b"/"):
-        return False  # it comes with that mount
-    copy = SCAFFOLD_DIR + path
-    os.makedirs(SCAFFOLD_DIR + parent, exist_ok=True)
+def _is_inside(path: bytes, directories: Iterable[bytes]) -> bool:
+    return any(path.startswith(directory + b"/") for directory in directories)
+
+
+def _choose_targets(paths: set[bytes], lower_dirs: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return where each path is in the image, whose links to directories (/etc, /lib) are followed.
+
+    If those links would put one path at or inside another, directories replace them instead.
+    """
+    parents = {
+        path: _resolve(path + b"/", lower_dirs)[0] for path in set(map(os.path.dirname, paths))
+    }
+    targets = {
+        path: os.path.join(parents[os.path.dirname(path)], os.path.basename(path)) for path in paths
+    }
+    distinct = set(targets.values())
+    if len(distinct) < len(paths) or any(_is_inside(path, distinct) for path in distinct):
+        return {path: path for path in paths}
+    return targets
+
+
+def _resolve(path: bytes, lower_dirs: Sequence[bytes]) -> tuple[bytes, Sequence[bytes]]:
+    """Follow a path in the image. Return it without links, and what ``_look_up`` finds there.
+
+    If the links are endless, absurdly long or lead through a file, returns the path itself and nothing.
+    """
+    trail, pending = [(b"/", lower_dirs)], path.split(b"/")[::-1]
+    for _ in range(_MAX_LOOKUP_STEPS):
+        if not pending:
+            return trail[-1]
+        if trail[-1][1] and not os.path.isdir(trail[-1][1][0]):
+            break
+        name = pending.pop()
+        if name in (b"", b".", b".."):
+            trail = (trail[:-1] or trail) if name == b".." else trail
+            continue
+        child = os.path.join(trail[-1][0], name)
+        if len(child) > _MAX_PATH_BYTES:
+            break
+        found = _look_up(name, trail[-1][1])
+        if found and os.path.islink(found[0]):
+            target = os.readlink(found[0])
+            trail = trail[:1] if target.startswith(b"/") else trail
+            pending += target.split(b"/")[::-1]
+        else:
+            trail.append((child, found))
+    return path, []
+
+
+def _look_up(name: bytes, directories: Sequence[bytes]) -> list[bytes]:
+    """Return what overlayfs shows under a name: one file, or the directories that it merges, or nothing."""
+    found: list[bytes] = []
+    for path in (directory + b"/" + name for directory in directories):
+        try:
+            mode = os.lstat(path).st_mode
+        except FileNotFoundError:
+            continue
+        if not stat.S_ISDIR(mode):
+            return found if found or stat.S_ISCHR(mode) else [path]  # a device is a whiteout
+        found.append(path)
+    return found
+
+
+def _add_to_scaffold(path: bytes, target: bytes) -> bool:
+    """Copy a link, or create a mount point and return True. Either replaces what the image has there."""
+    copy = SCAFFOLD_DIR + target
+    os.makedirs(os.path.dirname(copy), exist_ok=True)
     if os.path.islink(path):
         os.symlink(os.readlink(path), copy)
         return False
     if os.path.isdir(path):
-        os.makedirs(copy, exist_ok=True)
+        os.mkdir(copy)
     else:
         os.close(os.open(copy, os.O_CREAT, 0o644))
     return True
 
 
-def _add_accounts(path: bytes, lower_dirs: Sequence[bytes]) -> None:
+def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> None:
     """Give the scaffold the image's users or groups, followed by those of the sandbox that it lacks."""
-    lines = _read_image_file(path, lower_dirs).splitlines()
+    found, lines = _resolve(path, lower_dirs)[1], []
+    if found and os.path.isfile(found[0]):
+        if os.path.getsize(found[0]) > _MAX_ACCOUNTS_BYTES:
+            return  # the image's file stays as it is
+        with open(found[0], "rb") as file:
+            lines = file.read().splitlines()
     names = {line.partition(b":")[0] for line in lines}
     with open(path, "rb") as file:
         lines += [line for line in file.read().splitlines() if line.split(b":")[0] not in names]
-    with open(SCAFFOLD_DIR + path, "wb") as file:
+    os.makedirs(os.path.dirname(SCAFFOLD_DIR + target), exist_ok=True)
+    with open(SCAFFOLD_DIR + target, "wb") as file:
         file.write(b"\n".join(lines) + b"\n")
 
 
-def _read_image_file(path: bytes, lower_dirs: Sequence[bytes]) -> bytes:
-    """Return the start of a regular file in a top-level directory; empty if the image has none there."""
-    for layer in lower_dirs:
-        try:
-            if not stat.S_ISDIR(os.lstat(layer + os.path.dirname(path)).st_mode):
-                break
-            if not stat.S_ISREG(os.lstat(layer + path).st_mode):
-                break
-        except FileNotFoundError:
-            continue
-        with open(layer + path, "rb") as file:
-            return file.read(_MAX_ACCOUNTS_BYTES)
-    return b""
-
-
-def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> int:
+def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
     upper, work = overlay_dir + b"/upper", overlay_dir + b"/work"
     for path in (overlay_dir, upper, work):
         os.mkdir(path, 0o755)
@@ -163,7 +230,8 @@ def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> int:
     _call("mount", b"overlay", NEW_ROOT, b"overlay", _MS_NOSUID | _MS_NODEV | _MS_NOATIME, options)
     for fd in lower_fds:
         os.close(fd)
-    return os.open(upper, os.O_RDONLY | os.O_DIRECTORY)
+    os.chmod(work + b"/work", 0o500)  # an ordinary user could not watch it otherwise
+    return [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in (upper, work + b"/work")]
 
 
 def _drop_capabilities() -> None:

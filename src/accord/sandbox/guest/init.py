@@ -72,7 +72,7 @@ def serve(
     confinement: Confinement,
     prepare_fork_server: Callable[[], None] | None = None,
     preloaded_bytes: int = 0,
-    upper_fds: Sequence[int] = (),
+    overlay_fds: Sequence[int] = (),
 ) -> FrameSocket:
     """Serve the executor until it disconnects. ``writable_dirs`` are the work directory, /tmp and
     /dev/shm.
@@ -81,7 +81,7 @@ def serve(
     of this process (see fork_server.py). In such a fork, this returns the connection with the request
     still unread. ``preloaded_bytes`` is the memory that those forks inherit from preloading.
 
-    ``upper_fds`` has the directory that receives the changes to an image, if there is one.
+    ``overlay_fds`` are the upper and the work directory of an image's overlay, if there is one.
     """
     libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
     _make_undumpable(libc)
@@ -95,7 +95,7 @@ def serve(
     runner = _ProgramRunner(connection, libc, work_dir, confinement)
     wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
     native_serve = _load_native_serve(library_fd)
-    connection.send(b"hello", b"%d" % preloaded_bytes, fds=[*root_fds, *upper_fds])
+    connection.send(b"hello", b"%d" % preloaded_bytes, fds=[*root_fds, *overlay_fds])
     handlers = {
         b"write": _handle_write,
         b"unpack": _handle_unpack,
@@ -124,7 +124,7 @@ def serve(
         elif frame.verb == b"wipe":
             _handle_wipe(connection, wiper, confinement, frame)
         elif frame.verb == b"largest":
-            connection.send(b"size", b"%d" % _largest_file_size([*root_fds[:2], *upper_fds]))
+            connection.send(b"size", b"%d" % _largest_file_size([*root_fds[:2], *overlay_fds[:1]]))
         elif handler is not None:
             handler(connection, work_dir, frame)
         frame.close()

@@ -202,8 +202,8 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     """The work directory, /tmp and /dev/shm. Only for measuring and watching; file contents go through the
     init.
     """
-    upper_fds: tuple[int, ...] = ()
-    """The directory that receives the changes to an image, if there is one. Only for watching."""
+    overlay_fds: tuple[int, ...] = ()
+    """The upper and the work directory of an image's overlay, if there is one. Only for watching."""
     disk_meter: DiskMeter = DiskMeter()
     has_fork_server: bool = False
     """True if Python programs can start as forks of the init."""
@@ -458,7 +458,7 @@ def wait_for_init(
         launcher_pidfd=child.pidfd,
         stderr=stderr,
         root_fds=tuple(hello.fds[:3]),
-        upper_fds=tuple(hello.fds[3:]),
+        overlay_fds=tuple(hello.fds[3:]),
         disk_meter=make_disk_meter(hello.pid),
         preloaded_bytes=int(hello.fields[0]),
     )
@@ -466,7 +466,7 @@ def wait_for_init(
 
 def _receive_hello(connection: FrameSocket, uid: int) -> SandboxFrame:
     hello = connection.recv()
-    if hello.verb != b"hello" or len(hello.fds) not in (3, 4) or hello.uid != uid:
+    if hello.verb != b"hello" or len(hello.fds) not in (3, 5) or hello.uid != uid:
         hello.close()
         raise ConnectionBroken(f"expected a hello from uid {uid}, got a frame from uid {hello.uid}")
     return hello

@@ -74,3 +74,9 @@ def test_students_run_in_a_problem_s_image_but_cannot_name_or_download_it(auth_s
     assert auth_site.get(f"/api/v1/blobs/{image['layers'][0]}", token=sam).status_code == 404
     task = {"execute": "true", "environment": "lab"}
     assert auth_site.post("/api/v1/tasks", json=task, token=sam).status_code == 404
+
+
+def test_a_manifest_cannot_name_another_user_s_layer(auth_site: Site) -> None:
+    secret = upload(auth_site, auth_site.token("ada", Role.SUBMITTER), b"secret")
+    response = put_image(auth_site, auth_site.token("eve", Role.SUBMITTER), layer=secret)
+    assert (response.status_code, "You have no blob" in response.text) == (404, True)
