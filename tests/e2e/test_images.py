@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
 from subprocess import CompletedProcess
 
+import httpx
 import pytest
 
 from accord.client import Client, Invalid
@@ -43,7 +45,7 @@ def tools(create: Create, layout: str) -> str:
     """The name of an environment with that image."""
     result = create("tools", "--image", layout)
     assert result.stdout == b"tools\n", result.stderr
-    assert b"setgid bits of these files are removed: '/opt/bin/su'" in result.stderr
+    assert b"are removed: '/opt/bin/su'. They run without privileges" in result.stderr
     return "tools"
 
 
@@ -142,3 +144,24 @@ def test_submissions_run_in_the_image_that_the_problem_had(
     client.delete_environment("grader")
     program = "read n; echo $((n + $(cat /offset))); echo 99 > /offset"
     assert client.wait(client.submit_to("in-image", program, language="bash").id).score == 3
+
+
+def test_a_problem_offers_and_tries_the_languages_of_its_image(
+    server: RunningServer, tools: str, tmp_path: Path
+) -> None:
+    for name, text in {
+        "problem.yaml": "name: Greeting\n",
+        "accord.yaml": f"environment: {tools}\nlimits: {{cpu: 5}}\n",
+        "data/secret/1.in": "",
+        "data/secret/1.ans": "hello from /opt/bin/python3\n",
+        "submissions/accepted/a.py": "#!/usr/bin/env python3\n",
+        "submissions/accepted/b.c": "int main() {}\n",
+    }.items():
+        (tmp_path / "greeting" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "greeting" / name).write_text(text)
+    pushed = accord(server, "problem", "push", str(tmp_path / "greeting"))
+    output = (pushed.stdout + pushed.stderr).decode()
+    assert pushed.returncode == 0, output
+    assert re.findall(r"not tried: .*\w", output) == ["not tried: the image tools has no c"]
+    page = httpx.get(f"{server.url}/problems/greeting").text
+    assert re.findall(r'<option value="(\w+)" data-file', page) == ["python", "bash"]

@@ -169,9 +169,11 @@ def _inspect_layers(layout: Path, manifest: bytes, config: dict[str, Any]) -> Im
     if paths := list(dict.fromkeys(files.set_id_files)):
         more = len(paths) - _MAX_LISTED_FILES
         sys.stderr.write(
-            "Warning: programs cannot gain privileges in a sandbox, so the setuid and setgid bits of "
-            f"these files are removed: {', '.join(map(ascii, paths[:_MAX_LISTED_FILES]))}"
-            + (f" and {more} more.\n" if more > 0 else ".\n")
+            "Warning: the setuid and setgid bits of these files are removed: "
+            f"{', '.join(map(ascii, paths[:_MAX_LISTED_FILES]))}"
+            + (f" and {more} more" if more > 0 else "")
+            + ". They run without privileges, so su and sudo fail. Most images work all the same. "
+            "Do what needs root when you build the image.\n"
         )
     return files
 

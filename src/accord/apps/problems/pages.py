@@ -20,6 +20,7 @@ from accord.apps.problems.scores import Score
 from accord.core.lifecycle.status import TaskQuery, TaskSummary
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import languages_out
@@ -174,6 +175,12 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
         ScoresQuery(problems=(version.name,), user=student or current_caller().user)
     )
     available = languages_out(current_services().judicator.executors())
+    if version.environment and version.environment.image:
+        available = [
+            language.model_copy(update={"executors": {"any": "from the problem's image"}})
+            for language in available
+            if language.name in languages_in(version.environment.image)
+        ]
     newest = next(iter(attempts.items), None)
     problem = api.problem_out(version)
     return render_template(

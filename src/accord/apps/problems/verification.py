@@ -137,20 +137,20 @@ class Verifier:
         summary = errors or describe_outcome(task, self._client)
         return self._client.file(task.id, "stdout") if task.cases else b"", summary
 
-    def _list_languages(self) -> Sequence[str]:
-        """Return the languages of the problem's image, or else those of the executors."""
-        if name := self._package.problem.get("environment"):
+    def _list_languages(self) -> tuple[Sequence[str], str]:
+        """Return the languages of the problem's image or else the executors, and who lacks the others."""
+        if name := self._problem.get("environment"):
             for environment in self._client.environments():
                 if environment["name"] == name and environment["image"]:
-                    return list(environment["image"]["languages"])
-        return self._client.languages()
+                    return environment["image"]["languages"], f"the image {name} has no"
+        return self._client.languages(), "no executor has"
 
     def check_submissions(self) -> list[Trial]:
         """Run the example submissions, and set ``time_limit`` if the package has none."""
         package, trials = self._package, dict[str, Trial]()
-        languages = self._list_languages() if package.programs else ()
+        languages, who_lacks = self._list_languages() if package.programs else ((), "")
         for example in package.programs:
-            if isinstance(source := _load_source(example, languages), str):
+            if isinstance(source := _load_source(example, languages, who_lacks), str):
                 reason = f"not tried: {source}"
                 trials[example.name] = Trial(
                     example.name, describe_expectations(example), reason, passed=True
@@ -305,7 +305,9 @@ def _has_bound(example: ExampleSubmission, bound: str) -> bool:
     return any(rule.time_bound == bound for rule in example.expectations)
 
 
-def _load_source(example: ExampleSubmission, languages: Sequence[str]) -> Document | str:
+def _load_source(
+    example: ExampleSubmission, languages: Sequence[str], who_lacks: str = "no executor has"
+) -> Document | str:
     """Return a program's ``language`` and ``files``, or the reason why it cannot run here."""
     files: dict[str, Path] = list_files(example.path)
     detected = set(filter(None, map(language_from_suffix, files)))
@@ -315,7 +317,7 @@ def _load_source(example: ExampleSubmission, languages: Sequence[str]) -> Docume
     if language is None or example.language == "":
         return "its language is unknown"
     if language not in languages:
-        return f"no executor has {language}"
+        return f"{who_lacks} {language}"
     preset = PRESETS[language]
     sources = [name for name in files if name.endswith(preset.suffixes)]
     if len(files) > 1 and not preset.compile_all:
