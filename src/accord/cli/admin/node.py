@@ -161,7 +161,7 @@ def join(context: Context) -> None:
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
         settings = with_node_defaults(_with_node_name(settings))
-        ready_message = f"{settings.node.name} runs tasks now"
+        ready_message = f"{settings.executor.name} runs tasks now"
         if sys.stderr.isatty():  # not in the log of a service or a Slurm job
             ready_message += ". Ctrl-C stops it, and accord join starts it again"
         run_until_stopped(settings, lambda _: print_progress(ready_message))
