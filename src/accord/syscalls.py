@@ -77,6 +77,15 @@ def bind_with_owner(source: bytes, target: bytes, userns_fd: int) -> None:
         os.close(tree)
 
 
+def keep_freed_buffers() -> None:
+    """Make glibc reuse the buffers of 1 MiB in which files move, instead of faulting each one in again.
+
+    Freeing a large block raises its thresholds for mapping and trimming; see mallopt(3). Other C libraries
+    are not affected.
+    """
+    bytes(4 << 20)
+
+
 def _syscall(*arguments: int) -> int:
     return _check(_libc.syscall(*map(ctypes.c_long, arguments)))
 

@@ -31,7 +31,7 @@ def application() -> Any:
 
     import uwsgi
 
-    from accord import logs
+    from accord import logs, syscalls
     from accord.clock import SystemClock, SystemIds
     from accord.config import debug_service_settings, load
     from accord.entrypoints.gateway_apps import APPS
@@ -49,6 +49,7 @@ def application() -> Any:
     )
     from accord.rpc.discovery import connect
 
+    syscalls.keep_freed_buffers()
     sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
     settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
     logs.configure("gateway", settings.log_level)

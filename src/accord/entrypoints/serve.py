@@ -16,7 +16,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from accord import logs
+from accord import logs, syscalls
 from accord.boot import privileges, uwsgi
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import BOOT_PID_ENV_VAR
@@ -50,6 +50,7 @@ def serve(argv: list[str]) -> int:
 
         return run_with_error_handling(lambda: run_node(load(args.config, {}, {})))
     exit_with_parent()
+    syscalls.keep_freed_buffers()
     faulthandler.enable()  # if a C extension crashes, Boot logs the traceback
     try:
         settings = load(args.config, {}, {})

@@ -10,13 +10,17 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable
+from typing import TypeVar
 
 MAX_FRAME_BYTES = 8 << 20
 RECV_BYTES = 64 << 10
+_MAX_HEAP_FRAME_BYTES = (1 << 20) + RECV_BYTES
+"""Enough for a chunk of a blob. A new mapping for each would cost more than the rest of its transfer."""
 
 WOULD_BLOCK_ERRORS = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 _LENGTH = struct.Struct("!i")
+_Buffer = TypeVar("_Buffer", bytearray, mmap.mmap)
 
 
 class BadFrameLength(Exception):
@@ -71,7 +75,12 @@ class FramedSocket:
 
     def read_body(self, size: int) -> bytes | mmap.mmap:
         """Read the body after ``read_length``. Raises ConnectionClosed, TimeoutError or OSError."""
-        return self._read_exactly(size) if size <= RECV_BYTES else self._read_into_mmap(size)
+        if size <= RECV_BYTES:
+            return self._read_exactly(size)
+        if size <= _MAX_HEAP_FRAME_BYTES:
+            return bytes(self._read_into(bytearray(size)))
+        # An anonymous mapping returns to the OS when it is freed.
+        return self._read_into(mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
 
     def send(self, data: bytes) -> None:
         """Write a frame. Raises TimeoutError or OSError, after which the connection is unusable."""
@@ -96,10 +105,8 @@ class FramedSocket:
         self._buffer = data[size:]
         return data[:size]
 
-    def _read_into_mmap(self, size: int) -> mmap.mmap:
-        """Read a large frame into an anonymous mapping, which returns to the OS when it is freed."""
-        frame = mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-        view = memoryview(frame)
+    def _read_into(self, frame: _Buffer) -> _Buffer:
+        view, size = memoryview(frame), len(frame)
         received = min(len(self._buffer), size)
         view[:received] = self._buffer[:received]
         self._buffer, self._may_have_more = self._buffer[received:], True

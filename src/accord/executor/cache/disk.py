@@ -1,8 +1,9 @@
 """The executor's LRU disk cache for task inputs and compiler output.
 
-An item is a file that starts with the SHA-256 of the rest, which is verified on every open. If several
-runs need the same item, one fetches it and the others wait (``SingleFlight``). Each slot worker reads and
-writes the files itself (``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
+An item is a file that starts with the SHA-256 of the rest, which is verified on every open, unless the
+item is large and unchanged since this executor wrote or verified it. If several runs need the same item, one
+fetches it and the others wait (``SingleFlight``). Each slot worker reads and writes the files itself
+(``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32
+LARGE_ITEM_BYTES = 8 << 20
+"""From this size on, hashing an item costs much more than asking the ledger whether that has been done."""
 _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
 """An item may fill at most 1/N of the cache, so that it cannot evict all others."""
@@ -53,6 +56,12 @@ class CacheLedger(Protocol):
     def drop(self, name: str) -> None:
         """Delete an item, if it exists."""
 
+    def mark_verified(self, name: str, changed_ns: int) -> None:
+        """Note that an item was intact when its file had this change time."""
+
+    def is_verified(self, name: str, changed_ns: int) -> bool:
+        """Return whether an item has been marked with this change time."""
+
 
 class CacheIndex:
     """The ledger of the one process that owns the directory. Evicts the least recently used items."""
@@ -63,6 +72,7 @@ class CacheIndex:
         self._lock = threading.Lock()
         self._sizes: OrderedDict[str, int] = OrderedDict()
         self._reserved: dict[str, int] = {}
+        self._verified: dict[str, int] = {}
         self._total_bytes = 0
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
@@ -102,7 +112,16 @@ class CacheIndex:
         with self._lock:
             self._remove(name)
 
+    def mark_verified(self, name: str, changed_ns: int) -> None:
+        with self._lock:
+            if name in self._sizes:
+                self._verified[name] = changed_ns
+
+    def is_verified(self, name: str, changed_ns: int) -> bool:
+        return self._verified.get(name) == changed_ns
+
     def _remove(self, name: str) -> None:
+        self._verified.pop(name, None)
         if name in self._sizes:
             self._total_bytes -= self._sizes.pop(name)
             (self._root / name).unlink(missing_ok=True)
@@ -146,20 +165,33 @@ class DiskCache:
         except OSError as error:
             self._drop_corrupt(name, error.strerror or "it cannot be opened")
             return None
-        if not _verify_checksum(fd):
+        info = os.fstat(fd)
+        if info.st_size >= LARGE_ITEM_BYTES and self._ledger.is_verified(name, info.st_ctime_ns):
+            os.lseek(fd, _CHECKSUM_BYTES, os.SEEK_SET)
+        elif _verify_checksum(fd):
+            os.utime(fd)  # preserves the LRU order across restarts
+            self._mark_verified(name, fd)
+        else:
             os.close(fd)
             self._drop_corrupt(name, "its checksum does not match")
             return None
-        os.utime(fd)  # preserves the LRU order across restarts
         self._ledger.touch(name)
         return fd
 
-    def add(self, name: str, chunks: Iterator[bytes]) -> bool:
-        """Store an item. Return False if it does not fit or cannot be written."""
+    def _mark_verified(self, name: str, fd: int) -> None:
+        if (info := os.fstat(fd)).st_size >= LARGE_ITEM_BYTES:
+            self._ledger.mark_verified(name, info.st_ctime_ns)
+
+    def add(self, name: str, chunks: Iterator[bytes], sha256: str = "") -> bool:
+        """Store an item. Return False if it does not fit or cannot be written.
+
+        Pass ``sha256`` if ``chunks`` raises unless that is its digest, so that it is not hashed twice.
+        """
         try:
             with self._create_temp_file() as (fd, temp_name):
-                self._write(fd, temp_name, chunks)
+                self._write(fd, temp_name, chunks, sha256)
                 self._ledger.commit(temp_name, name)
+                self._mark_verified(name, fd)
         except CacheFull:
             return False
         except OSError as error:
@@ -184,19 +216,20 @@ class DiskCache:
         finally:
             os.close(fd)
 
-    def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes]) -> None:
+    def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes], sha256: str) -> None:
         """Write the item in large blocks, because each reservation may be a call to another process."""
         digest, block, size = hashlib.sha256(), bytearray(_CHECKSUM_BYTES), 0
         for chunk in chunks:
             size += len(chunk)
             if size > self.max_item_bytes:
                 raise CacheFull
-            digest.update(chunk)
+            if not sha256:
+                digest.update(chunk)
             block += chunk
             if len(block) >= CHUNK_BYTES:
                 self._write_block(fd, temp_name, block)
         self._write_block(fd, temp_name, block)
-        os.pwrite(fd, digest.digest(), 0)
+        os.pwrite(fd, bytes.fromhex(sha256) or digest.digest(), 0)
 
     def _write_block(self, fd: int, temp_name: str, block: bytearray) -> None:
         if not self._ledger.reserve(temp_name, len(block)):

@@ -113,7 +113,7 @@ class InputFetcher:
             if not call.is_leader:
                 return self._cache.open(name)
             fd = self._cache.open(name)  # another run may have cached it since the first lookup
-            if fd is None and self._cache.add(name, self.download(content, stop)):
+            if fd is None and self._cache.add(name, self.download(content, stop), content.digest):
                 fd = self._cache.open(name)
             call.has_result = fd is not None
             return fd

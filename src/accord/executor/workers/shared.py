@@ -91,6 +91,12 @@ class SharedCalls:
     def drop(self, name: str) -> None:
         self._parts.ledger.drop(name)
 
+    def mark_verified(self, name: str, changed_ns: int) -> None:
+        self._parts.ledger.mark_verified(name, changed_ns)
+
+    def is_verified(self, name: str, changed_ns: int) -> bool:
+        return self._parts.ledger.is_verified(name, changed_ns)
+
     def join(self, name: str) -> tuple[bool, bool | None]:
         """Return whether the worker leads the call, and else whether its leader had a result."""
         with ExitStack() as stack:
@@ -175,6 +181,12 @@ class ExecutorLink:
 
     def drop(self, name: str) -> None:
         self._call("drop", name)
+
+    def mark_verified(self, name: str, changed_ns: int) -> None:
+        self._call("mark_verified", name, changed_ns)
+
+    def is_verified(self, name: str, changed_ns: int) -> bool:
+        return bool(self._call("is_verified", name, changed_ns))
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:  # noqa: ARG002 - see the class

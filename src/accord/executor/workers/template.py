@@ -38,6 +38,7 @@ def main(fd: int) -> NoReturn:
     """Serve the executor at the other end of the socket ``fd``."""
     os.set_inheritable(fd, False)
     faulthandler.enable()
+    syscalls.keep_freed_buffers()
     with suppress(EOFError, ConnectionError):
         _serve(Connection(fd))
     os._exit(0)

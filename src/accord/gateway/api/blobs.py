@@ -27,6 +27,7 @@ from accord.ports.judicator import Judicator
 UPLOAD_OFFSET_HEADER = "Upload-Offset"
 """Reports how many bytes of an unfinished upload have arrived."""
 _CHUNK_BYTES = 1 << 20
+_READ_BYTES = 256 << 10
 _MAX_COMMIT_ATTEMPTS = 10
 """Each attempt lasts up to a minute, and a large blob may need longer."""
 
@@ -104,7 +105,10 @@ def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     caller.require_role(Role.SUBMITTER)
     digest = Digest(path.sha256)
     start, stop, size = _parse_content_range()
-    with services.acquire_request_slot(caller.user), open_body(request, services.clock) as read:
+    with (
+        services.acquire_request_slot(caller.user),
+        open_body(request, services.clock, _READ_BYTES) as read,
+    ):
         upload = _BlobUpload(services.judicator, caller.user, digest)
         end = upload.write(read, start, make_token_check())
         if stop is not None and end != stop:
@@ -195,7 +199,7 @@ def _iter_chunks(read: Callable[[], bytes]) -> Iterator[bytes]:
         while data := read():
             buffer += data
             if len(buffer) >= _CHUNK_BYTES:
-                yield bytes(buffer[:_CHUNK_BYTES])
+                yield bytes(memoryview(buffer)[:_CHUNK_BYTES])
                 del buffer[:_CHUNK_BYTES]
     except (BadRequest, OSError) as error:
         yield bytes(buffer)

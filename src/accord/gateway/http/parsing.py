@@ -457,16 +457,18 @@ def limit_body_size(request: flask.Request) -> None:
 
 
 @contextmanager
-def open_body(request: flask.Request, clock: Clock) -> Iterator[Callable[[], bytes]]:
+def open_body(
+    request: flask.Request, clock: Clock, chunk_bytes: int = _CHUNK_BYTES
+) -> Iterator[Callable[[], bytes]]:
     """Yield a function that returns the body's next chunk, or b"" at the end, and may raise BadRequest.
 
     The rest of the body is drained on exit.
     """
     body = request.environ["wsgi.input"]
     if request.environ.get(_CHUNKED_KEY):
-        read = partial(body.read1, _CHUNK_BYTES)
+        read = partial(body.read1, chunk_bytes)
     else:
-        read = partial(LimitedStream(body, request.content_length or 0).read, _CHUNK_BYTES)
+        read = partial(LimitedStream(body, request.content_length or 0).read, chunk_bytes)
     try:
         yield read
     finally:

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import threading
 from collections.abc import Iterator
 
 import pytest
 
-from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight, Stopped, read_fd_chunks
+from accord.executor.cache.disk import (
+    LARGE_ITEM_BYTES,
+    CacheIndex,
+    DiskCache,
+    SingleFlight,
+    Stopped,
+    read_fd_chunks,
+)
 from tests.support.clock import FakeClock
 
 HEADER_BYTES = 32
@@ -120,6 +128,21 @@ def test_a_damaged_item_is_dropped_and_never_given_out(tmp_path, damage):
     cache.add(name(2), iter([b"abc"]))
     (root / name(2)).unlink()
     assert read(cache, name(2)) is None
+
+
+def test_large_item_is_verified_again_after_a_change_or_a_restart(tmp_path):
+    root, data = tmp_path / "cache", bytes(LARGE_ITEM_BYTES)
+    cache = OwnCache(root, 5 * LARGE_ITEM_BYTES)
+    cache.add(name(1), iter([data]), hashlib.sha256(data).hexdigest())
+    cache.add(name(2), iter([data]), 64 * "0")  # only hashing it would show that this is wrong
+    assert read(cache, name(2)) == data
+    restarted = OwnCache(root, 5 * LARGE_ITEM_BYTES)
+    assert (read(restarted, name(1)), read(restarted, name(2))) == (data, None)
+    verified_at = (root / name(1)).stat().st_ctime_ns
+    with (root / name(1)).open("r+b", buffering=0) as file:
+        while os.fstat(file.fileno()).st_ctime_ns == verified_at:  # its clock is coarse
+            file.write(b"x")
+    assert read(restarted, name(1)) is None
 
 
 def test_failed_add_leaves_no_file(tmp_path):
