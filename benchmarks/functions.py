@@ -71,28 +71,39 @@ def measure(work: Callable[[], object], server: set[psutil.Process] | None) -> f
 
 
 def measure_accord(work: Callable[[], object], client: Client) -> float:
-    """Sandboxes may be gone before they are read, so their CPU time comes from the tasks."""
+    """Sandboxes may be gone before they are read. Their tasks' CPU time is then the better bound."""
 
-    def read_host_seconds() -> dict[psutil.Process, float]:
-        own_namespace, seconds = os.readlink("/proc/self/ns/pid"), {}  # noqa: PTH115
-        for process in psutil.Process().children(recursive=True):
+    def read_seconds() -> tuple[dict[psutil.Process, float], dict[psutil.Process, float]]:
+        """Return that of each host process, and of each sandbox with all that ever ran in it."""
+        own_namespace = os.readlink("/proc/self/ns/pid")  # noqa: PTH115
+        host: dict[psutil.Process, float] = {}
+        sandboxes: dict[psutil.Process, float] = {}
+        inits: dict[str, psutil.Process] = {}
+        for process in psutil.Process().children(recursive=True):  # parents come first
             with contextlib.suppress(psutil.NoSuchProcess, FileNotFoundError):
-                if os.readlink(f"/proc/{process.pid}/ns/pid") == own_namespace:  # noqa: PTH115
-                    seconds[process] = sum(process.cpu_times()[:2])
-        return seconds
+                namespace = os.readlink(f"/proc/{process.pid}/ns/pid")  # noqa: PTH115
+                if namespace == own_namespace:
+                    host[process] = sum(process.cpu_times()[:2])
+                else:
+                    init = inits.setdefault(namespace, process)
+                    sandboxes[init] = sandboxes.get(init, 0.0) + sum(process.cpu_times()[:4])
+        return host, sandboxes
 
     older = {batch.id for batch in client.batches()}
-    host_before, caller_before = read_host_seconds(), time.process_time()
+    before, caller_before = read_seconds(), time.process_time()
     work()
     caller = time.process_time() - caller_before
-    host = sum(now - host_before.get(process, 0.0) for process, now in read_host_seconds().items())
+    host, sandboxes = (
+        sum(max(0.0, seconds - old.get(process, 0.0)) for process, seconds in new.items())
+        for old, new in zip(before, read_seconds(), strict=True)
+    )
     batches = [batch.id for batch in client.batches() if batch.id not in older]
     tasks = [result for batch in batches for result in client.batch_results(batch)]
-    workers = sum(result["cpu_time"] for result in tasks)
+    sandboxes = max(sandboxes, sum(result["cpu_time"] for result in tasks))
     print(
-        f"  caller {caller:.2f} s, server {host:.2f} s, workers {workers:.2f} s, {len(tasks)} tasks"
+        f"  caller {caller:.2f} s, server {host:.2f} s, sandboxes {sandboxes:.2f} s, {len(tasks)} tasks"
     )
-    return float(caller + host + workers)
+    return float(caller + host + sandboxes)
 
 
 def run_pool(create: Callable[[], Any], calls: int, function: Any, *shared: Any) -> None:
