@@ -8,6 +8,8 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
@@ -102,7 +104,7 @@ def test_a_wait_outlives_a_restart_of_the_gateway(dedicated_server, client):
     dedicated_server.wait_replaced("gateway", old_pid)
 
 
-def test_run_names_its_task_if_it_gives_up_and_else_outwaits_the_outage(
+def test_run_and_map_name_their_work_if_they_give_up_and_else_outwait_the_outage(
     dedicated_server, client, tmp_path
 ):
     (tmp_path / "slow.sh").write_text("echo begun; sleep 600")
@@ -110,21 +112,38 @@ def test_run_names_its_task_if_it_gives_up_and_else_outwaits_the_outage(
     (tmp_path / "site" / "sitecustomize.py").write_text(
         "import accord.client.transport as t; t.RETRY_DELAYS_SECONDS = (0.1,)"
     )
-    argv = ("run", str(tmp_path / "slow.sh"), "--stdin", "/dev/null", "--reconnect")
-    impatient, patient = (
-        start_accord(dedicated_server, *argv, seconds, PYTHONPATH=str(tmp_path / "site"))
-        for seconds in ("0", "100")
-    )
-    with impatient, patient:
-        assert impatient.stdout and patient.stdout and patient.stderr  # noqa: PT018
+
+    def start(command: str, seconds: str, *argv: str) -> Any:
+        argv = (command, "--reconnect", seconds, "--name", f"waits-{seconds}", *argv)
+        process = start_accord(dedicated_server, *argv, PYTHONPATH=str(tmp_path / "site"))
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        return process
+
+    with ExitStack() as stack:
+        impatient_map, patient_map = maps = [start("map", s, "echo") for s in ("0", "100")]
+        for process in maps:
+            os.write(process.stdin.fileno(), b"before\n")
+            assert process.stdout.readline() == b"before\n"
+        impatient, patient = (
+            start("run", s, str(tmp_path / "slow.sh"), "--stdin", "/dev/null") for s in ("0", "100")
+        )
         assert impatient.stdout.readline() == patient.stdout.readline() == b"begun\n"
         task_ids = [task.id for task in client.list(status="running")]
+        (batch,) = client.batches(search="waits-0")
         dedicated_server.stop()
+
         message = impatient.communicate()[1].decode()
         assert any(f"accord show {task_id}" in message for task_id in task_ids)
-        assert b"waiting up to 100 s" in patient.stderr.readline()
-        dedicated_server.restore()  # which cancels the tasks
+        assert batch.id in impatient_map.communicate(b"after\n")[1].decode()
+        os.write(patient_map.stdin.fileno(), b"after\n")
+        for process in (patient, patient_map):
+            assert any(b"waiting up to 100 s" in line for line in process.stderr)
+        dedicated_server.start()
+        for task_id in task_ids:
+            client.cancel(task_id)
         assert b"cancelled" in patient.communicate()[1].lower()
+        assert (patient_map.communicate()[0], patient_map.returncode) == (b"after\n", 0)
 
 
 class InterruptedFile(io.BytesIO):
