@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from accord.client import Client, Invalid, Task
+from accord.futures import Executor
+from tests.support.command_line import accord
 from tests.support.running_server import RunningServer
 
 WORKER = """
@@ -35,7 +39,11 @@ while line := sys.stdin.buffer.readline():
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     """A server with one slot, so that every task meets the worker of the one before."""
-    running = RunningServer(tmp_path_factory.mktemp("warm") / "data", ACCORD_EXECUTOR_SLOTS="1")
+    running = RunningServer(
+        tmp_path_factory.mktemp("warm") / "data",
+        ACCORD_EXECUTOR_SLOTS="1",
+        ACCORD_SANDBOX_MAX_OUTPUT_BYTES="1000000",
+    )
     running.start()
     yield running
     running.stop()
@@ -111,3 +119,34 @@ def test_secrets_are_masked_in_every_task(client: Client) -> None:
 def test_fields_that_a_worker_cannot_honour_are_rejected(client: Client) -> None:
     with pytest.raises(Invalid, match="cannot have outputs"):
         submit(client, "outputs", outputs=["*"])
+
+
+def test_neither_a_worker_nor_a_cache_serves_two_users(server: RunningServer) -> None:
+    create = ("token", "create", "--role", "submitter", "--data", str(server.data), "--user")
+    tokens = [accord(None, *create, name).stdout.decode().strip() for name in ("ann", "bob")]
+    job = "print(os.path.exists('/tmp/left'), flush=True); open('/tmp/left', 'w')"
+    outputs, values = [], []
+    for token in (tokens[0], *tokens):
+        with Client(server.url, token) as client:
+            outputs.append(run(client, "same name", job).stdout)
+    assert outputs == ["1\nFalse\n", "2\nTrue\n", "1\nFalse\n"]
+    for token in (*tokens, "", tokens[0]):  # the administrator may read everybody's batches
+        with Executor(url=server.url, token=token, project=False, cache="same name") as executor:
+            values.append(executor.submit(os.urandom, 16).result(90))
+    assert [values.index(value) for value in values] == [0, 1, 2, 0]
+
+
+def test_result_over_the_limit_names_it_and_spares_the_other_calls(server: RunningServer) -> None:
+    with Executor(url=server.url, project=False) as executor:
+        large, small = executor.submit_all((bytes, [size], {}) for size in (1_000_000, 1))
+    assert "limit sandbox.max_output_bytes is 1,000,000" in str(large.exception())
+    assert small.result() == b"\0"
+
+
+def test_files_of_earlier_calls_do_not_fill_the_disk_of_later_ones(
+    server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    paths = [Path(str(number)) for number in range(5)]
+    with Executor(url=server.url, project=False, limits={"disk": 3 << 20}) as executor:
+        assert sum(executor.map(Path.write_bytes, paths, 5 * [bytes(600_000)])) == 3_000_000

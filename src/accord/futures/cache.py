@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import posixpath
 from collections import Counter
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -45,6 +46,14 @@ class EarlierCall(NamedTuple):
     code: str
 
 
+class _Changes(NamedTuple):
+    """The paths that differ between two states of a project."""
+
+    edits: list[str]
+    outputs: set[str]
+    """Files that calls have written, and their directories."""
+
+
 class ResultCache:
     """The calls of the caller's batches with one cache name, as of now. Not thread-safe."""
 
@@ -54,16 +63,16 @@ class ResultCache:
         self._ignores_edits = ignores_edits
         self._calls: dict[str, list[EarlierCall]] = {}
         self._written_files: set[str] = set()
-        """Files that calls wrote. They are results, and no reason to run anything again."""
+        """Files that calls wrote. They are results, and a reason only for their readers to run again."""
         self._occurrences: Counter[str] = Counter()
-        self._changed_files: dict[tuple[str, TaskTemplate], list[str]] = {}
+        self._changes: dict[tuple[str, TaskTemplate], _Changes] = {}
         self._records: dict[str, dict[int, wire.Record]] = {}
         self._has_explained_miss = False
         user = client.storage().get("user")  # administrators would see everybody's batches
         tasks = [
             (batch.id, result)
             for batch in client.batches(label=f"{CACHE_LABEL}:{name}", user=user)
-            for result in client.batch_results(batch.id)
+            for result in reversed(list(client.batch_results(batch.id)))
         ]
         with ThreadPoolExecutor(_DOWNLOAD_THREADS, "accord-cache") as pool:
             summaries = pool.map(self._fetch_summaries, (result for _, result in tasks))
@@ -114,31 +123,36 @@ class ResultCache:
 
     def _describe_edits(self, earlier: EarlierCall, call: Call) -> str:
         """Return what differs between the two runs of a call; empty if nothing does."""
-        key = earlier.task.project, call.template
-        if key not in self._changed_files:
-            self._changed_files[key] = self._compare_projects(earlier.task, call.template)
-        if changed := self._changed_files[key]:
+        if changed := self._compare_projects(earlier.task, call.template).edits:
             names = ", ".join(
                 os.path.relpath(to_local(path)) for path in changed[:_MAX_NAMED_FILES]
             )
             return names + (" and more" if len(changed) > _MAX_NAMED_FILES else "")
         return "" if earlier.code == call.summary["code"] else "its code or your packages"
 
-    def _compare_projects(self, task: EarlierTask, template: TaskTemplate) -> list[str]:
+    def _compare_projects(self, task: EarlierTask, template: TaskTemplate) -> _Changes:
+        key = task.project, template
         if task.project == template.fields["labels"][FUNCTIONS_LABEL]:
-            return []
-        before = json.loads(self._client.file(task.id, f"source/{MANIFEST_FILE}"))
-        changed = {path for path, _ in before.items() ^ template.manifest.items()}
-        return sorted(
-            path for path in changed if path not in self._written_files or path.endswith(".py")
-        )
+            return _Changes([], set())
+        if key not in self._changes:
+            before = json.loads(self._client.file(task.id, f"source/{MANIFEST_FILE}"))
+            changed = {path for path, _ in before.items() ^ template.manifest.items()}
+            outputs = {path for path in changed & self._written_files if not path.endswith(".py")}
+            self._changes[key] = _Changes(
+                sorted(changed - outputs), outputs | set(map(posixpath.dirname, outputs))
+            )
+        return self._changes[key]
 
-    def fetch(self, earlier: EarlierCall) -> wire.Record | None:
-        """Return the record of a finished call, or None if it is gone."""
+    def fetch(self, earlier: EarlierCall, call: Call) -> wire.Record | None:
+        """Return the record of a finished call, or None if it is gone or has read other calls' old output."""
         task_id = earlier.task.id
-        if task_id not in self._records:
-            try:
+        try:
+            if task_id not in self._records:
                 self._records[task_id] = dict(enumerate(fetch_records(self._client, task_id)[0]))
-            except NotFound:
-                return None
-        return self._records[task_id].pop(earlier.position, None)
+        except NotFound:
+            return None
+        record = self._records[task_id].pop(earlier.position, None)
+        if record is None or self._ignores_edits:
+            return record
+        outputs = self._compare_projects(earlier.task, call.template).outputs
+        return record if outputs.isdisjoint(record.get("reads", ())) else None

@@ -87,5 +87,7 @@ class Call:
     arguments: wire.Arguments
     needs: Needs
     min_group_size: int = 1
+    submitted_ns: int = 0
+    """By the clock of files. It must see what was written before. 0 once it has run again for that."""
     has_old_code: bool = False
     """True while it is attached to a run from before an edit, whose exception would prove nothing."""

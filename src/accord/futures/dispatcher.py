@@ -31,6 +31,7 @@ from accord.futures.calls import Call, RemoteTraceback, TaskFailed
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, OutputForwarder, fetch_records, print_notice
 from accord.futures.pickling import BlobStore
+from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import upload_if_large
 from accord.futures.worker import wire
 
@@ -76,12 +77,14 @@ class Dispatcher:
         client: Client,
         blobs: BlobStore,
         grouper: Grouper,
+        refresher: ProjectRefresher,
         workers: int,
         batch_fields: Mapping[str, Any],
     ) -> None:
         self._client = client
         self._blobs = blobs
         self._grouper = grouper
+        self._refresher = refresher
         self._workers = workers
         self._batch_fields = batch_fields
         self.deliverer = Deliverer()
@@ -416,12 +419,27 @@ class Dispatcher:
                 call.future.task = task_id
                 call.future.fail(TaskFailed(reason))
         self._measure(group, result, records, has_died=footer is None)
+        ran = self._drop_outdated(group, ran)
         for call, record in ran.items():  # all files first: one may be recorded with a later call
             self.deliverer.save_files(call, record, task_id)
         for call, record in ran.items():
             self.deliverer.resolve(call, record, task_id)
         settled = {*ran, *failed}
         self._release(group, [call for call in group.calls.values() if call not in settled])
+
+    def _drop_outdated(
+        self, group: _Group, ran: dict[Call, wire.Record]
+    ) -> dict[Call, wire.Record]:
+        """Return the records, except those of calls that must run again with a newer project."""
+        newer = self._retry(lambda: self._refresher.find_outdated(ran))
+        if newer:
+            replacements = {call.template: template for call, template in newer.items()}
+            with self._changed:  # unsent calls would miss the same files
+                for call in (*self._grouper.list_calls(), *group.calls.values()):
+                    call.template = replacements.get(call.template, call.template)
+        for call in newer:
+            call.submitted_ns = 0
+        return {call: record for call, record in ran.items() if call not in newer}
 
     def _measure(
         self,

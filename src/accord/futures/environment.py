@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import importlib.machinery
+import importlib.util
 import json
 import os
 import re
@@ -37,37 +37,46 @@ _IMPORT = re.compile(
 
 
 class ImportScanner:
-    """Tells whether modules need an installed package, themselves or through the project's code."""
+    """Tells which modules a call needs, itself or through the project's code."""
 
     def __init__(self, project: Project) -> None:
         self._project = project
-        self._answers: dict[frozenset[str], bool] = {}
+        self._answers: dict[frozenset[str], tuple[set[str], bool]] = {}
+
+    def list_imported(self, modules: Iterable[str]) -> set[str]:
+        """Return the top-level names of these modules and of all that the project's part of them imports."""
+        return self._search(modules)[0]
 
     def needs_packages(self, modules: Iterable[str]) -> bool:
-        names = frozenset(name.partition(".")[0] for name in modules) - _ALWAYS_AVAILABLE_MODULES
-        if names not in self._answers:
-            self._answers[names] = self._search(names)
-        return self._answers[names]
+        return self._search(modules)[1]
 
-    def _search(self, names: frozenset[str]) -> bool:
-        seen, pending = set(_ALWAYS_AVAILABLE_MODULES), list(names)
+    def _search(self, modules: Iterable[str]) -> tuple[set[str], bool]:
+        names = frozenset(name.partition(".")[0] for name in modules) - _ALWAYS_AVAILABLE_MODULES
+        if names in self._answers:
+            return self._answers[names]
+        seen, pending, needs_packages = set(), list(names), False
         while pending:
-            if (name := pending.pop()) in seen:
+            if (name := pending.pop()) in seen or name in _ALWAYS_AVAILABLE_MODULES:
                 continue
             seen.add(name)
             for location in locate_module(name):
                 if is_in_package_dir(location):
-                    return True
+                    needs_packages = True
+                    continue
                 for path in self._project.files:
-                    if path.suffix == ".py" and path.is_relative_to(location):
-                        pending += _scan_imports(path)
-        return False
+                    if path.suffix in (".py", ".so") and path.is_relative_to(location):
+                        needs_packages |= path.suffix == ".so"  # its imports cannot be read
+                        pending += _scan_imports(path) if path.suffix == ".py" else ()
+        self._answers[names] = seen, needs_packages
+        return seen, needs_packages
 
 
 def locate_module(name: str) -> list[Path]:
     """Return the file or the directories of a top-level module, without importing it."""
-    module = sys.modules.get(name)
-    spec = getattr(module, "__spec__", None) or importlib.machinery.PathFinder.find_spec(name)
+    if name in sys.modules:
+        spec = getattr(sys.modules[name], "__spec__", None)
+    else:  # with all finders, because editable packages install their own
+        spec = importlib.util.find_spec(name) if name.isidentifier() else None
     if spec is None:
         return []
     locations = spec.submodule_search_locations or ([spec.origin] if spec.has_location else [])

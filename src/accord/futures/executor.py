@@ -34,6 +34,7 @@ from accord.futures.grouping import Grouper
 from accord.futures.outcomes import print_notice
 from accord.futures.pickling import BlobStore, wrap_large_bytes
 from accord.futures.progress import ProgressBar
+from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
 from accord.futures.worker import wire
 
@@ -153,12 +154,13 @@ class Executor(futures.Executor):
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
         """Dask and others read it under this name, which the standard executors use."""
         self._progress_bar = ProgressBar(name) if progress else None
-        self._submit_lock = threading.RLock()
+        self._refresher = ProjectRefresher(self._templates)
         self._grouper = Grouper(self._max_workers, is_capped=max_workers is not None)
         self._dispatcher = Dispatcher(
             self._client,
             self._blobs,
             self._grouper,
+            self._refresher,
             self._max_workers,
             {"name": name, "labels": {**(labels or {}), **({CACHE_LABEL: cache} if cache else {})}},
         )
@@ -203,10 +205,13 @@ class Executor(futures.Executor):
         kwargs: Mapping[str, Any],
         chunksize: int,
     ) -> Call:
-        with self._submit_lock:
-            pickler = self._templates.create_pickler()
+        future: RemoteFuture[Any] = RemoteFuture()
+        now_ns = time.time_ns()  # noqa: TID251  # it is compared with the times of files
+        with self._templates.lock:
+            pickler = self._templates.create_pickler(future)
             payload, arguments = pickler.dump(function), pickler.dump_arguments(args, kwargs)
             template = self._templates.build(pickler.needs.modules)
+            template = self._refresher.choose_template(template, now_ns)
             name = _name_function(function)
             shown = [
                 *map(wire.summarize, args),
@@ -221,19 +226,22 @@ class Executor(futures.Executor):
                 summary["key"] = self._cache.number(hash_parts(data, template.setup.data))
                 summary["code"] = hash_parts(code, template.setup.code, packages)
         return Call(
-            RemoteFuture(), name, summary, template, payload, arguments, pickler.needs, chunksize
+            future, name, summary, template, payload, arguments, pickler.needs, chunksize, now_ns
         )
 
     def _take_from_cache(self, call: Call) -> bool:
         """Complete a call from an earlier run, or attach it to one. Return False if it must run."""
-        with self._submit_lock:
+        with self._templates.lock:
             if self._cache is None or (earlier := self._cache.find(call)) is None:
                 return False
             if not earlier.task.is_done:
                 self._dispatcher.attach(call, earlier)
                 return True
             call.has_old_code = False
-            if (record := self._cache.fetch(earlier)) is None:
+            if (record := self._cache.fetch(earlier, call)) is None:
+                return False
+            if newer := self._refresher.find_outdated({call: record}):
+                call.template = newer[call]
                 return False
         self._dispatcher.deliverer.save_files(call, record, earlier.task.id, is_cached=True)
         self._dispatcher.deliverer.resolve(call, record, earlier.task.id)

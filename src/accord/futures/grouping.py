@@ -12,6 +12,8 @@ _MIN_GROUP_SECONDS, _MAX_GROUP_SECONDS = 0.5, 10.0
 """The duration to aim for. Results of a group arrive together, and others wait for its slot."""
 _MIN_WORK_PER_OVERHEAD = 4
 """Groups get longer if workers must start again often, as when users take turns on the slots."""
+_MIN_SPLIT_SECONDS = 0.02
+"""Less work than this is not worth a task of its own, so none of it is left for a worker that is busy."""
 _MAX_GROUP_CALLS = 1000
 _MAX_GROWTH = 16
 """A group has at most this many times the calls that have been measured."""
@@ -91,7 +93,10 @@ class Grouper:
         for name, function in self._waiting.items():
             size, may_grow = self._choose_size(function)
             if has_free_worker:
-                size = min(size, math.ceil(len(function.calls) / self._workers))
+                count = len(function.calls)
+                is_brief = count * function.seconds_per_call < _MIN_SPLIT_SECONDS
+                sharers = self._workers - in_flight if is_brief else self._workers
+                size = min(size, math.ceil(count / sharers))
             elif may_grow or len(function.calls) < size or not (function.measured_calls or is_slow):
                 continue
             group = _take_fitting(function.calls, max(size, function.calls[0].min_group_size))

@@ -131,6 +131,9 @@ class Deliverer:
             return [
                 f"wrote {path}, which stays in the sandbox: it is hidden or outside the project"
             ]
+        if how == "mkdir":
+            path.mkdir(parents=True, exist_ok=True)
+            return []
         notices = []
         # Its author never saw what is in the file now, and did not mean to replace all of it.
         if how == "modify" and path.exists() and _read_state(path) != project.files.get(path):
@@ -204,6 +207,11 @@ def _add_source_line(frame: re.Match[str]) -> str:
 def _explain_missing_file(error: BaseException, project: Project) -> str:
     candidates = []
     if isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path):
+        if Path(error.filename).is_absolute() and Path(error.filename) in project.files:
+            return (
+                f"Accord sent {error.filename}, but to another path. Pass the path as an argument, or "
+                "make it relative to __file__ or to the working directory."
+            )
         candidates = [project.cwd / error.filename]
     elif isinstance(error, ModuleNotFoundError) and error.name:
         paths = [entry.joinpath(*error.name.split(".")) for entry in project.sys_path]

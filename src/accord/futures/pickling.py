@@ -19,7 +19,8 @@ import sys
 import threading
 import weakref
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -28,7 +29,7 @@ from typing import IO, Any, cast
 import cloudpickle
 
 from accord.client import Client
-from accord.futures.project import to_portable
+from accord.futures.project import find_main_script, to_portable
 from accord.futures.worker import wire
 
 MAX_INLINE_BYTES = 256 << 10
@@ -49,6 +50,8 @@ class Blob:
     size: int
     owner: object = None
     """The object that they came from. While it is held, no other can have its address."""
+    last_user: Future[Any] | None = None
+    """The last call that has them. Once it is done, the caller may modify the object."""
 
 
 class BlobStore:
@@ -68,7 +71,7 @@ class BlobStore:
             self._uploaded.add(digest)
         return Blob(digest, len(data))
 
-    def put_buffer(self, buffer: pickle.PickleBuffer) -> Blob:
+    def put_buffer(self, buffer: pickle.PickleBuffer, user: Future[Any] | None = None) -> Blob:
         """Upload an array. It is not hashed again while an unfinished call has it and it looks unchanged.
 
         As with the standard executors, the argument of an unfinished call must not be modified.
@@ -78,9 +81,11 @@ class BlobStore:
         interface = getattr(owner, "__array_interface__", None)
         key = (interface["data"][0] if interface else id(owner), view.nbytes, _checksum(view))
         with self._lock:
-            if (blob := self._in_use.get(key)) is None:
+            blob = self._in_use.get(key)
+            if blob is None or blob.last_user is None or blob.last_user.done():
                 blob = self._in_use[key] = self.put(view)
                 blob.owner = owner
+            blob.last_user = user or blob.last_user
             return blob
 
 
@@ -123,11 +128,17 @@ class Needs:
 
 
 class CallPickler:
-    """Pickles the parts of one call. Absolute paths in ``directories`` are translated for the sandbox."""
+    """Pickles the parts of one call, that of ``future``.
 
-    def __init__(self, blobs: BlobStore, directories: Iterable[str]) -> None:
+    Absolute paths in ``directories`` are translated for the sandbox. Each maps to its path without links.
+    """
+
+    def __init__(
+        self, blobs: BlobStore, directories: Mapping[str, str], future: Future[Any] | None
+    ) -> None:
         self._blobs = blobs
-        self._directories = tuple(directories)
+        self._directories = directories
+        self._future = future
         self.needs = Needs()
 
     def dump(self, value: object) -> wire.Payload:
@@ -152,7 +163,7 @@ class CallPickler:
                 or len(self.needs.blobs) >= MAX_BLOBS_PER_CALL
             ):
                 return True
-            blob = self._blobs.put_buffer(buffer)
+            blob = self._blobs.put_buffer(buffer, self._future)
             self.needs.blobs[blob.digest] = blob
             digests.append(blob.digest)
             return False
@@ -250,18 +261,20 @@ class _Pickler(SharedReducers):
         file: io.BytesIO,
         buffer_callback: Callable[[pickle.PickleBuffer], bool],
         needs: Needs,
-        directories: tuple[str, ...],
+        directories: Mapping[str, str],
     ) -> None:
         super().__init__(file, buffer_callback=buffer_callback)
         self._needs = needs
         self._directories = directories
+        self._prefixes = tuple(directories)
         # Functions of the script share the worker's globals, so that they see what the initializer set.
         self.globals_ref[id(vars(sys.modules["__main__"]))] = _MAIN_GLOBALS
 
     def persistent_id(self, value: Any) -> str | None:
-        if type(value) is str and value.startswith(self._directories):
-            is_inside = any((value + os.sep).startswith(d + os.sep) for d in self._directories)
-            return to_portable(value) if is_inside else None
+        if type(value) is str and value.startswith(self._prefixes):
+            for directory, resolved in self._directories.items():
+                if (value + os.sep).startswith(directory + os.sep):
+                    return to_portable(resolved + value.removeprefix(directory))
         return None
 
     def reducer_override(self, value: Any) -> Any:
@@ -284,4 +297,12 @@ class _Pickler(SharedReducers):
 
 @functools.lru_cache(maxsize=1024)
 def _find_imports(code: CodeType) -> set[str]:
-    return {str(op.argval) for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"}
+    """Return the modules that code imports. The package of ``python -m`` stands for relative imports."""
+    names = {str(op.argval) for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"}
+    return names and {*names, get_main_package()}
+
+
+def get_main_package() -> str:
+    """Return the package of a script that was started with ``python -m``, or an empty string."""
+    package = getattr(sys.modules["__main__"], "__package__", None)
+    return package if package and find_main_script() else ""

@@ -6,6 +6,7 @@ import fnmatch
 import functools
 import hashlib
 import io
+import itertools
 import os
 import re
 import sys
@@ -15,6 +16,7 @@ import zipfile
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
 MAX_PROJECT_BYTES = 256 << 20
 MAX_PROJECT_FILES = 10_000
 """Both are half of what an executor unpacks by default."""
+_MAX_IGNORED_DIRECTORIES = 1000
+_MAX_IGNORED_ENTRIES = 200
+"""How far an ignored directory is searched for others. It may hold millions of files."""
 RUNTIME_DIR = ".accord"
 WORKER_PACKAGE = "_accord_worker"
 
@@ -39,18 +44,23 @@ _CREDENTIAL_GLOBS = """
 *.pem *.key *.p12 *.pfx *.jks *.keystore *.kdbx *.ppk *.ovpn *.env *.token *.secret *.tfstate
 *.tfvars id_rsa* id_dsa* id_ecdsa* id_ed25519* credentials credentials.* *[-_]credentials.* secret
 secrets secret.* secrets.* client_secret* token token.txt token.json token.pickle password.*
-passwords.* api[-_]key* apikey* service[-_]account*.json kaggle.json kubeconfig _netrc
+passwords.* api[-_]key* apikey* service[-_]account*.json kaggle.json kubeconfig _netrc rclone.conf
+*[-_]token *[-_]token.txt *[-_]password *[-_]password.txt *[-_]secret *[-_]secret.txt *api[-_]key.txt
 """
 _CREDENTIAL_NAME = re.compile(
     "|".join(map(fnmatch.translate, _CREDENTIAL_GLOBS.split())), re.IGNORECASE
 )
 _CREDENTIAL_CONTENT = re.compile(
     rb"-----BEGIN [A-Z ]*PRIVATE KEY[A-Z ]*-----(\\n|\s)+[\w+/]|(?i:aws_secret_access_key)\s*=\s*[\w+/]{40}"
+    # The tokens of GitHub, GitLab, Hugging Face, Slack and Google, and the keys of most model providers.
+    rb"|(?<![\w+/-])(gh[pousr]_[A-Za-z0-9]{36}|github_pat_\w{50}|glpat-[\w-]{20}|hf_[A-Za-z0-9]{34}"
+    rb"|xox[abp]-\d{10}|AIza[\w-]{35}(?![\w+/-])|sk-([a-z0-9]+-){0,2}(?=[\w-]{0,40}[A-Z])[\w-]{40})"
 )
 _CREDENTIAL_SEARCH_BYTES = 16 << 10
+_IGNORED_REASON = " excludes it"
 
-_IgnoreRules = tuple[tuple[Path, "GitIgnoreSpec"], ...]
-"""The .gitignore files that apply to a directory, outermost first."""
+_IgnoreRules = tuple[tuple[Path, Path, "GitIgnoreSpec"], ...]
+"""The directory, file and patterns of each .gitignore that applies to a directory, outermost first."""
 
 
 class ProjectTooLarge(ValueError):
@@ -90,7 +100,8 @@ def _installation_dirs() -> list[Path]:
     return [*(Path(path).resolve() for path in paths), _ACCORD_DIR]
 
 
-def _find_main_script() -> Path | None:
+def find_main_script() -> Path | None:
+    """Return the file of ``__main__``, unless that is a notebook or an installed program."""
     file = getattr(sys.modules["__main__"], "__file__", None)
     path = Path(file).resolve() if file else None
     return path if path and path.is_file() and not is_installed(path) else None
@@ -98,7 +109,7 @@ def _find_main_script() -> Path | None:
 
 def is_hidden(path: Path) -> bool:
     """Return whether a path is in a hidden directory that the caller is not in, like a debugger's."""
-    own = (*Path.cwd().resolve().parts, *(_find_main_script() or Path()).parts)
+    own = (*Path.cwd().resolve().parts, *(find_main_script() or Path()).parts)
     return any(part.startswith(".") and part not in own for part in path.parts)
 
 
@@ -133,9 +144,15 @@ class Project:
     elsewhere. With ``directory=False`` there are none.
     """
 
-    def __init__(self, directory: Path | bool, packages: Iterable[Path] = ()) -> None:  # noqa: FBT001  # as Executor takes it
-        self.cwd = Path.cwd().resolve()
-        self.script = _find_main_script()
+    def __init__(
+        self,
+        directory: Path | bool,  # noqa: FBT001  # as Executor takes it
+        packages: Iterable[Path] = (),
+        cwd: Path | None = None,
+    ) -> None:
+        self._directory = directory
+        self.cwd = cwd or Path.cwd().resolve()
+        self.script = find_main_script()
         entries = dict.fromkeys(Path(entry).resolve() for entry in sys.path)
         self.sys_path = [entry for entry in entries if _is_source_dir(entry)]
         self.packages = list(packages)
@@ -144,6 +161,10 @@ class Project:
         self.roots = list(dict.fromkeys(roots))
         self.files: dict[Path, tuple[int, int]] = {}
         """The size and modification time of each."""
+        self.directories: dict[Path, int] = {}
+        """The modification time of each whose files are sent."""
+        self.ignored_directories: list[Path] = []
+        """They are created empty, because functions often write their results there."""
         self.skipped: dict[Path, str] = {}
         """Why files and directories are not sent."""
         self._total_bytes = 0
@@ -152,6 +173,10 @@ class Project:
                 self._add_directory(root, _inherited_rules(root), {root})
             else:
                 self._add_file(root)
+
+    def rescan(self, packages: Iterable[Path]) -> Project:
+        """Return the project as it is now. As in a pool, workers do not follow a change of directory."""
+        return Project(self._directory, packages, self.cwd)
 
     def _find_roots(self, directory: Path | bool) -> list[Path]:  # noqa: FBT001
         if directory is False:
@@ -168,6 +193,7 @@ class Project:
 
     def _add_directory(self, directory: Path, rules: _IgnoreRules, ancestors: set[Path]) -> None:
         rules = (*rules, *_read_rules(directory))
+        self.directories[directory] = directory.stat().st_mtime_ns
         is_shared = directory in self.roots and _is_shared_dir(directory)
         for path in sorted(directory.iterdir()):
             is_dir = path.is_dir()
@@ -179,10 +205,26 @@ class Project:
                 reason = _find_reason_to_skip(path, rules, is_dir=is_dir)
             if reason:
                 self.skipped[path] = reason
+                if is_dir and reason.endswith(_IGNORED_REASON):
+                    self._add_ignored_directory(path)
             elif not is_dir:
                 self._add_file(path)
             elif path not in self.roots and (target := path.resolve()) not in ancestors:
                 self._add_directory(path, rules, {*ancestors, target})
+
+    def _add_ignored_directory(self, directory: Path) -> None:
+        # An empty package, or empty metadata, would be found in place of the real one.
+        is_python = directory.name.endswith("-info") or (directory / "__init__.py").exists()
+        if not is_python and len(self.ignored_directories) < _MAX_IGNORED_DIRECTORIES:
+            self.ignored_directories.append(directory)
+            with os.scandir(directory) as entries:
+                first = list(itertools.islice(entries, _MAX_IGNORED_ENTRIES))
+            for entry in first:
+                path = Path(entry.path)
+                if entry.is_dir(follow_symlinks=False) and not _find_reason_to_skip(
+                    path, (), is_dir=True
+                ):
+                    self._add_ignored_directory(path)
 
     def _add_file(self, path: Path) -> None:
         if path in self.files:
@@ -210,23 +252,86 @@ class Project:
     def contains(self, path: Path) -> bool:
         return any(path.is_relative_to(root) for root in self.roots)
 
+    def list_aliases(self) -> dict[str, str]:
+        """Return the paths by which the caller knows its directories, each with the path without links."""
+        script = getattr(sys.modules["__main__"], "__file__", None) or ""
+        named = map(Path, (str(Path(script).parent), os.environ.get("PWD", ""), *sys.path))
+        paths = [p for path in named if path.is_absolute() for p in (path, *path.parents)]
+        aliases = {str(path): path.resolve() for path in paths} | {str(r): r for r in self.roots}
+        return {
+            alias: str(path)
+            for alias, path in aliases.items()
+            if path in self.roots and path != path.parent
+        }
+
+    def _find_skip_reason(self, path: Path) -> str:
+        return next((self.skipped[p] for p in (path, *path.parents) if p in self.skipped), "")
+
+    def has_changed(self, path: Path) -> bool:
+        """Return whether a new scan may find a file, or the entries of a directory, to be different."""
+        try:
+            info = path.stat()
+        except OSError:
+            return False
+        is_same = self.files.get(path) == (info.st_size, info.st_mtime_ns) or (
+            self.directories.get(path) == info.st_mtime_ns
+        )
+        return not is_same and self.contains(path) and not self._find_skip_reason(path)
+
+    def is_newer(self, older: Project, paths: set[Path], before_ns: int) -> bool:
+        """Return whether these files or directories have gained anything since a scan, and before a time."""
+        for path in paths:
+            state = self.files.get(path)
+            is_new = state and state != older.files.get(path) and path not in older.skipped
+            if state and is_new and state[1] <= before_ns:
+                return True
+        if paths.isdisjoint(self.directories):
+            return False
+        added = (self.files.keys() | self.directories) - {
+            *older.files,
+            *older.directories,
+            *older.skipped,
+        }
+        return any(
+            (self.files[path][1] if path in self.files else self.directories[path]) <= before_ns
+            for path in added
+            if path.parent in paths
+        )
+
+    def explain_listing(self, directory: Path) -> str:
+        """Return why a directory in the sandbox lacks a file that Git ignores; empty if it lacks none."""
+        if directory not in self.directories and directory not in self.ignored_directories:
+            return ""
+        with suppress(OSError):  # it is gone
+            for path in directory.iterdir():
+                is_ignored = self._find_skip_reason(path).endswith(_IGNORED_REASON)
+                if is_ignored and path not in self.ignored_directories:
+                    return self.explain_missing(path)
+        return ""
+
     def explain_missing(self, path: Path) -> str:
         """Return why a file that the caller has was not in the sandbox; empty if it was, or is not here."""
-        if path in self.files or not path.exists():
+        path = Path(os.path.normpath(path))
+        if path in self.files or path in self.directories or not path.exists():
             return ""
-        reasons = (self.skipped[p] for p in (path, *path.parents) if p in self.skipped)
-        reason = next(reasons, "") or (
-            "it was created after the executor's first call"
+        reason = self._find_skip_reason(path) or (
+            "it was created after the project was sent"
             if self.contains(path)
-            else "it is outside the project. Pass its content as an argument, or as files="
+            else "it is outside the project. Pass its content as an argument or as files=, or choose "
+            "a directory that has it with Executor(project=...)"
         )
         return f"Accord did not send {path}: {reason}."
 
     def pack(self, excluded: Iterable[Path], secrets: Iterable[str]) -> Archive:
         """Return the archive, without the ``excluded`` files and those that contain credentials."""
         for path in excluded:
-            self.files.pop(path, None)
-        archive = _pack(tuple(self.files.items()), tuple(secret.encode() for secret in secrets))
+            if self.files.pop(path, None):
+                self.skipped[path] = "files= replaces it, or this program's output goes there"
+        archive = _pack(
+            tuple(self.files.items()),
+            tuple(secret.encode() for secret in secrets),
+            tuple(_list_editable_metadata() if self.roots else ()),
+        )
         for path in [p for p in self.files if to_portable(p) not in archive.manifest]:
             self.skipped[path] = "it contains a credential"
             del self.files[path]
@@ -249,30 +354,35 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
     ):
         return "it belongs to a tool"
+    if path.name.endswith(EXTENSION_SUFFIXES[0]):  # own code, though Git rarely has it
+        return ""
     ignoring = _find_ignoring(path, rules, is_dir=is_dir)
-    return f"{ignoring / '.gitignore'} excludes it" if ignoring else ""
+    return f"{ignoring}{_IGNORED_REASON}" if ignoring else ""
 
 
 def _find_ignoring(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> Path | None:
-    """Return the directory whose .gitignore excludes a path. As in Git, the innermost match decides."""
-    for directory, spec in reversed(rules):
+    """Return the file whose rules exclude a path. As in Git, the innermost match decides."""
+    for directory, file, spec in reversed(rules):
         relative = path.relative_to(directory).as_posix() + ("/" if is_dir else "")
         if (is_ignored := spec.check_file(relative).include) is not None:
-            return directory if is_ignored else None
+            return file if is_ignored else None
     return None
 
 
 def _read_rules(directory: Path) -> _IgnoreRules:
+    files = (directory / ".git" / "info" / "exclude", directory / ".gitignore")
+    return tuple((directory, file, _parse_rules(file)) for file in files if os.path.isfile(file))  # noqa: PTH113  # .git may be unreadable
+
+
+def _parse_rules(file: Path) -> GitIgnoreSpec:
     from pathspec import GitIgnoreSpec  # not at the top: sandboxes import this module without it
 
-    if not (directory / ".gitignore").is_file():
-        return ()
-    lines = (directory / ".gitignore").read_text("utf-8-sig", "replace").splitlines()
+    lines = file.read_text("utf-8-sig", "replace").splitlines()
     valid: list[Any] = []
     for line in lines:
         with suppress(ValueError):  # Git skips a malformed pattern too
             valid += GitIgnoreSpec.from_lines([line]).patterns
-    return ((directory, GitIgnoreSpec(valid)),)
+    return GitIgnoreSpec(valid)
 
 
 def _inherited_rules(root: Path) -> _IgnoreRules:
@@ -284,7 +394,11 @@ def _inherited_rules(root: Path) -> _IgnoreRules:
 
 
 @functools.lru_cache(maxsize=1)  # joblib creates an executor for each loop
-def _pack(files: tuple[tuple[Path, tuple[int, int]], ...], secrets: tuple[bytes, ...]) -> Archive:
+def _pack(
+    files: tuple[tuple[Path, tuple[int, int]], ...],
+    secrets: tuple[bytes, ...],
+    metadata: tuple[tuple[str, bytes], ...],
+) -> Archive:
     buffer, manifest = io.BytesIO(), {}
     with zipfile.ZipFile(buffer, "w") as archive:
 
@@ -303,8 +417,20 @@ def _pack(files: tuple[tuple[Path, tuple[int, int]], ...], secrets: tuple[bytes,
                 manifest[to_portable(path)] = hashlib.sha256(data).hexdigest()
         for name, path in _list_runtime_files():
             add(f"{RUNTIME_DIR}/{name}", path.read_bytes())
+        for relative, data in dict(metadata).items():
+            add(f"{RUNTIME_DIR}/{relative}", data)
     data = buffer.getvalue()
     return Archive(data, hashlib.sha256(data).hexdigest(), manifest)
+
+
+def _list_editable_metadata() -> Iterator[tuple[str, bytes]]:
+    """Yield what ``importlib.metadata`` reads of editable packages, which often ask for their version."""
+    for entry in sys.path:
+        for origin in sorted(Path(entry).glob("*.dist-info/direct_url.json")):
+            if re.search(rb'"editable":\s*true', origin.read_bytes()):
+                for path in map(origin.with_name, ("METADATA", "entry_points.txt")):
+                    if path.is_file():
+                        yield f"{origin.parent.name}/{path.name}", path.read_bytes()
 
 
 def _list_runtime_files() -> Iterator[tuple[PurePosixPath, Path]]:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import pickle
 import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +26,7 @@ from accord.futures.environment import (
     locate_module,
 )
 from accord.futures.fingerprint import Fingerprint, fingerprint, hash_parts
-from accord.futures.pickling import MAX_INLINE_BYTES, BlobStore, CallPickler
+from accord.futures.pickling import MAX_INLINE_BYTES, BlobStore, CallPickler, get_main_package
 from accord.futures.project import RUNTIME_DIR, WORKER_PACKAGE, Project, is_hidden, to_portable
 from accord.futures.worker import wire
 
@@ -35,6 +38,8 @@ MANIFEST_FILE = ".accord/manifest.json"
 _MAX_INLINE_SHARED_BYTES = 4 << 10
 """Larger content that every task has is uploaded once."""
 _MIN_DEFAULT_MEMORY_BYTES = 1 << 30
+_WRITTEN_FILES_DIVISOR = 8
+"""A worker is replaced once its calls' files fill 1/N of its limits, so that they fail no later call."""
 _MIN_SECRET_CHARS = 12
 """A shorter one could be in a project's file by chance."""
 _START_WORKER = (
@@ -75,9 +80,10 @@ class TaskTemplate:
 
 
 class TemplateBuilder:
-    """Builds an executor's template at its first call, and again if a call needs more. Not thread-safe.
+    """Builds an executor's template at its first call, and again if a call needs more.
 
-    Raises AccordClientError, or RuntimeError if tasks would run another version of Python.
+    Hold ``lock`` to use it. Raises AccordClientError, or RuntimeError if tasks would run another
+    version of Python.
     """
 
     def __init__(self, client: Client, blobs: BlobStore, options: TemplateOptions) -> None:
@@ -98,7 +104,10 @@ class TemplateBuilder:
             [(executor.memory, executor.slots) for executor in executors],
             options.fields.get("limits") or {},
         )
+        self.lock = threading.RLock()
         self._project: Project | None = None
+        self._last_scan: Project | None = None
+        self._aliases: dict[str, str] = {}
         self._checked_modules: set[str] = set()
         self._has_packages = False
         self._template: TaskTemplate | None = None
@@ -120,17 +129,36 @@ class TemplateBuilder:
             return
         raise RuntimeError(f"Your functions need Python {LOCAL_PYTHON_VERSION}, but {reason}.")
 
-    def create_pickler(self) -> CallPickler:
-        """Return a pickler for one call. Raises ProjectTooLarge."""
-        project = self._project or self._scan_project([])
-        return CallPickler(
-            self._blobs, (str(root) for root in project.roots if root != root.parent)
-        )
+    def create_pickler(self, future: Future[Any] | None = None) -> CallPickler:
+        """Return a pickler for the call of a future, or for initializers. Raises ProjectTooLarge."""
+        self._get_project()
+        return CallPickler(self._blobs, self._aliases, future)
 
-    def _scan_project(self, packages: list[Path]) -> Project:
-        self._project = Project(self._options.project, packages)
-        self._scanner, self._template = ImportScanner(self._project), None
-        return self._project
+    def _get_project(self) -> Project:
+        return self._project or self._use(Project(self._options.project))
+
+    def _use(self, project: Project) -> Project:
+        self._project = self._last_scan = project
+        self._aliases = project.list_aliases()
+        self._scanner, self._template = ImportScanner(project), None
+        return project
+
+    def refresh(
+        self, template: TaskTemplate, paths: set[Path], before_ns: int
+    ) -> TaskTemplate | None:
+        """Return a newer template if ``template`` lacks changes to ``paths`` from before a time.
+
+        Raises ProjectTooLarge, or OSError if a file vanishes meanwhile.
+        """
+        current = self._get_project()
+        scan = self._last_scan or current
+        if any(map(scan.has_changed, paths)):
+            scan = self._last_scan = current.rescan(current.packages)
+        if scan is template.project or not scan.is_newer(template.project, paths, before_ns):
+            return None
+        if scan.is_newer(current, paths, before_ns):
+            self._use(scan)
+        return self.build(set())
 
     def needs_packages(self, modules: set[str]) -> bool:
         return self._options.environment is True and self._scanner.needs_packages(modules)
@@ -150,31 +178,31 @@ class TemplateBuilder:
 
     def _provide(self, modules: set[str]) -> None:
         """Discard the template if it lacks one of the modules."""
-        project = self._project or self._scan_project([])
-        is_first = not self._checked_modules
-        self._checked_modules.add("")
+        project = self._get_project()
         # All loaded modules at first: the project's code may import an editable package.
-        names = {
-            name.partition(".")[0] for name in (*modules, *(list(sys.modules) if is_first else ()))
-        }
-        names -= self._checked_modules | sys.stdlib_module_names | {"__main__", "__mp_main__"}
-        self._checked_modules |= names
-        if self._options.project is not False:
+        loaded = () if self._checked_modules else list(sys.modules)
+        self._checked_modules |= {"__main__", "__mp_main__"}
+        while self._options.project is not False:
+            names = {name.partition(".")[0] for name in loaded}
+            names |= self._scanner.list_imported(modules)
+            names = names - self._checked_modules - sys.stdlib_module_names
+            self._checked_modules |= names
             missing = [
                 location
                 for name in sorted(names)
                 for location in locate_module(name)
-                if location.stem == name and not _is_provided(location, project)
+                if location.name.partition(".")[0] == name and not _is_provided(location, project)
             ]
-            if missing:
-                self._scan_project([*project.packages, *missing])
+            if not missing:
+                break
+            project = self._use(project.rescan([*project.packages, *missing]))
         if not self._has_packages and self.needs_packages(modules):
             self._has_packages, self._template = True, None
 
     def _build_template(
         self, initializers: list[tuple[wire.Payload, wire.Arguments]], blobs: list[str]
     ) -> TaskTemplate:
-        options, project = self._options, self._project or self._scan_project([])
+        options, project = self._options, self._get_project()
         given = {
             project.cwd / name: self._share(content) for name, content in options.files.items()
         }
@@ -184,6 +212,15 @@ class TemplateBuilder:
             sys_path=[
                 to_portable(path) for path in dict.fromkeys([*project.sys_path, project.cwd])
             ],
+            directories=[
+                to_portable(path) for path in (*project.directories, *project.ignored_directories)
+            ],
+            main_package=get_main_package(),
+            log_level=logging.getLogger().level,
+            max_written_bytes=int(
+                min(self._limits["memory"], self._limits.get("disk", sys.maxsize))
+                // _WRITTEN_FILES_DIVISOR
+            ),
             initializers=initializers,
             max_calls=options.max_calls_per_worker,
             is_replicated=bool(options.fields.get("public") or options.fields.get("redundancy")),
@@ -223,7 +260,8 @@ class TemplateBuilder:
         options = self._options
         env = options.fields.get("env") or {}
         variables = {name: value for name, value in env.items() if isinstance(value, str)}
-        inputs = fingerprint((options.initializers, given, variables, Path.cwd()), self._blobs)
+        cwd = self._get_project().cwd
+        inputs = fingerprint((options.initializers, given, variables, cwd), self._blobs)
         named = [e for e in self._client.environments() if e["name"] == options.environment]
         packages = [entry["sha256"] for entry in named]
         return Fingerprint(inputs.data, hash_parts(inputs.code, LOCAL_PYTHON_VERSION, packages))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import io
+import operator
 import os
 import pickle
 import subprocess
@@ -230,10 +232,15 @@ def test_map_with_a_buffersize_takes_arguments_as_results_are_taken(executor: Ex
 
 
 def test_argument_that_changes_between_calls_is_sent_again(executor: Executor) -> None:
-    data = bytearray(1 << 20)
+    data = bytearray(9 << 20)  # too large to be compared whole
     for value in (1, 2):
         data[12345] = value
-        assert executor.submit(sum, data).result(TIMEOUT_SECONDS) == value
+        assert executor.submit(lambda x: x[12345], data).result(TIMEOUT_SECONDS) == value
+
+
+def test_each_call_gets_its_own_copy_of_a_bound_object(executor: Executor) -> None:
+    append = functools.partial(operator.iadd, [])
+    assert list(executor.map(append, ["a"] * 9, timeout=TIMEOUT_SECONDS)) == [["a"]] * 9
 
 
 def test_exception_that_cannot_be_pickled_keeps_its_message(executor: Executor) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -67,7 +68,7 @@ def test_functions_use_the_modules_and_files_of_their_project(lab: Lab) -> None:
 def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
     lab.write({"log.txt": "old\n", ".gitignore": "*.db", "local.db": "precious"})
     stdout, stderr = lab.run("""
-        import os, sys, warnings
+        import ctypes, logging, os, sys, warnings
         def work(n):
             print("step", n)
             os.system("echo from a child >&2")
@@ -78,17 +79,84 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
         def stray():
             open("/tmp/lost.txt", "w").close()
             os.write(os.open("local.db", os.O_RDWR | os.O_CREAT), b"other")
+            ctypes.CDLL(None).printf(b"step C")
+            logging.getLogger("lab").info("a log record")
+            os.mkdir("made")
+            open("results.db/run/x", "w").close()
+        logging.basicConfig(level=logging.INFO)
+        os.makedirs("results.db/run")
         with Executor() as executor:
             list(executor.map(work, range(3)))
             assert sorted(os.listdir("out")) == ["0.txt", "1.txt", "2.txt"]
             executor.submit(stray).result()
     """)
-    assert sorted(stdout.splitlines()) == ["step 0", "step 1", "step 2"]
+    assert sorted(stdout.splitlines()) == ["step 0", "step 1", "step 2", "step C"]
+    assert "a log record" in stderr
+    assert (lab.path / "made").is_dir()
+    assert (lab.path / "results.db" / "run" / "x").exists()
     assert stderr.count("from a child") == 3
     assert f"{lab.path}/main.py:7: RuntimeWarning: careful" in stderr
     assert (lab.path / "log.txt").read_text() == "old\n" + 3 * "line\n"
     assert "stray() wrote /tmp/lost.txt, which stays in the sandbox" in stderr
     assert sorted(path.read_text() for path in lab.path.glob("local*.db")) == ["other", "precious"]
+
+
+def test_calls_see_the_files_that_were_written_before_their_submission(lab: Lab) -> None:
+    lab.write({".gitignore": "*.csv", "c.csv": ""})
+    stdout, stderr = lab.run("""
+        import glob, pathlib
+        def init():
+            global LOG
+            LOG = open("log", "a", buffering=1)
+        def read(name):
+            LOG.write("x\\n")
+            return pathlib.Path(name).read_text()
+        with Executor(1, initializer=init) as executor:
+            for name, text in ("a1", "a2", "b3"):
+                pathlib.Path(name).write_text(text)
+                print(executor.submit(read, name).result())
+            executor.submit(read, "a").result()
+            pathlib.Path("c").touch()
+            print(executor.submit(glob.glob, "c*").result())
+    """)
+    assert stdout == "1\n2\n3\n['c']\n"
+    assert "read('b') needs files that have changed" in stderr
+    assert f"saw only part of a directory. Accord did not send {lab.path}/c.csv" in stderr
+    assert (lab.path / "log").read_text() == 4 * "x\n"
+
+
+EDITABLE = {
+    "site-packages/sitecustomize.py": """
+        import importlib.util, pathlib, sys
+        class Finder:
+            def find_spec(name, *_):
+                path = pathlib.Path(__file__).parents[1] / "repository/library/__init__.py"
+                return importlib.util.spec_from_file_location(name, path) if name == "library" else None
+        sys.meta_path.append(Finder)
+    """,
+    "site-packages/library-1.2.dist-info/METADATA": "Name: library\nVersion: 1.2",
+    "site-packages/library-1.2.dist-info/direct_url.json": '{"dir_info": {"editable": true}}',
+    "repository/library/__init__.py": "from importlib.metadata import version\nV = version('library')",
+}
+
+
+def test_module_run_through_a_link_finds_its_package_and_an_editable_one(lab: Lab) -> None:
+    script = """
+        import os
+        from accord.futures import Executor
+        def work(directory):
+            from .helper import library
+            return library.V, os.listdir(directory)
+        print(Executor(environment=None).submit(work, os.environ["PWD"]).result())
+    """
+    lab.write({f"../{name}": text for name, text in EDITABLE.items()})
+    lab.write({"pkg/run.py": script, "pkg/helper.py": "import library"})
+    (link := lab.path.with_name("link")).symlink_to(lab.path)
+    env = lab.env | {"PYTHONPATH": str(lab.path.with_name("site-packages")), "PWD": str(link)}
+    stdout = subprocess.check_output(
+        [sys.executable, "-m", "pkg.run"], cwd=link, env=env, text=True
+    )
+    assert stdout == "('1.2', ['pkg'])\n"
 
 
 def test_a_virtual_environment_gives_one_environment(

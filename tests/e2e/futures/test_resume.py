@@ -56,6 +56,16 @@ def test_only_missing_and_invalidated_calls_run_again(
     assert "but helper.py changed since" in stderr
 
 
+def test_call_runs_again_if_it_has_read_an_output_that_has_changed(lab: Lab) -> None:
+    script = """
+        import pathlib
+        with Executor(cache="stages") as executor:
+            executor.submit(pathlib.Path("x").write_text, {!r}).result()
+            print(executor.submit(pathlib.Path("x").read_text).result())
+    """
+    assert [lab.run(script.format(text))[0] for text in "abb"] == ["a\n", "b\n", "b\n"]
+
+
 WAITING = """
     import time
     def f(n):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
@@ -24,11 +25,11 @@ def list_sent(root: Path) -> set[str]:
 
 def test_gitignore_applies_as_in_git(tmp_path: Path) -> None:
     rules = {
-        ".git/HEAD": "",
+        ".git/info/exclude": "private*",
         ".gitignore": "*.log\n/lab/out/\n!\n",
         "lab/sub/.gitignore": "!keep.log",
     }
-    names = ("a.py", "a.log", "out/x", "sub/out/x", "sub/keep.log", "sub/b.log")
+    names = ("a.py", "a.log", "out/x", "sub/out/x", "sub/keep.log", "sub/b.log", "private.csv")
     write(tmp_path, rules | {f"lab/{name}": "" for name in names})
     assert list_sent(tmp_path / "lab") == {"a.py", "sub/out/x", "sub/keep.log"}
     assert list_sent(tmp_path / "lab" / "out") == {"x"}
@@ -60,3 +61,14 @@ def test_project_over_the_limit_names_its_largest_part(tmp_path: Path) -> None:
         file.truncate(300 << 20)
     with pytest.raises(ProjectTooLarge, match=rf"256 MiB.* are {tmp_path}/scans,.*\.gitignore"):
         Project(tmp_path)
+
+
+@pytest.mark.parametrize("token", ["ghp_" + 12 * "aB3", "hf_" + 12 * "aB3", "sk-a1-" + 16 * "aB3"])
+def test_file_with_a_well_known_token_is_not_sent(tmp_path: Path, token: str) -> None:
+    write(tmp_path, {"config.yaml": f"key: {token}", "notes.txt": f"ta{token} sk-{9 * 'learn-'}"})
+    assert list_sent(tmp_path) == {"notes.txt"}
+
+
+def test_compiled_extension_is_sent_although_git_ignores_it(tmp_path: Path) -> None:
+    write(tmp_path, {".gitignore": "*.so", f"fast{EXTENSION_SUFFIXES[0]}": "", "other.so": ""})
+    assert list_sent(tmp_path) == {f"fast{EXTENSION_SUFFIXES[0]}"}

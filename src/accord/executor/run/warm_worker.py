@@ -56,10 +56,11 @@ def warm_key(task: Task) -> object:
 
 
 class WarmWorkerHolder:
-    """Holds a slot's warm worker between tasks. Whoever passes it a task has compared the ``warm_key``."""
+    """Holds a slot's warm worker between tasks. A task with another ``warm_key`` gets a new one."""
 
     def __init__(self) -> None:
         self._worker: _WarmWorker | None = None
+        self._key: object = None
 
     @property
     def has_worker(self) -> bool:
@@ -67,11 +68,14 @@ class WarmWorkerHolder:
 
     def run(self, run: Run, outputs: Outputs, *, keep: bool) -> Result:
         """Run a task on the worker, or on a new one if that has died. Raises like ``Workspace``."""
+        key = warm_key(run.assignment.task)
         try:
-            result = self._worker.serve(run, outputs) if self._worker else None
+            # The slot has compared them too, but this check keeps users apart whatever its state.
+            is_own = key is not None and key == self._key
+            result = self._worker.serve(run, outputs) if self._worker and is_own else None
             if result is None:
                 self.stop()
-                self._worker = _WarmWorker(run)
+                self._worker, self._key = _WarmWorker(run), key
                 result = self._worker.start(outputs)
         except BaseException:
             self.stop()
@@ -184,11 +188,12 @@ class _WarmWorker:
     # -- the request ---------------------------------------------------------------------
 
     def _send_files(self, needed: Mapping[str, Content]) -> None:
-        """Send a request up to its last byte. Files of earlier tasks stay while they fill half the disk."""
+        """Send a request up to its last byte. Files of earlier tasks stay while they take little room."""
         new = {path: item for path, item in needed.items() if self._files.get(path) != item}
         self._files |= new
-        is_crowded = (
-            2 * sum(item.size for item in self._files.values()) > self._spec.execute.limits.disk
+        limits = self._spec.execute.limits
+        is_crowded = (  # the files of a sandbox count as its memory too
+            4 * sum(item.size for item in self._files.values()) > min(limits.disk, limits.memory)
             or len(self._files) > self._run.context.settings.max_output_files
         )
         unused = [path for path in self._files if path not in needed] if is_crowded else []

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import pickle
 import sys
 import time
 import traceback
 import warnings
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from types import FunctionType
 from typing import IO, Any
 
 from . import wire
@@ -24,6 +27,7 @@ _MAX_GROUP_OUTPUT_BYTES = 16 << 20
 _OUTPUT_RESERVE_BYTES = 64 << 10
 """Kept for an error message, a summary and the footer."""
 _MAX_WARNINGS_PER_CALL = 100
+_C_LINE_BUFFERED = 1
 
 
 def main() -> None:
@@ -40,7 +44,7 @@ def main() -> None:
         os.environ["ACCORD_TASK"] = request["task"]
         worker = worker or Worker(work_dir, responses)
         exit_code = worker.run_group(request["max_output_bytes"])
-        _flush_output()
+        worker.flush_output()
         if worker.is_used_up:
             os._exit(exit_code)
         responses.write(b"done %d\n" % exit_code)
@@ -58,10 +62,15 @@ def _receive_files(request: dict[str, Any], requests: IO[bytes], work_dir: Path)
     requests.read(1)
 
 
-def _flush_output() -> None:
-    for stream in (sys.__stdout__, sys.__stderr__):
-        with suppress(ValueError):  # a call has closed it
-            stream.flush()  # type: ignore[union-attr]  # both exist
+def _buffer_c_output_by_line() -> Callable[[None], object]:
+    """Return C's ``fflush``. A worker never exits normally, which would write what extensions print."""
+    try:
+        import ctypes
+    except ImportError:  # this Python was built without it
+        return id
+    libc = ctypes.CDLL(None)
+    libc.setvbuf(ctypes.c_void_p.in_dll(libc, "stdout"), None, _C_LINE_BUFFERED, ctypes.c_size_t(0))
+    return libc.fflush
 
 
 def _read_clock() -> float:
@@ -78,11 +87,17 @@ class Worker:
         self._setup: wire.Setup = self._read_pickle(wire.SETUP_FILE)
         self._root = str(work_dir / wire.PROJECT_DIR)
         self._serializer = Serializer(self._root, work_dir / wire.BLOB_DIR)
-        Path(self._root + self._setup["cwd"]).mkdir(parents=True, exist_ok=True)
+        for directory in (self._setup["cwd"], *self._setup["directories"]):
+            with suppress(FileExistsError, NotADirectoryError):  # ``files`` has put a file there
+                Path(self._root + directory).mkdir(parents=True, exist_ok=True)
         os.chdir(self._root + self._setup["cwd"])
         sys.path[:0] = [self._root + path for path in self._setup["sys_path"]]
         sys.dont_write_bytecode = True
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # so that a killed call's prints survive
+        self._flush_c_output = _buffer_c_output_by_line()
+        sys.modules["__main__"].__package__ = self._setup["main_package"] or None
+        logging.getLogger().setLevel(self._setup["log_level"])
+        logging.lastResort.setLevel(logging.NOTSET)  # type: ignore[union-attr]  # nothing has removed it
         self._warnings: list[tuple[bytes, str, str, int]] = []
         warnings.showwarning = self._record_warning
         self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
@@ -95,7 +110,14 @@ class Worker:
 
     @property
     def is_used_up(self) -> bool:
-        return not self._calls_left or bool(self._initializer_error)
+        is_full = self._written_files.written_bytes > self._setup["max_written_bytes"]
+        return not self._calls_left or is_full or bool(self._initializer_error)
+
+    def flush_output(self) -> None:
+        for stream in (sys.__stdout__, sys.__stderr__):
+            with suppress(ValueError):  # a call has closed it
+                stream.flush()  # type: ignore[union-attr]  # both exist
+        self._flush_c_output(None)
 
     def _read_pickle(self, name: str) -> Any:
         return pickle.loads((self._work_dir / name).read_bytes())  # noqa: S301  # sandboxed
@@ -127,6 +149,8 @@ class Worker:
             self._calls_left -= 1
             if self._setup["is_replicated"]:
                 del record["seconds"]
+            elif reads := self._written_files.pop_reads():
+                record["reads"] = reads
             seconds += record.get("seconds", 0.0)
             is_last = (
                 summary is summaries[-1]
@@ -138,7 +162,7 @@ class Worker:
             has_error |= "error" in record
             self._send(wire.SUMMARY_OUTPUT, json.dumps(summary).encode(), b"\n")
             self._send_record(record)
-            if is_last or self._output_bytes > _MAX_GROUP_OUTPUT_BYTES:
+            if is_last or self.is_used_up or self._output_bytes > _MAX_GROUP_OUTPUT_BYTES:
                 break
         self._send_record(wire.Footer(initializer_error=self._initializer_error))
         return int(has_error)
@@ -163,16 +187,23 @@ class Worker:
         if os.getpid() != self._pid:  # a child that the call has forked must not respond too
             os._exit(int("error" in record))
         record["seconds"] = _read_clock() - started_at
-        _flush_output()
+        self.flush_output()
         return record
 
     def _load_call(self, payload: wire.Payload, arguments: wire.Arguments) -> tuple[Any, Any, Any]:
         main = vars(sys.modules["__main__"])
         initialized = {name: main[name] for name in self._initialized_globals if name in main}
         try:
-            if self._function[0] != payload:
-                self._function = payload, self._serializer.load(payload)
-            return self._function[1], *self._serializer.load_arguments(arguments)
+            last_payload, function = self._function
+            if payload != last_payload:
+                function = self._serializer.load(payload)
+                self._function = payload, function
+            elif type(function) is not FunctionType or function.__closure__:
+                # As in a pool, a bound object is new in each call, but the globals keep their values.
+                before = dict(main)
+                function = self._serializer.load(payload)
+                main.update(before)
+            return function, *self._serializer.load_arguments(arguments)
         finally:
             main.update(initialized)
 

@@ -34,6 +34,11 @@ class Setup(TypedDict):
 
     cwd: str
     sys_path: list[str]
+    directories: list[str]
+    main_package: str
+    log_level: int
+    max_written_bytes: int
+    """The worker exits once its calls have written this much."""
     initializers: list[tuple[Payload, Arguments]]
     max_calls: int | None
     is_replicated: bool
@@ -72,7 +77,9 @@ class Record(TypedDict, total=False):
     warnings: list[tuple[bytes, str, str, int]]
     """The pickled category, the message, the file and the line."""
     files: list[tuple[str, str, bytes]]
-    """The path, how it was written (replace, append or modify), and the data."""
+    """The path, how it was written (replace, append, modify or mkdir), and the data."""
+    reads: list[str]
+    """The files that the call has read or missed, and the directories that it has listed."""
     notices: list[str]
     """What the call did that does not reach the caller."""
 

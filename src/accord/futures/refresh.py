@@ -1,0 +1,74 @@
+"""Lets calls see the files that were written before their submission, as they do in a local pool.
+
+Sending the project again replaces the workers, so it is done only for files that calls turn out to need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from accord.futures.calls import Call
+from accord.futures.outcomes import print_notice
+from accord.futures.project import ProjectTooLarge, to_local
+from accord.futures.task_template import TaskTemplate, TemplateBuilder
+from accord.futures.worker import wire
+
+_MAX_WATCHED_FILES = 20
+"""Each costs a system call for every submission."""
+
+
+class ProjectRefresher:
+    """Gives calls a newer template if theirs lacks something that they read. Thread-safe."""
+
+    def __init__(self, templates: TemplateBuilder) -> None:
+        self._templates = templates
+        self._watched: set[Path] = set()
+        """Files that earlier calls have read, so that later ones probably do."""
+        self._explained: set[Path] = set()
+        self._has_reported_rerun = self._has_reported_failure = False
+
+    def choose_template(self, template: TaskTemplate, submitted_ns: int) -> TaskTemplate:
+        """Return the template for a new call: a newer one if a watched file has changed."""
+        with self._templates.lock:
+            return self._refresh(template, self._watched, submitted_ns) or template
+
+    def find_outdated(self, records: Mapping[Call, wire.Record]) -> dict[Call, TaskTemplate]:
+        """Return a newer template for each call that has missed a file or read its old content."""
+        outdated = {}
+        for call, record in records.items():
+            if not (call.submitted_ns and "reads" in record):
+                continue
+            project, paths = call.template.project, {Path(to_local(p)) for p in record["reads"]}
+            with self._templates.lock:
+                self._report_incomplete_listings(call, paths)
+                files = sorted(path for path in paths if path in project.files)
+                self._watched.update(files[: _MAX_WATCHED_FILES - len(self._watched)])
+                if template := self._refresh(call.template, paths, call.submitted_ns):
+                    outdated[call] = template
+                    self._report_rerun(call)
+        return outdated
+
+    def _report_incomplete_listings(self, call: Call, paths: set[Path]) -> None:
+        for path in sorted(paths - self._explained):
+            self._explained.add(path)
+            if reason := call.template.project.explain_listing(path):
+                print_notice(f"{call.summary['call']} saw only part of a directory. {reason}")
+
+    def _report_rerun(self, call: Call) -> None:
+        if not self._has_reported_rerun:
+            self._has_reported_rerun = True
+            print_notice(
+                f"{call.summary['call']} needs files that have changed since the project was sent. "
+                "Such calls run again."
+            )
+
+    def _refresh(self, template: TaskTemplate, paths: set[Path], at_ns: int) -> TaskTemplate | None:
+        if not paths or self._has_reported_failure:
+            return None
+        try:
+            return self._templates.refresh(template, paths, at_ns)
+        except (ProjectTooLarge, OSError) as error:
+            self._has_reported_failure = True
+            print_notice(f"Calls do not see the files that have changed since the first. {error}")
+            return None
