@@ -97,7 +97,7 @@ class Worker:
         self._flush_c_output = _buffer_c_output_by_line()
         sys.modules["__main__"].__package__ = self._setup["main_package"] or None
         logging.getLogger().setLevel(self._setup["log_level"])
-        logging.lastResort.setLevel(logging.NOTSET)  # type: ignore[union-attr]  # nothing has removed it
+        logging.lastResort.setLevel(self._setup["log_level"])  # type: ignore[union-attr]  # it exists
         self._warnings: list[tuple[bytes, str, str, int]] = []
         warnings.showwarning = self._record_warning
         self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
