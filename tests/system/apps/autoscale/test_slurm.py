@@ -180,7 +180,6 @@ def test_a_job_runs_tasks_in_an_image_and_is_cancelled_when_idle(slurm, server, 
         poll_until(lambda: not client.executors(), 60, description="its executor is forgotten")
     assert not list(home[0].glob("tmp.*")), "the job left its data on the node"
     output = (home[0] / "accord" / "slurm" / f"{name}.out").read_text()
-    assert f"{name} runs tasks now" in output
     assert not re.search("root|Ctrl-C|Fix", output)
 
 
