@@ -145,17 +145,19 @@ def _retry(task: Task) -> Task:
 
 
 def _cancel_if_language_is_missing(task: Task) -> None:
-    services, language = current_services(), task.spec.language
-    executors = own_executors(services.overview("").executors)
+    if not task.spec.environment and (reason := explain_missing_language(task.spec.language)):
+        current_services().judicator.cancel(task.id, current_caller().user)
+        raise Invalid(reason, field="language")
+
+
+def explain_missing_language(language: str | None) -> str:
+    """Return what to install if there are executors but none has the language; otherwise ""."""
+    executors = own_executors(current_services().overview("").executors)
     installed = {toolchain_language(name) for e in executors for name in e.info.languages}
-    if language is None or task.spec.environment or not executors or language in installed:
-        return
-    services.judicator.cancel(task.id, current_caller().user)
+    if language is None or not executors or language in installed:
+        return ""
     preset = PRESETS[language]
-    raise Invalid(
-        f"No executor has {preset.title}. On Debian: apt-get install {preset.package}",
-        field="language",
-    )
+    return f"No executor has {preset.title}. On Debian: apt-get install {preset.package}"
 
 
 def executor_infos() -> list[ExecutorInfo]:

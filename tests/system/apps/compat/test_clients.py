@@ -128,14 +128,25 @@ def test_the_client_of_judge0_runs_programs(server):
     assert "error" in broken.compile_output
 
 
-def test_the_client_of_judge0_finds_its_default_language(server, monkeypatch):
+@pytest.mark.parametrize("paths", [{"CE": "/judge0"}, {"CE": "", "EXTRA_CE": "/extra"}])
+def test_the_client_of_judge0_finds_its_default_language(server, monkeypatch, paths):
     import judge0
 
-    for flavor, path in (("CE", ""), ("EXTRA_CE", "/extra")):
+    monkeypatch.delattr(judge0, "_get_preview_client")  # the public cloud
+    for flavor, path in paths.items():
         monkeypatch.setenv(f"JUDGE0_{flavor}_ENDPOINT", f"{server.url}{path}")
         monkeypatch.setenv(f"JUDGE0_{flavor}_AUTH_HEADERS", "{}")
         monkeypatch.setattr(judge0, f"JUDGE0_IMPLICIT_{flavor}_CLIENT", None)
     assert judge0.run(source_code="print(42)").stdout == "42\n"
+
+
+def test_one_address_keeps_all_code_from_the_cloud_of_judge0(server):
+    import judge0
+    from judge0.data import LANGUAGE_TO_LANGUAGE_ID
+
+    client = judge0.Client(endpoint=f"{server.url}/judge0", headers={})
+    in_the_cloud = LANGUAGE_TO_LANGUAGE_ID["1.14.0-extra"]
+    assert [alias for alias in in_the_cloud if not client.is_language_supported(alias)] == []
 
 
 def test_the_other_client_of_judge0_runs_programs_of_several_files(server):

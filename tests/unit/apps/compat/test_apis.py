@@ -272,6 +272,17 @@ def test_judge0_reports_errors_for_each_item_of_a_batch(opened: Site) -> None:
     assert opened.get(f"{path}color", token=token).json == {"error": "invalid fields: [color]"}
 
 
+def test_judge0_rejects_a_language_that_no_executor_has(opened: Site) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    opened.submit(token)
+    opened.executor.finish(opened.executor.take(), make_result())
+    response = opened.post(
+        "/submissions", json={"language_id": 73, "source_code": "1"}, token=token
+    )
+    assert response.status_code == 422
+    assert "apt-get install rustc" in response.get_json()["language_id"][0]
+
+
 def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     path = "/submissions/?wait=true&base64_encoded=true"  # with the slash of its manual

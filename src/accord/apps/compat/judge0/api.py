@@ -1,6 +1,8 @@
 """The endpoints of Judge0 1.14.0: its CE flavor at the root, and its Extra CE flavor under ``/extra``.
 
 The official client takes its language IDs from the flavor, and its default language is only in Extra CE.
+Unless it has both addresses, it sends what CE does not list to Judge0's public cloud. So under ``/judge0``,
+CE also lists everything that Extra CE has. The root cannot: the client's own tests forbid that.
 """
 
 from __future__ import annotations
@@ -12,7 +14,13 @@ from flask import Blueprint, Response, abort, request
 
 from accord.apps.compat.common import installed_versions, require_authentication, wait_for_result
 from accord.apps.compat.judge0 import submissions
-from accord.apps.compat.judge0.languages import LANGUAGE_BY_ID, LANGUAGES, language_name
+from accord.apps.compat.judge0.languages import (
+    ABSENT_SHARED_LANGUAGES,
+    LANGUAGE_BY_ID,
+    LANGUAGES,
+    UNKNOWN_ALIAS_ID,
+    language_name,
+)
 from accord.apps.compat.judge0.results import (
     ALL_FIELDS,
     DEFAULT_FIELDS,
@@ -30,10 +38,10 @@ from accord.gateway.api.tasks import get_task, get_task_for_update
 from accord.gateway.http.auth import current_caller, current_services
 
 _VERSION = "1.14.0"
-_EXTRA_PREFIX = "/extra"
+_EXTRA_PREFIX, _COMBINED_PREFIX = "/extra", "/judge0"
 SUBMIT_PATHS = tuple(
     f"{prefix}/submissions{suffix}"
-    for prefix in ("", _EXTRA_PREFIX)
+    for prefix in ("", _EXTRA_PREFIX, _COMBINED_PREFIX)
     for suffix in ("", "/", "/batch")
 )
 _MAX_BATCH_SIZE = 20
@@ -76,20 +84,23 @@ def statuses() -> Response:
 @_flavor.get("/languages", strict_slashes=False)
 @_flavor.get("/languages/all")
 def languages() -> Response:
-    """List the flavor's languages that some executor has."""
+    """List the flavor's languages that some executor has; for the combined flavor, the others too."""
     versions = installed_versions(API_NAME)
+    is_combined = request.path.startswith(f"{_COMBINED_PREFIX}/")
+    names = {
+        id_: language_name(entry, versions)
+        for entry in LANGUAGES
+        if is_combined or entry.runner.language in (None, *versions)
+        for id_ in (entry.extra_ids if _is_extra() else entry.ids)
+    }
+    if is_combined:
+        names[UNKNOWN_ALIAS_ID] = language_name(LANGUAGE_BY_ID[UNKNOWN_ALIAS_ID], versions)
+        names |= {id_: f"{title} (missing)" for id_, title in ABSENT_SHARED_LANGUAGES.items()}
     archived = {"is_archived": False} if request.path.endswith("/all") else {}
-    return plain_json_response(
-        [
-            {"id": id_, "name": language_name(entry, versions), **archived}
-            for entry in LANGUAGES
-            if entry.runner.language in (None, *versions)
-            for id_ in (entry.extra_ids if _is_extra() else entry.ids)
-        ]
-    )
+    return plain_json_response([{"id": id_, "name": n, **archived} for id_, n in names.items()])
 
 
-@_flavor.get("/languages/<int:id_>")
+@_flavor.get("/languages/<int(signed=True):id_>")
 def language(id_: int) -> Response:
     """Return one language."""
     if (entry := LANGUAGE_BY_ID.get(id_)) is None:
@@ -261,6 +272,7 @@ blueprint = Blueprint(API_NAME, __name__)
 blueprint.before_request(require_authentication)
 blueprint.register_blueprint(_flavor)
 blueprint.register_blueprint(_flavor, name="extra", url_prefix=_EXTRA_PREFIX)
+blueprint.register_blueprint(_flavor, name="combined", url_prefix=_COMBINED_PREFIX)
 
 
 @blueprint.errorhandler(NotFound)

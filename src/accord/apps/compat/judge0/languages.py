@@ -12,6 +12,8 @@ MULTI_FILE_ID = 89
 """The language of a zip archive with its own compile and run scripts."""
 UNKNOWN_ALIAS_ID = -1
 """What the official client sends to Judge0 CE for its default language, Python for ML."""
+ABSENT_SHARED_LANGUAGES = {70: "Python 2", 84: "Visual Basic.Net", 87: "F#"}
+"""Those that both flavors have and Accord does not, by their ID in CE."""
 
 
 class Language(NamedTuple):
