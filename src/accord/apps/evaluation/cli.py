@@ -91,7 +91,7 @@ def eval_(
     _check_coverage(all_samples, len(all_problems), None if k is None else max(ks))
     resume_file = output.with_name(f"{output.name}.resume")
     with connect(url, token) as client:
-        inputs = (__version__, timeout, memory, environment, *map(_digest, (problems, samples)))
+        inputs = (__version__, timeout, memory, environment, _digest(all_samples))
         judge = Judge(
             client,
             TaskBuilder(client.upload, timeout=timeout, memory=memory, environment=environment),
@@ -138,9 +138,11 @@ def _check_coverage(samples: Sequence[Sample], problem_count: int, max_k: int | 
         )
 
 
-def _digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+def _digest(samples: Sequence[Sample]) -> str:
+    """Hash what was read, and not the files: a pipe can be read only once."""
+    problems = {sample.problem.task_id: sample.problem for sample in samples}
+    programs = [(sample.problem.task_id, sample.program) for sample in samples]
+    return hashlib.sha256(repr((problems, programs)).encode()).hexdigest()
 
 
 def _load_or_create_key(resume_file: Path, inputs: tuple[object, ...]) -> str:
