@@ -292,7 +292,7 @@ def test_files_with_extreme_timestamps_are_restored(provider):
 
 def test_host_files_are_not_visible(sandbox):
     here = ROOT
-    paths = ["/etc/shadow", "/root", "/home", "/opt", "/srv", "/mnt", "/boot", "/sys", str(here)]
+    paths = ["/etc/shadow", "/root", "/home", "/opt", "/srv", "/media", "/boot", "/sys", str(here)]
     program = f"import os; print([p for p in {paths!r} if os.path.exists(p)])"
     assert python(sandbox, program).out == b"[]\n"
 

@@ -16,6 +16,8 @@ from accord.sandbox.guest import image_init
 WORK_DIR = "/box"
 _SCRATCH_DIR = "/sandbox"
 """One mount holds the work directory and /tmp, which are links into it: rename(2) cannot cross mounts."""
+_MNT_DIR = "/mnt"
+"""Hosted code interpreters keep their files here, so models write there. It is /tmp, unless it has mounts."""
 RUNTIME_DIR = "/etc/accord/python"
 """Holds the hooks that run inside programs: exception reports for Python, output flushing for Node.js and
 Ruby. It also holds both sides of function tests.
@@ -228,6 +230,8 @@ def extra_mount_args(mounts: Sequence[Mount], stage_path: Callable[[str], str]) 
         target = validate_mount(mount)
         option = "--bind" if mount.writable else "--ro-bind"
         arguments += [option, stage_path(mount.source), target]
+    if not any(PurePosixPath(validate_mount(m)).is_relative_to(_MNT_DIR) for m in mounts):
+        arguments += ["--symlink", "/tmp", _MNT_DIR]  # noqa: S108 - a sandbox path
     return arguments
 
 
