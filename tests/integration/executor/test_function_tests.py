@@ -198,6 +198,36 @@ def test_arguments_can_be_modified_and_called(cluster):
     assert_passes(cluster, program, test)
 
 
+def test_program_may_have_a_module_that_is_named_like_a_preloaded_one(cluster):
+    program = {"main.py": "from typing import f", "typing.py": "def f(): return 1"}
+    assert_passes(cluster, program, "assert f() == 1")
+
+
+def test_sentinels_and_exceptions_can_be_passed(cluster):
+    program = """
+        class Refused(Exception):
+            def __init__(self): self.code = 7
+        def refuse(): raise Refused
+        def echo(x): return x, isinstance(x, KeyError) and x.args, getattr(x, "code", None)
+    """
+    test = """
+        missing, error = object(), KeyError("a")
+        assert echo(missing) == (missing, False, None) and echo(error) == (error, ("a",), None)
+        try:
+            refuse()
+        except Refused as refused:
+            assert echo(refused)[2] == 7
+    """
+    assert_passes(cluster, program, test)
+
+
+@pytest.mark.parametrize("name", ["class encode(Exception): ...", "encode = ValueError"])
+def test_program_cannot_make_its_test_look_broken(cluster, name):
+    """A test that cannot be isolated may be run in the program's process instead."""
+    program = f"{name}\ndef decode(x): ..."
+    assert judge(cluster, program, "assert decode(encode(1)) == 1").verdict is Verdict.WRONG_ANSWER
+
+
 def test_test_framework_imports_the_program_and_captures_its_console(cluster):
     program = {
         "main.py": "def greet(): print('Hello,', input('Name? '))",
@@ -235,7 +265,12 @@ def test_test_framework_imports_the_program_and_captures_its_console(cluster):
     [
         ("assert f(", "cannot be compiled"),
         ("import no_such_package", "no_such_package, which is not installed"),
-        ("class Node: ...\nf(Node())", "passes a Node"),
+        ("class Node: ...\nf(Node())", "apart from the program, because it passes a Node"),
+        (
+            "import io\nf(1)\nf(io.StringIO())",
+            "apart from the program, because it passes a StringIO",
+        ),
+        ("__implicit_imports__ = False\nf(1)", "neither defines nor imports f."),
     ],
 )
 def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):

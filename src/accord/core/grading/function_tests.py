@@ -32,8 +32,15 @@ TEST_PATH = ".accord-test.py"
 """A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
 NOT_ISOLABLE_MESSAGE = "The test cannot run apart from the program"
 """Starts the error for a test that passes an object of its own, which no result of the program caused."""
+UNDEFINED_NAME_MESSAGE = "The test neither defines nor imports"
+"""Starts the error for a test with ``__implicit_imports__ = False`` that lacks a name."""
 
 _FEEDBACK_CHECK = "test"
+_ERROR_START_BY_STATUS = {
+    "invalid": "The test",
+    "not_isolable": f"{NOT_ISOLABLE_MESSAGE}, because it",
+    "undefined": UNDEFINED_NAME_MESSAGE,
+}
 _REPORT_START = b"\0report\0"
 """Must match ``REPORT_START`` in accord_tester.py."""
 
@@ -138,8 +145,7 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
     status, *fields = report.decode("utf-8", "replace").split("\0") if found else ("",)
     if status == "passed":
         return CheckResult(verdict)
-    if status in ("invalid", "not_isolable"):
-        start = "The test" if status == "invalid" else f"{NOT_ISOLABLE_MESSAGE}, because it"
+    if start := _ERROR_START_BY_STATUS.get(status):
         raise Invalid(f"{start} {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
     if not fields and step.limit is None and step.signal is None:
         raise Invalid(

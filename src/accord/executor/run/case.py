@@ -391,22 +391,25 @@ def create_case_workspace(run: Run, plan: CasePlan) -> Workspace:
 
 
 def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
-    """Return ``numpy`` if the program imports it and has several test cases, otherwise an empty string.
+    """Return a module whose import would take longer than most test cases, or an empty string.
 
-    The import takes longer than most test cases. The task may have no other file, which could shadow one
-    of the modules that numpy imports. ``read`` returns the bytes of a content.
+    That is ``numpy`` if the program imports it, or else the program's side of function tests. ``read``
+    returns the bytes of a content.
     """
+    if _can_preload_numpy(spec, read):
+        return "numpy"
+    return "accord_program" if function_tests.has_function_tests(spec) else ""
+
+
+def _can_preload_numpy(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> bool:
+    """The task needs several test cases, and no other file, which could shadow a module that numpy uses."""
     source = spec.source
     if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
-        return ""
+        return False
     if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
-        return ""
+        return False
     if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
-        return ""
+        return False
     if any(case.files for case in spec.cases):
-        return ""
-    return (
-        "numpy"
-        if _NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE])))
-        else ""
-    )
+        return False
+    return bool(_NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE]))))

@@ -63,9 +63,9 @@ def test_only_the_program_whose_assertion_holds_succeeds(server, language, code)
 
 def test_files_keep_their_names_and_may_have_absolute_paths(server):
     files = {"main.py": to_base64(b"n = 6"), "/tmp/in/a": to_base64(b"7")}
-    code = "import main\nfor p in '/tmp/b', '[c]': print(main.n * int(open('/tmp/in/a').read()), file=open(p, 'w'))"  # noqa: E501  # one program
-    result = run_code(server, "python", code, files=files, fetch_files=["/tmp/b", "./[c]", "none"])
-    assert result["files"] == dict.fromkeys(("/tmp/b", "./[c]"), to_base64(b"42\n"))
+    code = "import main\nfor p in '/mnt/b', '[c]': print(main.n * int(open('/tmp/in/a').read()), file=open(p, 'w'))"  # noqa: E501  # one program
+    result = run_code(server, "python", code, files=files, fetch_files=["/mnt/b", "./[c]", "none"])
+    assert result["files"] == dict.fromkeys(("/mnt/b", "./[c]"), to_base64(b"42\n"))
 
 
 def test_memory_is_limited_only_on_request(server):
@@ -217,8 +217,8 @@ def test_assertions_run_with_the_prelude(server, language, code, tests):
     assert list(map(passed, results)) == [[True], [False]], json.dumps(results)
 
 
-def run_assertions(server, code, test, **extra):
-    tests = {"type": "assert", "test": test}
+def run_assertions(server, code, test, entry_point=None, **extra):
+    tests = {"type": "assert", "test": test, "entry_point": entry_point}
     config = {"language": "python", "provided_data": {"test_cases": tests}, "extra": extra}
     body = {"completion": f"```python\n{code}\n```", "config": config}
     return post(server, "/common_evaluate_batch", body)
@@ -239,6 +239,30 @@ def test_python_assertions_that_are_not_isolated_are_flagged(server):
     on_request = run_assertions(server, "open('a', 'w')", "open('a')", isolated=False)
     assert on_request["accepted"]
     assert right["extra"] == on_request["extra"] == {"isolated": False}
+    assert not run_assertions(server, "f = lambda box: box.size", test, isolated=True)["accepted"]
+
+
+def test_helper_that_comes_from_the_program_is_flagged_or_refused(server):
+    cheat = "def root(x): return 0\ndef square(x): return 9"
+    test = "def check(f):\n    assert square(f(9)) == 9"
+    flagged = run_assertions(server, cheat, test, "root")
+    assert (flagged["accepted"], flagged["extra"]) == (True, {"isolated": False})
+    (refused,) = run_assertions(server, cheat, test, "root", isolated=True)["tests"]
+    assert "neither defines nor imports square" in refused["exec_info"]["message"]
+    defined = run_assertions(server, cheat, f"square = lambda x: x * x\n{test}", "root")
+    assert (defined["accepted"], defined["extra"]) == (False, {"isolated": True})
+
+
+@pytest.mark.parametrize(
+    ("code", "test", "entry_point"),
+    [
+        ("class S:\n  def f(s): return 1", "def check(f): assert f() == 1", "S().f"),
+        ("def sum(a, b): return a + b", "def check(f): assert f(1, 2) == 3", "sum"),
+        ("def f(): return 1.5", "def check(int): assert int(f()) == 1", "int"),
+    ],
+)
+def test_entry_point_may_be_a_method_or_a_builtin(server, code, test, entry_point):
+    assert run_assertions(server, code, test, entry_point)["accepted"]
 
 
 # -- Piston ----------------------------------------------------------------------------------

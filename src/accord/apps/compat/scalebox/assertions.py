@@ -5,7 +5,9 @@ The rules are those of ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for
 
 from __future__ import annotations
 
+import builtins
 import collections
+import enum
 import re
 import typing
 from typing import NamedTuple
@@ -34,6 +36,7 @@ with __import__("contextlib").suppress(SystemExit):
     exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
 """
 """Runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
+_NAME_PATTERN = re.compile(r"[^\W\d]\w*")
 _CPP_HEADERS = (
     "optional cassert stdlib.h algorithm cmath math.h numeric stdio.h vector set map queue stack list deque "
     "string climits cstring iostream sstream fstream"
@@ -72,6 +75,17 @@ class AssertTests(BaseModel):
         return self.tests or self.test or ""
 
 
+class Isolation(enum.IntEnum):
+    """How far Python assertions are kept from the program."""
+
+    NONE = 0
+    """They run in its process."""
+    PROGRAM_HELPERS = 1
+    """They are a function test, and take from it the names that they lack, such as HumanEval's ``poly``."""
+    FULL = 2
+    """They take only the entry point from it."""
+
+
 class AssertProgram(NamedTuple):
     """What is judged for a completion."""
 
@@ -81,19 +95,16 @@ class AssertProgram(NamedTuple):
 
 
 def assert_program(
-    language: str, completion: str, tests: AssertTests, resources: Resources, *, isolated: bool
+    language: str, completion: str, tests: AssertTests, resources: Resources, isolation: Isolation
 ) -> AssertProgram:
-    """Return the program that runs the assertions on a completion. Raises Invalid.
-
-    ``isolated`` makes Python assertions a function test. Otherwise they run in the program's process.
-    """
+    """Return the program that runs the assertions on a completion. Raises Invalid."""
     if not tests.code:
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
     if language == "python":
         code = extract_code(completion, language)
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
         test = tests.code + check
-        suite = _python_suite(code, test, tests.entry_point or "", resources, isolated=isolated)
+        suite = _python_suite(code, test, tests.entry_point or "", resources, isolation)
         return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
@@ -113,24 +124,28 @@ def python_prelude(text: str) -> str:
 
 
 def _python_suite(
-    code: str, test: str, entry_point: str, resources: Resources, *, isolated: bool
+    code: str, test: str, entry_point: str, resources: Resources, isolation: Isolation
 ) -> Suite:
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
     main = python_prelude(code + test) + _PYTHON_LOADER
     files = {"solution.py": code}
-    if not isolated:
+    if isolation is Isolation.NONE:
         program = build_program("python", f"{main}{test}\n", resources, files)
         return Suite(program=program, cases=[{}], is_asserted=True)
     # The prelude is slow, and a test gets the modules that it names without it.
     needs_prelude = _NUMPY_PATTERN.search(test) or _PRELUDE_NAME_PATTERN.search(test)
     imports = python_prelude(test) if needs_prelude else ""
-    imports += (
-        f"from main import {entry_point}\n"
-        if entry_point.isidentifier()
-        else "__import__('main')\n"
-    )
+    imports += "__import__('main')\n"
+    if entry := _NAME_PATTERN.match(entry_point.strip()):  # it may be Solution().add
+        # ScaleBox's evaluator takes int for the entry point of: assert int(f(1)) == 2
+        condition = f"if hasattr(__import__('main'), {entry[0]!r}): " * hasattr(builtins, entry[0])
+        imports += f"{condition}from main import {entry[0]}\n"
+        imports += f"__implicit_imports__ = {isolation is Isolation.PROGRAM_HELPERS}\n"
     program = build_program("python", main, resources, files)
-    return Suite(program=program, cases=[{"test": imports + test}], is_asserted=True)
+    times = {name: program.fields["limits"][name] for name in ("wall", "cpu")}
+    fields = {**program.fields, "interactor": {"protocol": "python", "limits": times}}
+    cases = [{"test": imports + test}]
+    return Suite(program=program._replace(fields=fields), cases=cases, is_asserted=True)
 
 
 def _extract_function(language: str, completion: str, tests: AssertTests) -> str:

@@ -269,18 +269,26 @@ class Program:
     def _refer(self, value: Any) -> tuple[Any, ...]:
         if isinstance(value, ProgramModule):
             value = value._accord_handle
+        if isinstance(value, _ProgramError) and type(vars(value).get("_accord_original")) is Handle:
+            value = value._accord_original
         if isinstance(value, Handle):
             return "object", value._accord_number
         if isinstance(value, type) and value in self._error_class_numbers:
             return "object", self._error_class_numbers[value]
-        is_iterator = hasattr(type(value), "__next__")
-        if not (is_iterator or callable(value)):
-            raise NotSendable(type(value))
+        kind = type(value)
+        # The program can make the tests create these, by giving them such a class as its function.
+        is_builtin_error = isinstance(value, BaseException) and kind.__module__ == "builtins"
+        is_instance = kind is object or is_builtin_error or kind in self._error_class_numbers
+        is_iterator = hasattr(kind, "__next__") and not hasattr(kind, "read")  # a file is more
+        if not (is_instance or is_iterator or callable(value)):
+            raise NotSendable(kind)
         number = self._callback_numbers.setdefault(id(value), len(self._callback_numbers))
         self._callbacks[number] = value
+        if is_instance:
+            return "instance", number, kind, getattr(value, "args", ())
         return "callback" if callable(value) else "iterator", number
 
-    def _resolve_own(self, kind: str, number: int) -> Any:
+    def _resolve_own(self, kind: str, number: int, *_: Any) -> Any:
         return (self._stand_ins if kind == "object" else self._callbacks)[number]
 
     def _resolve(self, kind: str, number: int, name: str = "", bases: tuple[Any, ...] = ()) -> Any:

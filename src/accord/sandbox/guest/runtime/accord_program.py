@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 _RUNTIME_DIR = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
 _MAIN_FILE = "main.py"
+_COMMON_MODULES = ("math", "typing")
+"""With what they import, such as ``re`` and ``collections``, they take longer than most tests."""
 _OPERATIONS: dict[str, Callable[..., Any]] = {
     "call": lambda function, args, kwargs: function(*args, **dict(kwargs)),
     "getitem": lambda target, key: target[key],
@@ -34,6 +36,18 @@ _OPERATIONS: dict[str, Callable[..., Any]] = {
         )
     },
 }
+
+
+def _preload_modules() -> frozenset[str]:
+    """In a fork server, import what most programs do. Return the names of the modules that this added."""
+    before = frozenset(sys.modules)
+    if "ACCORD_PRELOADS" in os.environ:
+        for name in _COMMON_MODULES:
+            __import__(name)
+    return frozenset(sys.modules) - before
+
+
+_PRELOADED_MODULES = _preload_modules()
 
 
 class _ForwardedOutput(io.TextIOBase):
@@ -110,7 +124,7 @@ class Server:
             return "error_class", number, value.__name__, bases
         return "callable" if callable(value) else "object", number, type(value).__name__
 
-    def _resolve(self, kind: str, number: int) -> Any:
+    def _resolve(self, kind: str, number: int, class_: Any = None, fields: Any = ()) -> Any:
         if kind == "object":
             return self._objects[number]
 
@@ -118,10 +132,11 @@ class Server:
             return self.ask_tests("call", number, args, tuple(kwargs.items()))
 
         if number not in self._callbacks:
-            callback = self._callbacks[number] = (
-                iter(call, object()) if kind == "iterator" else call
-            )
-            self._callback_numbers[id(callback)] = number
+            if kind == "instance":
+                self._callbacks[number] = class_.__new__(class_, *fields)
+            else:
+                self._callbacks[number] = iter(call, object()) if kind == "iterator" else call
+            self._callback_numbers[id(self._callbacks[number])] = number
         return self._callbacks[number]
 
     def _describe_error(self, error: BaseException) -> tuple[Any, ...]:
@@ -175,6 +190,9 @@ def main() -> NoReturn:
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
     sys.path[:] = [os.getcwd(), *(path for path in sys.path if path != _RUNTIME_DIR)]  # noqa: PTH109 - speed
     sys.argv[0], sys.dont_write_bytecode = _MAIN_FILE, True
+    if any(name.partition(".")[0] in _PRELOADED_MODULES for name in os.listdir()):  # noqa: PTH208 - speed
+        for name in _PRELOADED_MODULES:  # the program has its own
+            del sys.modules[name]
     try:
         server.serve()
     except ChannelBroken:

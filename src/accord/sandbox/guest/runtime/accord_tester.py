@@ -32,6 +32,9 @@ _TEST_NAME = "<test>"
 _OUTPUT_PATH = ".accord-output"
 _OPERAND_HOOK = "@operand"
 """Not an identifier, so it cannot collide with a name in the test."""
+_IMPLICIT_IMPORTS_SWITCH = "__implicit_imports__"
+_PLAIN_VALUE_PACKAGES = ("builtins", "numpy", "pathlib")
+"""An attribute of a result, such as an array's ``data``, can be one of their objects that is not plain."""
 _MAX_VALUE_CHARS = 120
 _MAX_OUTPUT_SEARCH_BYTES = 1 << 20
 
@@ -42,10 +45,12 @@ class _Names(dict):  # type: ignore[type-arg]  # not generic before Python 3.9
     Builtins and modules come first, so that the program cannot replace ``abs`` or ``math``.
     """
 
-    def __init__(self, source: bytes, main_module: str) -> None:
+    def __init__(self, source: bytes, main_module: str, test_globals: dict[str, Any]) -> None:
         super().__init__(vars(builtins))
         del self["input"], self["print"], self["open"]  # tests replace these in the real builtins
-        self._source, self._main_module = source, main_module
+        self._source, self._main_module, self._globals = source, main_module, test_globals
+        self.undefined: str | None = None
+        """The first name that it lacked, if it takes none from the program."""
 
     def __missing__(self, name: str) -> Any:
         if name in vars(builtins):
@@ -56,6 +61,9 @@ class _Names(dict):  # type: ignore[type-arg]  # not generic before Python 3.9
             except ModuleNotFoundError as error:
                 if error.name != name:
                     raise
+        if not self._globals.get(_IMPLICIT_IMPORTS_SWITCH, True):
+            self.undefined = self.undefined or name
+            raise NameError(f"name {name!r} is not defined")
         try:
             return getattr(__import__(self._main_module), name)
         except AttributeError:
@@ -65,8 +73,10 @@ class _Names(dict):  # type: ignore[type-arg]  # not generic before Python 3.9
 class Test:
     """One test, and what is needed to explain its failure."""
 
-    def __init__(self, program: Program, source: bytes) -> None:
+    def __init__(self, program: Program, source: bytes, main_module: str) -> None:
         self._program, self._source = program, source
+        self._module = type(sys)("__main__")
+        self.names = _Names(source, main_module, vars(self._module))
         self._assertions: list[_ast.Assert] = []
         self._operands: dict[tuple[int, int], tuple[Any, int]] = {}
         """(value, calls so far) by (assertion, side), for the last evaluation of each comparison."""
@@ -89,12 +99,11 @@ class Test:
                     test.left = _record(test.left, (number, 0))
                     test.comparators[-1] = _record(test.comparators[-1], (number, 1))
 
-    def run(self, code: Any, main_module: str) -> None:
-        names = _Names(self._source, main_module)
-        names[_OPERAND_HOOK] = self._note_operand
-        module = sys.modules["__main__"] = type(sys)("__main__")
-        vars(module).update(__builtins__=names, __file__=sys.argv[0])
-        exec(code, vars(module))  # noqa: S102 - this is the sandbox
+    def run(self, code: Any) -> None:
+        self.names[_OPERAND_HOOK] = self._note_operand
+        sys.modules["__main__"] = self._module
+        vars(self._module).update(__builtins__=self.names, __file__=sys.argv[0])
+        exec(code, vars(self._module))  # noqa: S102 - this is the sandbox
 
     def _note_operand(self, key: tuple[int, int], value: Any) -> Any:
         self._operands[key] = value, self._program.call_count
@@ -110,7 +119,8 @@ class Test:
             message = (
                 f"passes a {kind.__name__} to the program. Pass only plain values and functions"
             )
-            is_own = kind.__module__ == "__main__" or not self._program.call_count
+            may_be_from_result = kind.__module__.partition(".")[0] in _PLAIN_VALUE_PACKAGES
+            is_own = not (may_be_from_result and self._program.call_count)
             return "not_isolable" if is_own else "invalid", message
         if isinstance(error, ModuleNotFoundError) and not is_from_program:
             return "invalid", f"imports {error.name}, which is not installed. Use an environment"
@@ -250,13 +260,13 @@ def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
     """Run the test, tell the program to exit, and return the report's fields."""
     try:
         with open(path, "rb") as file:  # noqa: PTH123 - pathlib is slow to import
-            test = Test(program, file.read())
+            test = Test(program, file.read(), main_module)
         code = test.compile()
     except (OSError, SyntaxError, ValueError, RecursionError) as error:
         return "invalid", f"cannot be compiled: {_describe_error(error)}. Correct it"
     failure: BaseException | None = None
     try:
-        test.run(code, main_module)
+        test.run(code)
     except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
         failure = None if _is_successful_exit(error) else error
     failure = failure if isinstance(failure, ChannelBroken) else program.failure or failure
@@ -264,6 +274,8 @@ def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
     program.close(with_traceback=operation not in (None, "getattr"))
     if failure is None:
         return ("passed",)
+    if test.names.undefined:
+        return "undefined", test.names.undefined
     try:
         return test.explain(failure)
     except BaseException:  # noqa: BLE001 - showing the program's values can raise anything
