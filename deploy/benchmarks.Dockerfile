@@ -6,7 +6,7 @@
 #   accord env create benchmarks --image docker-archive:benchmarks.tar
 
 FROM docker.io/library/debian:bookworm-slim
-ARG TOOLCHAINS="default-jdk-headless g++ golang-go lua5.4 mono-mcs node-typescript nodejs perl php-cli \
-    python3 r-base-core ruby ruby-test-unit rustc sqlite3"
+ARG TOOLCHAINS="default-jdk-headless g++ golang-go lua5.4 mono-mcs node-typescript nodejs perl \
+    php-bcmath php-cli php-gmp php-mbstring python-is-python3 python3 r-base-core ruby ruby-test-unit rustc sqlite3"
 COPY benchmark-libraries.sh /tmp/
 RUN sh /tmp/benchmark-libraries.sh ${TOOLCHAINS} && rm -rf /tmp/* /var/lib/apt/lists/*
