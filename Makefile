@@ -121,7 +121,7 @@ bench: $(DEV) programs ## Measure the table of docs/benchmarks.md (five minutes)
 	$(PY) -m benchmarks
 
 # Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
-# and every preset language except Kotlin, which needs 350 MB.
+# nginx, and every preset language except Kotlin, which needs 350 MB.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 pandoc:pandoc pdftocairo:poppler-utils \
@@ -130,6 +130,7 @@ TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g+
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \
   /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
   skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static \
+  /usr/sbin/nginx:nginx \
   /usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.

@@ -20,6 +20,7 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, get_args, get_origin
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -34,6 +35,9 @@ from accord.ports.sandbox import Mount
 
 _ADDRESS_PATTERN = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
 _ETCD_MEMBER_PATTERN = re.compile(r"[^\s=,]+=" + _ADDRESS_PATTERN.pattern)
+_EXTERNAL_URL_PATTERN = re.compile(
+    r"https?://([\w.-]+|\[[\da-fA-F:]+\])(:\d{1,5})?(/[\w~-][\w.~-]*)*/?", re.ASCII
+)
 _ORIGIN_PATTERN = re.compile(r"https?://[^/\s]+")
 _URL_CREDENTIALS_PATTERN = re.compile(r"://\S*@")
 _POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
@@ -252,6 +256,10 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The address to listen on for the website and the API. Other machines need a token."""
     port: int = 7000
     """The port of the website and the API."""
+    external_url: str = ""
+    """The URL at which a reverse proxy publishes the website and the API, such as
+    ``https://example.org/accord``. It may have a path. Every request then needs a token.
+    """
     processes: int = 0
     """The number of worker processes. 0: one per four cores, at most eight, and at most one per 512 MiB of
     a container's memory limit.
@@ -301,6 +309,11 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def uses_https(self) -> bool:
         """True if the website is served over HTTPS."""
         return self.tls or bool(self.certificate)
+
+    @property
+    def path_prefix(self) -> str:
+        """The path of ``external_url``, such as ``/accord``. Empty at the root."""
+        return urlsplit(self.external_url).path.rstrip("/")
 
     def compat_environment(self, api_name: str) -> str | None:
         """Return the name of a compatible API's environment, if it has one."""
@@ -515,6 +528,11 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         )
     if settings.gateway.key and not settings.gateway.certificate:
         raise config_error("gateway.key needs gateway.certificate (--certificate FILE).")
+    if (url := settings.gateway.external_url) and not _EXTERNAL_URL_PATTERN.fullmatch(url):
+        raise config_error(
+            "gateway.external_url must look like https://example.org or https://example.org/accord. "
+            "Its path can have letters, digits and the characters - . _ ~"
+        )
     for origin in settings.gateway.origins:
         if not _ORIGIN_PATTERN.fullmatch(origin):
             raise config_error(
@@ -734,9 +752,12 @@ def format_address(host: str, port: int) -> str:
 
 
 def network_url(settings: GatewaySettings) -> str:
-    """Return the website's URL for other machines. Empty unless it listens on all addresses and there is a
-    network.
+    """Return the website's URL for other machines, without a trailing slash.
+
+    Without ``external_url``, it is empty unless the gateway listens on all addresses and there is a network.
     """
+    if settings.external_url:
+        return settings.external_url.rstrip("/")
     if settings.host not in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         return ""
     host = outbound_ip_address(ipv6=":" in settings.host)

@@ -13,6 +13,7 @@ from typing import TypeVar
 from flask import Response, request
 from flask_bootstrap import Bootstrap5
 from flask_openapi3.models.info import Info
+from flask_openapi3.models.server import Server
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.openapi import OpenAPI
 from jinja2 import StrictUndefined
@@ -39,7 +40,7 @@ from accord.gateway.api import (
 )
 from accord.gateway.api.intake.schemas import request_schemas
 from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
-from accord.gateway.http import auth, errors, middleware, parsing
+from accord.gateway.http import auth, errors, middleware, parsing, urls
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.http.routing import LazyApiBlueprint, LazyRule
@@ -122,7 +123,8 @@ def make_app(
 ) -> GatewayApp:
     """Build the application that serves the API and the website on top of ``judicator``.
 
-    Raises Invalid if the settings name a compatible API that no extension provides.
+    Raises Invalid if the settings name a compatible API that no extension provides, or a path prefix that
+    is also a route.
     """
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
@@ -142,6 +144,12 @@ def make_app(
     disabled = compat_apis.keys() - settings.gateway.compat_apis
     app.before_request(partial(_reject_disabled_api, disabled))
     app.register_blueprint(metrics.blueprint)
+    if settings.gateway.external_url:
+        app.config["EXTERNAL_URL"] = settings.gateway.external_url
+        app.after_request(urls.make_redirect_relative)
+    if prefix := settings.gateway.path_prefix:
+        urls.mount_at(app, prefix)
+        app.spec.servers = [Server(url=prefix)]
     return app
 
 
@@ -233,6 +241,7 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         MAX_CONTENT_LENGTH=settings.gateway.max_body_bytes,
         MAX_FORM_MEMORY_SIZE=parsing.MAX_DOCUMENT_BYTES,
         BOOTSTRAP_SERVE_LOCAL=True,
+        EXTERNAL_URL="",  # for templates; the debug service is not published
         SEND_FILE_MAX_AGE_DEFAULT=300,
         OPENAPI_HTML_STRING=web.API_HOME_TEMPLATE,
         SWAGGER_HTML_STRING=web.API_BROWSER_TEMPLATE,

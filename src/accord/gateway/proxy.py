@@ -160,8 +160,13 @@ class Proxy:
 
     def __init__(self, settings: Settings, retried_paths: Sequence[bytes]) -> None:
         self._settings = settings.gateway
+        path_prefixes = {b"", settings.gateway.path_prefix.encode()}
+        self._health_prefixes = tuple(
+            _HEALTH_REQUEST_PREFIX.replace(b"/", prefix + b"/", 1) for prefix in path_prefixes
+        )
         self._retried_prefixes = tuple(
-            b"POST %s HTTP/1.%d\r\n" % (path, minor) for path in retried_paths for minor in (0, 1)
+            b"POST %s%s HTTP/1.%d\r\n" % parts
+            for parts in itertools.product(path_prefixes, retried_paths, (0, 1))
         )
         """Whole lines: uWSGI echoes any version, so "HTTP/1.1 503" would forge a retryable status."""
         self._tls_files = website_files(settings) if settings.gateway.uses_https else ()
@@ -216,7 +221,7 @@ class Proxy:
                 received = _read_headers(stack.enter_context(connection))
             if self._settings.compat_apis and received.startswith(self._retried_prefixes):
                 received = self._serve_with_retries(connection, host, received)
-            elif received.startswith(_HEALTH_REQUEST_PREFIX):
+            elif received.startswith(self._health_prefixes):
                 received = self._add_load_header(received)
             if received:
                 self._forward(connection, host, received)

@@ -64,6 +64,7 @@ from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery, QueryModel
 from accord.gateway.http.routing import LazyApiBlueprint
+from accord.gateway.http.urls import site_path
 from accord.ports.store import ScoresQuery
 
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
@@ -316,7 +317,7 @@ def get_editable_problem(name: str) -> ProblemVersion:
 
 def problem_out(version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
-    path = f"{API_PREFIX}/problems/{version.name}"
+    path = site_path(f"{API_PREFIX}/problems/{version.name}")
     teaches, statement = caller_teaches(version), _read_text(version.statement) or ""
     return ProblemOut.from_sources(
         version,
@@ -344,7 +345,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         audience=msgspec.to_builtins(version.audience) if teaches else None,
         links={
             "self": path,
-            "page": f"/problems/{version.name}",
+            "page": site_path(f"/problems/{version.name}"),
             "submissions": f"{path}/submissions",
             "scores": f"{path}/scores",
         },
@@ -353,7 +354,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
 
 def render_problem_statement(version: ProblemVersion, text: str) -> RenderedStatement:
     """Render a version's statement, whose Markdown is ``text``."""
-    files_url = f"{API_PREFIX}/problems/{version.name}/files"
+    files_url = site_path(f"{API_PREFIX}/problems/{version.name}/files")
     return run_in_thread(lambda: render_statement(text, files_url, frozenset(version.public_files)))
 
 

@@ -357,7 +357,7 @@ def enroll_users(
 def _public_url() -> str:
     """Return this site's base URL for other machines. A loopback host name would not work for them."""
     settings = current_services().settings.gateway
-    external_url = network_url(settings)
-    if external_url and is_loopback(urlsplit(f"//{request.host}").hostname or ""):
-        return external_url
+    is_local = is_loopback(urlsplit(f"//{request.host}").hostname or "")
+    if (is_local or settings.external_url) and (url := network_url(settings)):
+        return url
     return f"{'https' if request.is_secure or settings.uses_https else 'http'}://{request.host}"

@@ -67,7 +67,7 @@ def _render_score_cells(row: Standing) -> Markup:
 def _render_score_cell(score: Score) -> str:
     text = "…" if score.score is None else format_points(score.score)
     if score.task:
-        text = f'<a href="/tasks/{score.task}">{text}</a>'
+        text = f'<a href="{request.script_root}/tasks/{score.task}">{text}</a>'
     return f'<td class="text-end">{"<small>late</small> " if score.days_late else ""}{text}</td>'
 
 
@@ -142,7 +142,7 @@ def _render_points_cell(_: Contest, cell: ContestCell, max_score: float) -> str:
 def _render_cell(cell: ContestCell, style: str, text: str) -> str:
     tries = f"{cell.attempts} + {cell.pending}" if cell.pending else cell.attempts
     if cell.task:
-        text = f'<a href="/tasks/{cell.task}">{text}</a>'
+        text = f'<a href="{request.script_root}/tasks/{cell.task}">{text}</a>'
     return (
         f'<td class="{style}">{text}<small>{tries} {"try" if tries == 1 else "tries"}</small></td>'
     )

@@ -48,6 +48,10 @@ def up(
     key: Annotated[
         Path | None, Option(help="The private key of the certificate, if it is in another file.")
     ] = None,
+    external_url: Annotated[
+        str | None,
+        Option(help="The URL at which a reverse proxy publishes the server. It may have a path."),
+    ] = None,
     slots: Annotated[
         int | None,
         Option(min=1, help="How many tasks run at the same time. Default: one per core."),
@@ -97,6 +101,7 @@ def up(
     overrides = _settings_overrides(host, port, slots)
     overrides["gateway"] |= without_none(
         tls=tls or None,
+        external_url=external_url,
         compat_apis=list(COMPAT_APIS) if compat else None,
         certificate=certificate and str(certificate.absolute()),
         key=key and str(key.absolute()),
@@ -193,6 +198,7 @@ def _check_token_exists(settings: Settings) -> None:
     public_hosts = [
         service.host for service in (site, debug) if service and not is_loopback(service.host)
     ]
+    public_hosts += filter(None, [site.external_url])
     if not public_hosts and not site.tokens:
         return
     database = Path(settings.data) / "store"

@@ -101,6 +101,7 @@ from accord.gateway.http.parsing import (
     parse_labels,
     parse_timestamp,
 )
+from accord.gateway.http.urls import site_path
 from accord.ports.clock import Clock
 from accord.ports.judicator import ResultsPage
 
@@ -206,7 +207,7 @@ def create(query: CreateQuery) -> Response:
 def batch_created_response(batch_id: BatchId) -> Response:
     """Return the 201 response for a new batch."""
     response = json_response(batch_out(current_services().judicator.batch(batch_id)), 201)
-    response.headers["Location"] = f"{API_PREFIX}/batches/{batch_id}"
+    response.headers["Location"] = site_path(f"{API_PREFIX}/batches/{batch_id}")
     return response
 
 
@@ -587,18 +588,18 @@ def _fetch_results_page(
 def events(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Stream a batch's events: 'state' whenever the batch changes, and finally 'done'."""
     view = get_batch(path.batch_id)
-    return event_stream(_stream_events(current_services(), view, make_token_check()))
+    return event_stream(_stream_events(current_services(), view, site_path(""), make_token_check()))
 
 
 def _stream_events(
-    services: Services, view: BatchView, check_token: Callable[[], None]
+    services: Services, view: BatchView, path_prefix: str, check_token: Callable[[], None]
 ) -> Iterator[str]:
     yield RETRY_DIRECTIVE
     last_sent, keepalive = None, _KeepaliveTimer(services.clock)
     try:
         while True:
             yield_to_others(view.batch.user)
-            state = batch_out(view).model_dump(mode="json")
+            state = batch_out(view, path_prefix).model_dump(mode="json")
             message = next_event(last_sent, state, keepalive_due=keepalive.is_due())
             if message:
                 keepalive.reset()

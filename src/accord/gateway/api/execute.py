@@ -31,6 +31,7 @@ from accord.gateway.http.auth import (
 )
 from accord.gateway.http.errors import api_blueprint, error_response
 from accord.gateway.http.parsing import QueryModel, parse_json_parameter
+from accord.gateway.http.urls import site_path
 from accord.ports.judicator import Judicator, TaskView
 
 MAX_GET_CODE_BYTES = 48 * 1024
@@ -222,7 +223,7 @@ def _result_response(view: TaskView, *, as_json: bool) -> Response:
 
 
 def _accepted_response(view: TaskView, *, as_json: bool) -> Response:
-    task_url = f"{API_PREFIX}/tasks/{view.task.id}"
+    task_url = site_path(f"{API_PREFIX}/tasks/{view.task.id}")
     if as_json:
         response = task_response(view, 202)
     else:

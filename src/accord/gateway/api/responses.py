@@ -48,6 +48,7 @@ from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.model.user import UserStorage
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Reputation
 from accord.gateway.http.fairness import yield_to_others
+from accord.gateway.http.urls import site_path
 from accord.metrics.catalog import is_disk_low
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus, TaskView
 
@@ -917,10 +918,11 @@ def _output_files(task: Task, result: Result | None) -> list[FileOut]:
 
 
 def _task_links(task: Task) -> dict[str, str]:
-    task_url = f"{API_PREFIX}/tasks/{task.id}"
+    root = site_path("")
+    task_url = f"{root}{API_PREFIX}/tasks/{task.id}"
     return {
         "self": task_url,
-        "page": f"/tasks/{task.id}",
+        "page": f"{root}/tasks/{task.id}",
         "explain": f"{task_url}/explain",
         "events": f"{task_url}/events",
         "files": f"{task_url}/files",
@@ -946,7 +948,8 @@ def _spec_value_json(value: object) -> object:
 # -- batches ---------------------------------------------------------------------------------
 
 
-def batch_out(view: BatchView) -> BatchOut:
+def batch_out(view: BatchView, path_prefix: str | None = None) -> BatchOut:
+    """Convert a batch. A stream, which outlives its request, must give the links' ``path_prefix``."""
     """Build the response for a batch. ``rate`` is in tasks per second, ``eta`` in seconds."""
     batch = view.batch
     rate = view.counters.throughput(view.now)
@@ -964,7 +967,7 @@ def batch_out(view: BatchView) -> BatchOut:
         eta=_eta(view, rate),
         explanation=view.explanation,
         done_time=batch.done,
-        links=_batch_links(batch.id),
+        links=_batch_links(batch.id, site_path("") if path_prefix is None else path_prefix),
     )
 
 
@@ -1005,11 +1008,11 @@ def _new_task_out(task: NewTask | None) -> dict[str, Any] | None:
     return {**spec_out(task.spec), **metadata}
 
 
-def _batch_links(batch_id: str) -> dict[str, str]:
-    batch_url = f"{API_PREFIX}/batches/{batch_id}"
+def _batch_links(batch_id: str, root: str) -> dict[str, str]:
+    batch_url = f"{root}{API_PREFIX}/batches/{batch_id}"
     return {
         "self": batch_url,
-        "page": f"/batches/{batch_id}",
+        "page": f"{root}/batches/{batch_id}",
         "tasks": f"{batch_url}/tasks",
         "results": f"{batch_url}/results",
         "events": f"{batch_url}/events",

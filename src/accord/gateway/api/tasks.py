@@ -53,6 +53,7 @@ from accord.gateway.http.parsing import (
     parse_timestamp,
     unwrap_proxy,
 )
+from accord.gateway.http.urls import site_path
 from accord.ports.judicator import TaskView
 
 ID_DESCRIPTION = (
@@ -225,7 +226,7 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
         release_upload_slot()
         view = wait_until_done(view, query.wait)
     response = task_response(view, 201, short=query.short)
-    response.headers["Location"] = f"{API_PREFIX}/tasks/{task.id}"
+    response.headers["Location"] = site_path(f"{API_PREFIX}/tasks/{task.id}")
     return response
 
 

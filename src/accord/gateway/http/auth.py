@@ -255,7 +255,7 @@ def make_token_check() -> Callable[[], None]:
 
 def needs_tokens(settings: GatewaySettings) -> bool:
     """Return whether all requests must carry a token."""
-    return settings.tokens or not is_loopback(settings.host)
+    return settings.tokens or bool(settings.external_url) or not is_loopback(settings.host)
 
 
 def is_token_required(settings: GatewaySettings) -> bool:

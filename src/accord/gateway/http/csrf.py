@@ -26,14 +26,14 @@ def check_csrf(request: Request, settings: GatewaySettings) -> None:
     """Raise Forbidden if the request may have been forged by another website."""
     if not is_token_required(settings):
         _check_host(request, settings.port)
-        _check_same_origin(request)
+        _check_same_origin(request, settings)
     elif uses_cookie_auth() and request.method in SAFE_METHODS:
-        _check_same_origin(request, "HTTP_ORIGIN")  # a link on another page may lead here
+        _check_same_origin(request, settings, "HTTP_ORIGIN")  # a link on another page may lead here
     elif uses_cookie_auth():
-        _check_same_origin(request)
+        _check_same_origin(request, settings)
         _require_origin_header(request)
     elif bearer_token(request) is None and request.method not in SAFE_METHODS:
-        _check_same_origin(request)
+        _check_same_origin(request, settings)
 
 
 def _check_host(request: Request, port: int) -> None:
@@ -54,20 +54,33 @@ def _loopback_port(host: str) -> int | None:
         return None
 
 
-def _check_same_origin(request: Request, *headers: str) -> None:
+def _check_same_origin(request: Request, settings: GatewaySettings, *headers: str) -> None:
     """Raise Forbidden for a cross-site request. Checks Sec-Fetch-Site and ``headers`` (default: both)."""
     get_header = request.environ.get
     is_cross_site = get_header("HTTP_SEC_FETCH_SITE", "none") not in {"same-origin", "none"}
     for name in headers or _ORIGIN_HEADERS:
         url = get_header(name)
         is_cross_site = is_cross_site or (
-            url is not None and _host_of(url) != get_header("HTTP_HOST")
+            url is not None
+            and _host_of(url) != get_header("HTTP_HOST")
+            and not _has_origin_of(url, settings.external_url)  # a proxy may replace Host
         )
     if is_cross_site:
         raise Forbidden(
             "This request comes from another website, so it is not allowed. "
             "Open the page itself, or call the API with a token."
         )
+
+
+def _has_origin_of(url: str, external_url: str) -> bool:
+    """Return whether a URL from a browser has the scheme, host and port of ``external_url``.
+
+    >>> [_has_origin_of(u, "https://Lab:443/a") for u in ("https://lab/b", "http://lab", "https://lab.x")]
+    [True, False, False]
+    """
+    scheme = external_url.partition("://")[0]
+    host = _host_of(external_url).lower().removesuffix(":443" if scheme == "https" else ":80")
+    return bool(host) and f"{url}/".startswith(f"{scheme}://{host}/")
 
 
 def _host_of(url: str) -> str:

@@ -22,6 +22,7 @@ from accord import logs
 from accord.core.model.errors import AccordError, Invalid, NotSupported, errors_by_code
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.routing import LazyApiBlueprint
+from accord.gateway.http.urls import site_path
 
 _log = logs.get_logger("gateway")
 T = TypeVar("T")
@@ -236,7 +237,9 @@ def _http_error_detail(error: HTTPException) -> str:
         )
         return f"The request is too large. At most {max_bytes} bytes are allowed.{upload_hint}"
     if isinstance(error, NotFound) and request.routing_exception is error:
-        return "There is nothing at this URL. /api/openapi.json lists all endpoints."
+        return (
+            f"There is nothing at this URL. {site_path('/api/openapi.json')} lists all endpoints."
+        )
     if isinstance(error, MethodNotAllowed):
         allowed = ", ".join(sorted(error.valid_methods or ()))
         return f"{request.method} does not work here. Use {allowed}."

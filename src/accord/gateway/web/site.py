@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 from flask import (
@@ -54,6 +55,7 @@ from accord.gateway.http.auth import (
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import render_cooperatively
 from accord.gateway.http.parsing import parse_json
+from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
 from accord.gateway.web.pages import batches, forms, task_list, users
@@ -142,7 +144,7 @@ def _current_viewer() -> Viewer | None:
 
 @blueprint.errorhandler(Unauthenticated)
 def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # required by Flask
-    next_url = request.full_path.rstrip("?") if request.method == "GET" else "/"
+    next_url = site_path(request.full_path.rstrip("?") if request.method == "GET" else "/")
     response = redirect(url_for("web.sign_in", next=next_url), 303)
     if not needs_tokens(current_services().settings.gateway):
         _delete_cookie(response)  # a stale login must not lock the local administrator out
@@ -408,9 +410,20 @@ def submit_sign_in() -> PageResponse:
     _end_login()
     _note_for_access_log(secret)
     response = redirect(next_url, 303)
-    secure = request.is_secure or services.settings.gateway.uses_https
+    settings = services.settings.gateway
+    # Only the browser knows whether a proxy in front of the gateway has terminated TLS.
+    secure = (
+        request.is_secure
+        or settings.uses_https
+        or (request.origin or settings.external_url).startswith("https://")
+    )
     response.set_cookie(
-        TOKEN_COOKIE, login_secret, httponly=True, samesite="Strict", secure=secure, path="/"
+        TOKEN_COOKIE,
+        login_secret,
+        httponly=True,
+        samesite="Strict",
+        secure=secure,
+        path=_cookie_path(),
     )
     return response
 
@@ -439,17 +452,20 @@ def _end_login() -> None:
 
 
 def _delete_cookie(response: BaseResponse) -> None:
-    response.delete_cookie(TOKEN_COOKIE, httponly=True, samesite="Strict", path="/")
+    response.delete_cookie(TOKEN_COOKIE, httponly=True, samesite="Strict", path=_cookie_path())
+
+
+def _cookie_path() -> str:
+    return request.script_root or "/"
 
 
 def _safe_redirect_target(target: str | None) -> str:
-    """Return ``target`` if it is a path on this site, otherwise ``/``. Prevents open redirects.
-
-    >>> _safe_redirect_target("/tasks"), _safe_redirect_target("//evil.example"), _safe_redirect_target("https://evil.example")
-    ('/tasks', '/', '/')
-    """
-    safe = target and target.startswith("/") and target[1:2] not in {"/", "\\"}
-    return target if target and safe and target.isprintable() else "/"
+    """Return ``target`` if it is a path on this site, otherwise the home page. Prevents open redirects."""
+    home = site_path("/")
+    if not target or not target.startswith(home) or not target.isprintable():
+        return home
+    path = unquote(target.partition("?")[0]).replace("\\", "/")
+    return home if path.startswith("//") or ".." in path.split("/") else target
 
 
 @blueprint.get("/storage")

@@ -713,10 +713,10 @@ def test_eta_is_remaining_tasks_divided_by_rate() -> None:
         status=BatchStatus.RUNNING,
         now=1010.0,
     )
-    out = batch_out(view)
+    out = batch_out(view, "")
     assert (out.rate, out.eta, out.to_generate) == (10.0, 60.0, 400)
     stalled = msgspec.structs.replace(view, counters=BatchCounters(counts=counts))
-    assert (batch_out(stalled).rate, batch_out(stalled).eta) == (0.0, None)
+    assert (batch_out(stalled, "").rate, batch_out(stalled, "").eta) == (0.0, None)
 
 
 def test_batches_are_listed_newest_first_and_filtered(site: Site) -> None:

@@ -352,7 +352,7 @@ def test_progress_bar_shows_every_status_and_never_overflows(
     view = BatchView(
         batch=batch, counters=BatchCounters(counts=counts), status=BatchStatus.RUNNING, now=0.0
     )
-    parts = progress_segments(batch_out(view))
+    parts = progress_segments(batch_out(view, ""))
     assert [part.width for part in parts] == widths
     assert all(part.start + part.width <= BAR_WIDTH for part in parts)
 

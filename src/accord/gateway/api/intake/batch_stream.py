@@ -30,6 +30,7 @@ from accord.gateway.api.responses import API_PREFIX
 from accord.gateway.http.errors import with_field_prefix
 from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import iter_lines, parse_json
+from accord.gateway.http.urls import site_path
 from accord.ports.judicator import Judicator
 
 _TASK_OVERHEAD_BYTES = 2048
@@ -143,7 +144,7 @@ def _with_resume_advice(error: AccordError, writer: BatchWriter, key: str | None
         return error
     if isinstance(error, AlreadyDone | KeyReused):
         return error  # resending cannot help
-    batch_url = f"{API_PREFIX}/batches/{writer.batch.id}"
+    batch_url = site_path(f"{API_PREFIX}/batches/{writer.batch.id}")
     resume_query = (
         f"?index={writer.next_index}&close=true" if writer.next_index >= 0 else "?close=true"
     )

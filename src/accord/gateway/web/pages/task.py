@@ -34,6 +34,7 @@ from accord.gateway.api.responses import (
 from accord.gateway.api.tasks import explain_task
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import run_in_thread
+from accord.gateway.http.urls import site_path
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.dependency_graph import build_graph
 from accord.gateway.web.widgets.diff import SideBySideDiff
@@ -289,5 +290,5 @@ def _attestation_summary(task: Task) -> AttestationSummary | None:
         majority=quorum_of(task) // 2 + 1,
         executors=tuple(dict.fromkeys(r.executor for r in agreeing if r.executor)),
         compared_on=task.compared_by,
-        href=f"{API_PREFIX}/tasks/{task.id}/attestation",
+        href=site_path(f"{API_PREFIX}/tasks/{task.id}/attestation"),
     )

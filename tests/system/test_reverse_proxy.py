@@ -1,0 +1,196 @@
+"""Accord behind nginx, with HTTPS and under a path, configured as the guide says."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import httpx
+import pytest
+from playwright.sync_api import expect
+
+from accord.client import AsyncClient, Client, spec
+from accord.clock import SystemClock
+from accord.tls.authority import generate_website_certificate
+from tests.support.browser import TIMEOUT_MILLISECONDS, launch_browser
+from tests.support.crawl import crawl
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.paths import ROOT
+from tests.support.running_server import RunningServer, clean_env
+from tests.support.waiting import poll_until
+
+NGINX = Path("/usr/sbin/nginx")
+GUIDE = ROOT / "docs/howto/administration/reverse-proxy.md"
+NGINX_CONFIG = """
+daemon off;
+master_process off;
+pid nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path body; proxy_temp_path proxy;
+    fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+    ssl_certificate site.pem; ssl_certificate_key site.pem;
+    server {{
+        listen 127.0.0.1:{port} ssl;
+        {guide}
+        location / {{ return 404; }}
+    }}
+    server {{
+        listen 127.0.0.1:{stripping_port} ssl;
+        location /accord/ {{ proxy_pass {gateway}/; proxy_http_version 1.1; }}
+    }}
+}}
+"""
+
+
+class Published(NamedTuple):
+    """A server behind nginx."""
+
+    url: str
+    stripping_url: str
+    """Through a proxy that removes the path, replaces Host and adds no header."""
+    token: str
+    certificate: Path
+
+    def connect(self) -> httpx.Client:
+        context = ssl.create_default_context(cafile=self.certificate)
+        headers = {"Authorization": f"Bearer {self.token}"}
+        return httpx.Client(verify=context, headers=headers, trust_env=False, timeout=60)
+
+
+def run_accord(*args: str, **env: str) -> str:
+    argv = [sys.executable, "-m", "accord", *args]
+    result = subprocess.run(argv, capture_output=True, text=True, env=clean_env(**env), check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.fixture(scope="module")
+def published(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Published]:
+    if not NGINX.exists():
+        skip_missing_dependency("nginx is not installed. make deps-system installs it.")
+    directory = tmp_path_factory.mktemp("nginx")
+    data, certificate = tmp_path_factory.mktemp("server") / "data", directory / "site.pem"
+    certificate.write_bytes(generate_website_certificate(["127.0.0.1"], SystemClock().now()))
+    token = run_accord("token", "create", "--user", "ada", "--role", "admin", "--data", str(data))
+    # Bound until nginx starts, so that nothing else takes the ports meanwhile.
+    with socket.socket() as first, socket.socket() as second:
+        for holder in (first, second):
+            holder.bind(("127.0.0.1", 0))
+        port, stripping_port = first.getsockname()[1], second.getsockname()[1]
+        url = f"https://127.0.0.1:{port}/accord"
+        server = RunningServer(data, ["--external-url", url, "--compat"])
+        request.addfinalizer(server.stop)  # noqa: PT021  # also if the start fails
+        server.start()
+    (guide,) = re.findall(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    (directory / "nginx.conf").write_text(
+        NGINX_CONFIG.format(
+            guide=guide.replace("http://127.0.0.1:7000", server.url),
+            gateway=server.url,
+            port=port,
+            stripping_port=stripping_port,
+        )
+    )
+    nginx = subprocess.Popen([NGINX, "-p", directory, "-c", "nginx.conf", "-e", "stderr"])
+    try:
+        assert server.network_url == url
+        poll_until(lambda: is_listening(stripping_port), description="nginx listens")
+        yield Published(url, f"https://127.0.0.1:{stripping_port}/accord", token, certificate)
+    finally:
+        nginx.terminate()
+        nginx.wait()
+
+
+@pytest.fixture
+def client(published: Published, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.setenv("SSL_CERT_FILE", str(published.certificate))
+    with Client(published.url, published.token) as connected:
+        yield connected
+
+
+def test_no_link_is_broken_or_leaves_the_path(published: Published, client: Client) -> None:
+    task = client.run(execute="echo 1 > out.txt", outputs=["out.txt"])
+    batch = client.create_batch(template=spec(execute="exit {n}"), parameters={"n": [0, 1]})
+    client.wait_batch(batch.id)
+    with published.connect() as http:
+        problem = {"groups": [{"sample": True, "cases": [{"stdin": "1", "expected": "1"}]}]}
+        http.put(f"{published.url}/api/v1/problems/echo", json=problem).raise_for_status()
+        http.post(f"{published.url}/courses", data={"name": "algo"})
+        http.headers["Accept"] = "text/html, */*;q=0.1"
+        for url in (published.url, published.stripping_url):
+            visited = crawl(http.get, url, ["", "/api", "/api/v1/batches"])
+            paths = (f"tasks/{task.id}", f"batches/{batch.id}", "problems/echo", "courses/algo")
+            assert {f"{url}/{path}" for path in (*paths, "api/swagger")} <= visited
+
+
+def test_proxy_that_adds_no_header_makes_nobody_the_administrator(published: Published) -> None:
+    with published.connect() as http:
+        del http.headers["Authorization"]
+        assert http.get(f"{published.stripping_url}/api/v1/tasks").status_code == 401
+
+
+def test_clients_work_with_a_path(published: Published, client: Client, tmp_path: Path) -> None:
+    assert client.run(execute="wc -c", stdin=b"x" * (5 << 20)).stdout == f"{5 << 20}\n"
+
+    async def run_async() -> str:
+        async with AsyncClient(f"{published.url}/", published.token) as async_client:
+            return str((await async_client.run(execute="echo 42")).stdout)
+
+    assert asyncio.run(run_async()) == "42\n"
+    (program := tmp_path / "answer.sh").write_text("echo 42")
+    env = {"ACCORD_URL": published.url, "ACCORD_TOKEN": published.token}
+    assert run_accord("run", str(program), **env) == "42"
+    with published.connect() as http:
+        code = {"language": "bash", "code": "echo 42"}
+        response = http.post(f"{published.url}/run_code", json=code)
+        assert response.json()["run_result"]["stdout"] == "42\n"
+
+
+def test_website_works_in_a_browser(published: Published) -> None:
+    url = published.url
+    for browser in launch_browser():
+        context = browser.new_context(ignore_https_errors=True)
+        context.set_default_timeout(TIMEOUT_MILLISECONDS)
+        requested: list[str] = []
+        context.on("request", lambda request, seen=requested: seen.append(request.url))
+        page = context.new_page()
+        page.goto(f"{url}/submit")
+        page.get_by_label("Token").fill(published.token)
+        page.get_by_role("button", name="Sign in").click()
+        page.locator("form[data-ready]").wait_for()
+        assert [(c["path"], c["secure"]) for c in context.cookies()] == [("/accord", True)]
+
+        page.get_by_label("Language").select_option("python")
+        page.get_by_label("Source").fill("import time\nprint(6 * 7, flush=True)\ntime.sleep(300)")
+        page.get_by_role("button", name="Run", exact=True).click()
+        page.locator("#live-output").get_by_text("42").wait_for()
+        page.get_by_role("button", name="Cancel").click()
+        page.locator("#status", has_text="cancelled").wait_for()
+
+        page.goto(f"{url}/api/swagger")
+        operation = page.locator(".opblock[id$=list_batches]")
+        operation.get_by_role("button").first.click()
+        operation.get_by_role("button", name="Try it out").click()
+        with page.expect_response(re.compile("/api/v1/batches")) as called:
+            operation.get_by_role("button", name="Execute").click()
+        assert called.value.status == 200
+
+        page.get_by_role("button", name="Sign out").click()
+        expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
+        assert context.cookies() == []
+        assert [r for r in requested if r.startswith("http") and not r.startswith(f"{url}/")] == []
