@@ -182,6 +182,14 @@ def test_website_works_in_a_browser(published: Published) -> None:
         page.get_by_role("button", name="Cancel").click()
         page.locator("#status", has_text="cancelled").wait_for()
 
+        page.goto(f"{url}/batches")
+        page.get_by_role("link", name="New sweep").click()
+        page.locator("form[data-ready]").wait_for()
+        page.get_by_label("Parameters").fill("samples=1000\nseed=1..3")
+        page.get_by_role("button", name="Start sweep").click()
+        page.get_by_text("It took").wait_for()
+        expect(page.locator("#tasks td.produced")).to_have_text([re.compile(r"3\.\d")] * 3)
+
         page.goto(f"{url}/api/swagger")
         operation = page.locator(".opblock[id$=list_batches]")
         operation.get_by_role("button").first.click()

@@ -203,7 +203,7 @@ def test_batch_page_updates_without_reload(page: Page, server: RunningServer) ->
         page.evaluate("window.neverLoadedAnew = true")
         page.clock.fast_forward(6_000)
         client.extend_batch(batch.id, [spec(execute="true", name="a later one")])
-        page.locator("#first").get_by_role("link", name="a later one").wait_for()
+        page.locator("#tasks").get_by_role("link", name="a later one").wait_for()
         assert page.evaluate("window.neverLoadedAnew")
         client.close_batch(batch.id)
         wait_for_batch_end(page)

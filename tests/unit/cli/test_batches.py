@@ -20,7 +20,6 @@ from accord.cli.user.batch_params import (
     build_template,
     check_parameters_used,
     load_reduce_task,
-    parse_parameters,
 )
 from accord.cli.user.map import (
     ArgumentReader,
@@ -32,6 +31,8 @@ from accord.cli.user.map import (
     task_builder,
 )
 from accord.client import Batch
+from accord.core.model.errors import Invalid
+from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.parameters import RangeAxis
 from tests.support.clock import FakeClock
 
@@ -90,7 +91,7 @@ def test_parameter_expands_as_in_bash(text, expected):
     ],
 )
 def test_a_parameter_that_is_wrong_says_how_to_write_it(given, message):
-    with pytest.raises(CliError, match=re.escape(message)):
+    with pytest.raises(Invalid, match=re.escape(message)):
         parse_parameters(given)
 
 

@@ -39,6 +39,7 @@ from accord.client import AccordClientError, Batch, Client, Unreachable, new_ide
 from accord.client.batches import flatten_result
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.clock import SystemClock
+from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.units import format_duration
 
 _NDJSON_SUFFIXES = frozenset({".ndjson", ".jsonl"})
@@ -148,7 +149,7 @@ def submit(
         open=open_ or None,
         key=options.idempotency_key or new_idempotency_key(),
     )
-    parameters = batch_params.parse_parameters(param or ()) or None
+    parameters = parse_parameters(param or ()) or None
     sweep = without_none(parameters=parameters, csv=_read_utf8(csv), cushion=cushion)
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))

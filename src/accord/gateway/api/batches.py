@@ -246,6 +246,13 @@ def _create_from_json(query: CreateQuery) -> Batch:
     return _create_from_list(parser, batch_in, key, fingerprint)
 
 
+def create_sweep(document: dict[str, Any]) -> Batch:
+    """Submit a template batch from a form, whose files cannot be hashed for an idempotency key."""
+    batch_in = read_head(document, BatchIn)
+    parser = _batch_parser(_require_submitter(), batch_in)
+    return current_services().judicator.create_batch(parser.build_sweep(batch_in, None, ""))
+
+
 def _require_submitter() -> Caller:
     caller = current_caller()
     caller.require_role(Role.SUBMITTER)

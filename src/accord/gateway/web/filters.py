@@ -10,6 +10,7 @@ from markupsafe import Markup
 
 from accord.clock import format_timestamp
 from accord.core.grading.cases import format_points as points
+from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import format_value
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.units import format_age, format_duration, format_seconds, format_size
@@ -188,5 +189,6 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "quorum": describe_quorum,
     "format_parameter": format_value,
     "points": points,
+    "batch_index": lambda task_id: index_and_attempt(task_id)[0],
 }
 """Keyed by the name used in templates."""

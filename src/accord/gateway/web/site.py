@@ -5,6 +5,7 @@ Cross-site form posts are rejected by ``csrf``.
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -58,7 +59,7 @@ from accord.gateway.http.parsing import parse_json
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
-from accord.gateway.web.pages import batches, forms, task_list, users
+from accord.gateway.web.pages import batches, forms, sweep, task_list, users
 from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
 from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, PROGRESS_FILTERS
@@ -66,7 +67,7 @@ from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, PROGRESS_FILT
 blueprint = Blueprint("web", __name__)
 for _name, _filter in {**FILTERS, **PROGRESS_FILTERS}.items():
     blueprint.add_app_template_filter(_filter, _name)
-for _part in (batches, forms, images, task_list, users):
+for _part in (batches, forms, images, sweep, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
 
 PageResponse = str | BaseResponse | tuple[str, int]
@@ -331,11 +332,17 @@ def executors() -> PageResponse:
         ),
         key=lambda row: (-row[2], row[0]),
     )
-    judicator = current_services().judicator
+    judicator, settings = current_services().judicator, current_services().settings
     return render_template(
         "executors.html",
         executors=rows,
         owners=owners,
+        joining="cluster"
+        if settings.node.role
+        else "open"
+        if settings.judicator.join
+        else "closed",
+        data_dir=shlex.quote(settings.data),
         now=judicator.ping().now,
         busy=slot_chart.utilization_by_executor(judicator.activity(True), visible),
     )

@@ -21,7 +21,8 @@ from accord.core.model.ids import BatchId
 from accord.core.model.result import Content, Verdict, inline_content
 from accord.core.model.user import LOCAL_USER, Role
 from accord.gateway.api.responses import batch_out
-from accord.gateway.web.widgets.progress_bar import BAR_WIDTH, progress_segments, throughput_bars
+from accord.gateway.web.widgets.progress_bar import BAR_WIDTH, progress_segments
+from accord.gateway.web.widgets.throughput_chart import build_throughput_chart
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site
 from tests.unit.gateway.api.test_batches import submit
@@ -108,10 +109,9 @@ def test_slowest_and_failing_tasks_are_listed_by_parameters(site: Site) -> None:
     finish_all(site, batch, 3, 7)
     page = page_of(site, batch)
     assert parameters_in(section(page, "slowest")) == [
-        f"n={n}" for n in sorted(range(15), key=duration_of, reverse=True)[:10]
+        f"n={n}" for n in sorted(range(15), key=duration_of, reverse=True)[:5]
     ]
     assert sorted(parameters_in(section(page, "failing"))) == ["n=3", "n=7"]
-    assert parameters_in(section(page, "first")) == [f"n={n}" for n in range(15)]
     (failed_url,) = re.findall(r'href="([^"]+)">All failed tasks', page)
     assert sorted(parameters_in(site.get(html.unescape(failed_url)).text)) == ["n=3", "n=7"]
     assert "batch.js" not in page
@@ -357,22 +357,20 @@ def test_progress_bar_shows_every_status_and_never_overflows(
     assert all(part.start + part.width <= BAR_WIDTH for part in parts)
 
 
-def test_throughput_has_a_bar_for_each_ten_seconds() -> None:
-    counters = BatchCounters(ended={100: 4, 103: 8})
-    bars = throughput_bars(counters, 105 * THROUGHPUT_BUCKET_SECONDS, live=True)
-    assert [bar.number for bar in bars][-6:] == [4, 0, 0, 8, 0, 0]
-    assert [bar.height for bar in bars][-6:] == [50, 0, 0, 100, 0, 0]
-    assert [bar.number for bar in throughput_bars(counters, 9e9, live=False)][-4:] == [4, 0, 0, 8]
-    assert len(bars) == 12  # a short batch is not one fat block
-    assert throughput_bars(BatchCounters(), 0.0, live=True) == []
-    assert (
-        len(
-            throughput_bars(
-                BatchCounters(ended={0: 1}), 10_000 * THROUGHPUT_BUCKET_SECONDS, live=True
-            )
-        )
-        <= 61
-    )
+def test_throughput_has_a_bar_for_each_ten_seconds_and_round_axes() -> None:
+    counters = BatchCounters(ended={100: 4, 103: 7})
+    chart = build_throughput_chart(counters, 105 * THROUGHPUT_BUCKET_SECONDS, live=True)
+    assert chart is not None
+    assert chart.bars == [(4, 50), (0, 0), (0, 0), (7, 87.5), (0, 0), (0, 0)]
+    assert chart.count_ticks == [(0, 100), (2, 75), (4, 50), (6, 25), (8, 0)]
+    assert chart.time_ticks == [(0, 100), (20, 66.7), (40, 33.3), (60, 0)]
+    finished = build_throughput_chart(counters, 9e9, live=False)
+    assert finished is not None
+    assert [count for count, _ in finished.bars] == [0, 0, 4, 0, 0, 7]
+    stalled = build_throughput_chart(counters, 9e9, live=True)
+    assert stalled is not None
+    assert [count for count, _ in stalled.bars] == [0] * 60
+    assert build_throughput_chart(BatchCounters(), 0.0, live=True) is None
 
 
 def test_batch_page_shows_dependencies_and_dependents(site: Site) -> None:

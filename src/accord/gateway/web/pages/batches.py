@@ -1,4 +1,4 @@
-"""The batch list, and the page of one batch: progress, slowest and failed tasks, and result."""
+"""The batch list, and the page of one batch: progress, failures, tasks and result."""
 
 from __future__ import annotations
 
@@ -21,21 +21,20 @@ from accord.gateway.api.batches import (
     purge_batch,
     to_batch_query,
 )
-from accord.gateway.api.responses import SummaryOut, TaskOut, batch_out, batch_page_out, task_out
+from accord.gateway.api.responses import TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.http.auth import current_caller, current_services
-from accord.gateway.web.widgets.calls import list_calls
+from accord.gateway.http.fairness import render_cooperatively
+from accord.gateway.web.widgets.batch_failures import group_failures
+from accord.gateway.web.widgets.batch_tasks import build_task_table
 from accord.gateway.web.widgets.dependency_graph import build_batch_graph
 from accord.gateway.web.widgets.images import OutputImage, list_images
 from accord.gateway.web.widgets.progress_bar import (
     FAILED_STATUS_FILTER,
-    FAILED_STATUSES,
-    throughput_bars,
 )
+from accord.gateway.web.widgets.throughput_chart import build_throughput_chart
 from accord.ports.judicator import TaskView
 
-MAX_TOP_TASK_ROWS = 10
-"""Rows in the lists of slowest and of failed tasks."""
-MAX_FIRST_TASK_ROWS = 25
+_SLOWEST_TASK_COUNT = 5
 _MAX_LISTED_VALUES = 8
 """For a longer axis, only the first three and last three values are shown."""
 _MAX_VALUE_CHARS = 60
@@ -82,46 +81,23 @@ def show(batch_id: str) -> str:
     """Show one batch, live while it runs."""
     view = get_batch(batch_id)
     batch, counters = view.batch, view.counters
-    first = _search_tasks(view, oldest_first=True, limit=MAX_FIRST_TASK_ROWS)
-    has_failures = FAILED_STATUSES & counters.counts.keys()
-    failing = _search_tasks(view, status=tuple(sorted(FAILED_STATUSES))) if has_failures else []
-    return render_template(
+    slowest = TaskQuery(batch=batch.id, slowest_first=True, limit=_SLOWEST_TASK_COUNT)
+    return render_cooperatively(
         "batch.html",
         batch=batch_out(view),
         duration=batch.done - batch.created if batch.done else None,
         axes=[_summarize_axis(axis) for axis in batch.axes],
-        bars=throughput_bars(counters, view.now, live=not view.status.done),
-        slowest=_search_tasks(view, slowest_first=True) if counters.done else [],
-        failing=failing,
-        calls=list_calls(list(dict.fromkeys(task.id for task in (*failing, *first)))),
+        chart=build_throughput_chart(counters, view.now, live=not view.status.done),
+        slowest=current_services().judicator.search(slowest).items if counters.done else (),
+        failures=group_failures(view),
         any_failing=FAILED_STATUS_FILTER,
-        first=first,
+        table=build_task_table(batch.id, request.args.get("cursor") or None),
         reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
         followers=view.dependents,
         actions=_available_actions(view),
         statuses=list(Status),
     )
-
-
-def _search_tasks(
-    view: BatchView,
-    *,
-    status: tuple[Status, ...] = (),
-    oldest_first: bool = False,
-    slowest_first: bool = False,
-    limit: int = MAX_TOP_TASK_ROWS,
-) -> list[SummaryOut]:
-    query = TaskQuery(
-        batch=view.batch.id,
-        status=status,
-        oldest_first=oldest_first,
-        slowest_first=slowest_first,
-        limit=limit,
-    )
-    return [
-        SummaryOut.from_sources(item) for item in current_services().judicator.search(query).items
-    ]
 
 
 def _summarize_axis(axis: Axis) -> ParameterValues:

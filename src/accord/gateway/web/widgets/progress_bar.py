@@ -1,4 +1,4 @@
-"""A batch's progress bar and throughput chart.
+"""A batch's progress bar.
 
 Sizes are SVG attributes, because the Content Security Policy forbids inline styles. Each segment lists the
 statuses that it counts, for the script that updates the bar.
@@ -12,11 +12,6 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.batch import (
-    MAX_THROUGHPUT_BUCKETS,
-    THROUGHPUT_BUCKET_SECONDS,
-    BatchCounters,
-)
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.gateway.api.responses import BatchOut
 from accord.gateway.web.filters import status_color
@@ -25,8 +20,6 @@ BAR_WIDTH = 1000
 """In SVG user units."""
 _MIN_SEGMENT_WIDTH = 3
 """Keeps small segments visible."""
-_MIN_BUCKETS = 12
-"""Keeps a short batch from being drawn as one wide block."""
 
 _PENDING_STATUSES = frozenset({Status.PENDING, Status.RETRYING})
 DONE_STATUSES = tuple(s for s in Status if s.done)
@@ -52,15 +45,6 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
     statuses: tuple[str, ...]
     start: int
     width: int
-
-
-class ThroughputBar(msgspec.Struct, frozen=True, kw_only=True):
-    """The number of tasks that finished in one ten-second bucket."""
-
-    position: int
-    number: int
-    height: int
-    """In percent of the tallest bar."""
 
 
 def progress_segments(batch: BatchOut) -> list[Segment]:
@@ -132,35 +116,6 @@ def describe_progress(batch: BatchOut) -> str:
         if segment.number and segment.kind != "success"
     ]
     return ", ".join(parts)
-
-
-def throughput_bars(counters: BatchCounters, now: float, *, live: bool) -> list[ThroughputBar]:
-    """Return tasks finished per ten seconds over ten minutes, ending now if ``live``, else at the last
-    finish.
-    """
-    if not counters.ended:
-        return []
-    last = int(now // THROUGHPUT_BUCKET_SECONDS) if live else max(counters.ended)
-    first = max(min(counters.ended), last - MAX_THROUGHPUT_BUCKETS + 2)
-    first = min(first, last - _MIN_BUCKETS + 1)
-    return _scale_bars({bucket: counters.ended.get(bucket, 0) for bucket in range(first, last + 1)})
-
-
-def _scale_bars(counts: Mapping[int, int]) -> list[ThroughputBar]:
-    peak = max([1, *counts.values()])
-    return [
-        ThroughputBar(position=position, number=count, height=_bar_height(count, peak))
-        for position, count in enumerate(counts.values())
-    ]
-
-
-def _bar_height(count: int, peak: int) -> int:
-    """Return a height in percent. A non-zero count is always visible.
-
-    >>> _bar_height(0, 10), _bar_height(5, 10), _bar_height(1, 100_000)
-    (0, 50, 2)
-    """
-    return max(2, round(100 * count / peak)) if count else 0
 
 
 PROGRESS_FILTERS: Mapping[str, Callable[..., Any]] = {

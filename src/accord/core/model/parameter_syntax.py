@@ -1,0 +1,97 @@
+"""The notation of a sweep's parameters, such as ``n=1..100``, on the command line and on the website."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from decimal import ROUND_FLOOR, Decimal
+from typing import Any
+
+from accord.core.model.errors import Invalid
+from accord.core.model.parameters import MAX_PARAMETERS
+
+_NUMBER_PATTERN = r"-?\d{1,40}(?:\.\d{1,40})?"
+_RANGE_PATTERN = re.compile(
+    rf"({_NUMBER_PATTERN})\.\.({_NUMBER_PATTERN})(?:\.\.({_NUMBER_PATTERN}))?"
+)
+_DASH_RANGE_PATTERN = re.compile(r"(\d+)-(\d+)")
+_ZERO_PADDED_PATTERN = re.compile(r"(?:^|[ -])0\d")
+_MAX_ZERO_PADDED_VALUES = 10_000
+"""Zero-padded ranges are sent as explicit lists."""
+
+Number = int | float
+
+
+def parse_parameters(definitions: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Parse ``NAME=VALUES`` definitions. Raises Invalid if one is malformed or repeated.
+
+    >>> parse_parameters(["n=1..1000", "c=a,b"])
+    {'n': {'range': [1, 1001]}, 'c': {'list': ['a', 'b']}}
+    """
+    if len(definitions) > MAX_PARAMETERS:
+        raise Invalid(f"At most {MAX_PARAMETERS} parameters are allowed.")
+    axes: dict[str, dict[str, Any]] = {}
+    for text in definitions:
+        name, separator, values = text.partition("=")
+        if not name or not separator or not values:
+            raise Invalid(f"{text!r}: write a parameter as n=1..1000, n=0..1..0.1 or c=a,b,c.")
+        if name in axes:
+            raise Invalid(f"The parameter {name} is given twice. Rename one.")
+        axes[name] = _parse_axis(text, values)
+    return axes
+
+
+def _parse_axis(text: str, values: str) -> dict[str, Any]:
+    match = _RANGE_PATTERN.fullmatch(values)
+    if match:
+        return _parse_range(text, match[1], match[2], match[3])
+    if ".." in values[1:] and "," not in values and "/" not in values:
+        raise Invalid(f"{text!r} is not a range. Write it like 1..1000, 10..1 or 0..1..0.1.")
+    if match := _DASH_RANGE_PATTERN.fullmatch(values):
+        raise Invalid(f"{text!r} is a single string. For a range write {match[1]}..{match[2]}.")
+    return {"list": [_parse_value(value) for value in values.split(",")]}
+
+
+def _parse_range(text: str, first: str, last: str, step: str | None) -> dict[str, Any]:
+    """Parse a range as bash does: inclusive, ascending or descending, optionally zero-padded."""
+    begin, end, stride = Decimal(first), Decimal(last), abs(Decimal(step or "1"))
+    if not stride:
+        raise Invalid(f"{text!r}: the step must not be 0. Write it like 0..1..0.1.")
+    if end < begin:
+        stride = -stride
+    count = int(((end - begin) / stride).to_integral_value(ROUND_FLOOR)) + 1
+    if _ZERO_PADDED_PATTERN.search(f"{first} {last}") and "." not in f"{first}{last}{step}":
+        return {"list": _zero_padded_values(text, first, last, stride, count)}
+    stop = begin + count * stride
+    numbers = [begin, stop] if stride == 1 else [begin, stop, stride]
+    return {"range": [_to_number(number) for number in numbers]}
+
+
+def _zero_padded_values(text: str, first: str, last: str, stride: Decimal, count: int) -> list[str]:
+    if count > _MAX_ZERO_PADDED_VALUES:
+        raise Invalid(
+            f"{text!r}: at most {_MAX_ZERO_PADDED_VALUES} zero-padded numbers are allowed. "
+            "Omit the zeros and pad in the command instead, such as with printf %05d {n}."
+        )
+    width = max(len(first), len(last))
+    return [f"{int(first) + number * int(stride):0{width}d}" for number in range(count)]
+
+
+def _to_number(value: Decimal) -> Number:
+    return int(value) if value.as_tuple().exponent == 0 else float(value)
+
+
+def _parse_value(text: str) -> str | Number:
+    """Convert a string to a number if the conversion round-trips. Otherwise return it unchanged.
+
+    >>> _parse_value("7"), _parse_value("0.5"), _parse_value("007"), _parse_value("1.50"), _parse_value("a")
+    (7, 0.5, '007', '1.50', 'a')
+    """
+    for number_type in (int, float):
+        try:
+            number = number_type(text)
+        except ValueError:
+            continue
+        if str(number) == text and text not in {"inf", "-inf", "nan"}:
+            return number
+    return text

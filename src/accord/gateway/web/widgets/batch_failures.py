@@ -1,0 +1,160 @@
+"""A batch's failures, grouped by cause.
+
+The store counts failures by status only. Their causes come from a bounded sample, so the cost does not
+grow with the batch.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from accord.core.lifecycle.batch import BatchView
+from accord.core.lifecycle.status import (
+    Status,
+    TaskQuery,
+    TaskSummary,
+    displayed_replica,
+    displayed_step,
+    failure_message,
+    result_of,
+)
+from accord.core.model.failures import classify_replica
+from accord.core.model.ids import batch_task_id
+from accord.core.model.result import Verdict
+from accord.core.model.task import Task
+from accord.gateway.http.auth import current_services
+from accord.gateway.web.filters import humanize, signal_name
+from accord.gateway.web.widgets.batch_tasks import load_task, read_last_lines, shorten_line
+from accord.gateway.web.widgets.calls import read_calls
+from accord.gateway.web.widgets.progress_bar import FAILED_STATUSES
+
+MAX_SAMPLED_TASKS = 100
+"""For all statuses together."""
+_MAX_SAMPLED_CALLS = 2000
+"""Per status. One task can hold a thousand function calls."""
+_SAMPLE_PARTS = 4
+"""The sample comes from this many parts of the batch: a sweep often fails differently at each end."""
+_VARIABLE_PARTS_PATTERN = re.compile(r"0x[0-9a-f]+|-?\d[\d.e+-]*|'[^']*'|\"[^\"]*\"")
+_TRAILER_PATTERN = re.compile(
+    r"\s|}$|Node\.js v|note: run with|Execution halted|stack traceback:|goroutine \d|main\.\S*\("
+)
+"""What runtimes print after an error message: stack frames, their version, and advice."""
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """A failed task, or one failed function call of it."""
+
+    task: TaskSummary
+    ending: str
+    """How it ended, such as "exit code 1" or "time limit". Empty if the status says it all."""
+    message: str
+    """Usually the last line of stderr. Untrusted."""
+    call: str = ""
+
+
+class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
+    """The failures of the tasks that have one status."""
+
+    status: Status
+    total: int
+    sampled: int
+    """How many of these tasks were examined."""
+    groups: Sequence[Sequence[Failure]]
+    """Each has one cause. The largest is first."""
+
+
+def group_failures(view: BatchView) -> list[StatusFailures]:
+    """Return the causes of a batch's failures, the most common status first."""
+    counts = sorted((n, s) for s, n in view.counters.counts.items() if s in FAILED_STATUSES)
+    remaining, by_status = MAX_SAMPLED_TASKS, []
+    for position, (count, status) in enumerate(
+        counts
+    ):  # rare statuses leave their share to the rest
+        size = min(count, remaining // (len(counts) - position))
+        remaining -= size
+        by_status.append(_group_sample(status, count, _sample_tasks(view, status, size)))
+    return by_status[::-1]
+
+
+def _sample_tasks(view: BatchView, status: Status, size: int) -> list[TaskSummary]:
+    def search(cursor: str | None, limit: int) -> Sequence[TaskSummary]:
+        query = TaskQuery(
+            batch=view.batch.id, status=(status,), oldest_first=True, cursor=cursor, limit=limit
+        )
+        return current_services().judicator.search(query).items
+
+    found: list[TaskSummary] = []
+    if size < view.counters.counts[status]:
+        for part in range(1, _SAMPLE_PARTS):
+            cursor = batch_task_id(view.batch.id, view.counters.done * part // _SAMPLE_PARTS)
+            found += search(cursor, max(1, size // _SAMPLE_PARTS))
+    distinct = {summary.id: summary for summary in (*found, *search(None, size))}
+    return sorted(list(distinct.values())[:size], key=lambda summary: summary.id)
+
+
+def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> StatusFailures:
+    groups: dict[tuple[str, str], list[Failure]] = defaultdict(list)
+    sampled = 0
+    for summary in sample:
+        if sum(map(len, groups.values())) >= _MAX_SAMPLED_CALLS:
+            break
+        if task := load_task(summary):
+            sampled += 1
+            for failure in _find_failures(summary, task):
+                groups[failure.ending, _signature_of(failure)].append(failure)
+    largest_first = sorted(groups.values(), key=len, reverse=True)
+    return StatusFailures(status=status, total=total, sampled=sampled, groups=largest_first)
+
+
+def _signature_of(failure: Failure) -> str:
+    """Return what failures with the same cause have in common: the message without numbers and strings."""
+    if failure.ending.endswith(" limit"):  # its last line only says how far it got
+        return ""
+    return _VARIABLE_PARTS_PATTERN.sub("#", failure.message)
+
+
+def _find_failures(summary: TaskSummary, task: Task) -> Iterator[Failure]:
+    failed_calls = [row for row in read_calls(task) if row.error]
+    for row in failed_calls:
+        yield Failure(summary, "", shorten_line(row.error), shorten_line(row.call))
+    ending, message = _describe_ending(summary, task)
+    # A worker exits with 1 after a call has raised. Anything else is a failure of its own.
+    if not failed_calls or ending != "exit code 1":
+        yield Failure(summary, ending, shorten_line(message))
+
+
+def _describe_ending(summary: TaskSummary, task: Task) -> tuple[str, str]:
+    """Return a failure's ``ending`` and ``message``."""
+    result = result_of(task)
+    step = displayed_step(result) if result else None
+    if result is None or step is None:
+        replica = displayed_replica(task)
+        kind = classify_replica(task.spec, replica) if replica else None
+        message = failure_message(kind, replica) if kind and replica else ""
+        return humanize(summary.reason or ""), message
+    if summary.status in {Status.WRONG_ANSWER, Status.FORMAT_ERROR}:
+        return "", result.feedback.message if result.feedback else ""
+    lines = read_last_lines(step.stderr)
+    if result.verdict is Verdict.COMPILE_ERROR:
+        lines = lines or read_last_lines(step.stdout)
+        return "", next((line for line in lines if "error" in line.lower()), _last_message(lines))
+    message = _last_message(lines) or (result.feedback.message if result.feedback else "")
+    if result.verdict is not Verdict.RUNTIME_ERROR:
+        return humanize(result.verdict), message
+    if step.signal:
+        return signal_name(step.signal), message
+    return f"exit code {step.exit_code}" if step.exit_code else "", message
+
+
+def _last_message(lines: Sequence[str]) -> str:
+    r"""Return the last line that is no part of a stack trace, or else the last line.
+
+    >>> _last_message(["loading", "RangeError: n", "    at f (main.js:1:7)", "Node.js v18.19.0"])
+    'RangeError: n'
+    """
+    messages = [line for line in lines if not _TRAILER_PATTERN.match(line)] or lines
+    return messages[-1] if messages else ""
