@@ -26,6 +26,8 @@ from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
+pytestmark = pytest.mark.timeout(300)  # the first test also starts the server
+
 NGINX = Path("/usr/sbin/nginx")
 GUIDE = ROOT / "docs/howto/administration/reverse-proxy.md"
 NGINX_CONFIG = """
@@ -125,7 +127,7 @@ def client(published: Published, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cl
 
 def test_no_link_is_broken_or_leaves_the_path(published: Published, client: Client) -> None:
     task = client.run(execute="echo 1 > out.txt", outputs=["out.txt"])
-    batch = client.create_batch(template=spec(execute="exit {n}"), parameters={"n": [0, 1]})
+    batch = client.create_batch(template=spec(execute="exit {n}"), parameters={"n": {"list": [0, 1]}})
     client.wait_batch(batch.id)
     with published.connect() as http:
         problem = {"groups": [{"sample": True, "cases": [{"stdin": "1", "expected": "1"}]}]}

@@ -39,11 +39,16 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
             "print(1)\nprint(3)", language="python", expected={"type": "lines", "text": "1\n2\n"}
         )
         raised = client.run("print(1 / 0)", language="python")
+        template = spec(execute="echo {n}; echo no >&2; exit {n}")
+        sweep = client.create_batch(template=template, parameters={"n": {"range": [0, 2]}})
+        client.wait_batch(sweep.id)
     names = (
         "",
         "submit",
         "tasks",
         "batches",
+        "batches/new",
+        f"batches/{sweep.id}",
         "problems",
         "courses",
         "dead-letters",

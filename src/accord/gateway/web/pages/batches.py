@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from urllib.parse import urlencode
 
 import msgspec
@@ -89,9 +90,9 @@ def show(batch_id: str) -> str:
         axes=[_summarize_axis(axis) for axis in batch.axes],
         chart=build_throughput_chart(counters, view.now, live=not view.status.done),
         slowest=current_services().judicator.search(slowest).items if counters.done else (),
-        failures=group_failures(view),
+        load_failures=partial(group_failures, view),
         any_failing=FAILED_STATUS_FILTER,
-        table=build_task_table(batch.id, request.args.get("cursor") or None),
+        load_table=partial(build_task_table, batch.id, request.args.get("cursor") or None),
         reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
         followers=view.dependents,
