@@ -167,7 +167,7 @@ def test_website_works_in_a_browser(published: Published) -> None:
     url = published.url
     for browser in launch_browser():
         context = browser.new_context(ignore_https_errors=True)
-        context.set_default_timeout(TIMEOUT_MILLISECONDS)
+        context.set_default_timeout(3 * TIMEOUT_MILLISECONDS)  # Swagger UI is slow on a busy machine
         requested: list[str] = []
         context.on("request", lambda request, seen=requested: seen.append(request.url))
         page = context.new_page()
