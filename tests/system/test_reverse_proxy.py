@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import httpx
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, expect
 
 from accord.client import AsyncClient, Client, spec
 from accord.clock import SystemClock
@@ -127,7 +127,9 @@ def client(published: Published, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cl
 
 def test_no_link_is_broken_or_leaves_the_path(published: Published, client: Client) -> None:
     task = client.run(execute="echo 1 > out.txt", outputs=["out.txt"])
-    batch = client.create_batch(template=spec(execute="exit {n}"), parameters={"n": {"list": [0, 1]}})
+    batch = client.create_batch(
+        template=spec(execute="exit {n}"), parameters={"n": {"list": [0, 1]}}
+    )
     client.wait_batch(batch.id)
     with published.connect() as http:
         problem = {"groups": [{"sample": True, "cases": [{"stdin": "1", "expected": "1"}]}]}
@@ -163,44 +165,48 @@ def test_clients_work_with_a_path(published: Published, client: Client, tmp_path
         assert response.json()["run_result"]["stdout"] == "42\n"
 
 
-def test_website_works_in_a_browser(published: Published) -> None:
+@pytest.fixture
+def browser() -> Iterator[Browser]:
+    yield from launch_browser()
+
+
+def test_website_works_in_a_browser(published: Published, browser: Browser) -> None:
     url = published.url
-    for browser in launch_browser():
-        context = browser.new_context(ignore_https_errors=True)
-        context.set_default_timeout(3 * TIMEOUT_MILLISECONDS)  # Swagger UI is slow on a busy machine
-        requested: list[str] = []
-        context.on("request", lambda request, seen=requested: seen.append(request.url))
-        page = context.new_page()
-        page.goto(f"{url}/submit")
-        page.get_by_label("Token").fill(published.token)
-        page.get_by_role("button", name="Sign in").click()
-        page.locator("form[data-ready]").wait_for()
-        assert [(c["path"], c["secure"]) for c in context.cookies()] == [("/accord", True)]
+    context = browser.new_context(ignore_https_errors=True)
+    context.set_default_timeout(3 * TIMEOUT_MILLISECONDS)  # Swagger UI is slow on a busy machine
+    requested: list[str] = []
+    context.on("request", lambda request: requested.append(request.url))
+    page = context.new_page()
+    page.goto(f"{url}/submit")
+    page.get_by_label("Token").fill(published.token)
+    page.get_by_role("button", name="Sign in").click()
+    page.locator("form[data-ready]").wait_for()
+    assert [(c["path"], c["secure"]) for c in context.cookies()] == [("/accord", True)]
 
-        page.get_by_label("Language").select_option("python")
-        page.get_by_label("Source").fill("import time\nprint(6 * 7, flush=True)\ntime.sleep(300)")
-        page.get_by_role("button", name="Run", exact=True).click()
-        page.locator("#live-output").get_by_text("42").wait_for()
-        page.get_by_role("button", name="Cancel").click()
-        page.locator("#status", has_text="cancelled").wait_for()
+    page.get_by_label("Language").select_option("python")
+    page.get_by_label("Source").fill("import time\nprint(6 * 7, flush=True)\ntime.sleep(300)")
+    page.get_by_role("button", name="Run", exact=True).click()
+    page.locator("#live-output").get_by_text("42").wait_for()
+    page.get_by_role("button", name="Cancel").click()
+    page.locator("#status", has_text="cancelled").wait_for()
 
-        page.goto(f"{url}/batches")
-        page.get_by_role("link", name="New sweep").click()
-        page.locator("form[data-ready]").wait_for()
-        page.get_by_label("Parameters").fill("samples=1000\nseed=1..3")
-        page.get_by_role("button", name="Start sweep").click()
-        page.get_by_text("It took").wait_for()
-        expect(page.locator("#tasks td.produced")).to_have_text([re.compile(r"3\.\d")] * 3)
+    page.goto(f"{url}/batches")
+    page.get_by_role("link", name="New sweep").click()
+    page.locator("form[data-ready]").wait_for()
+    page.get_by_label("Parameters").fill("samples=1000\nseed=1..3")
+    page.get_by_role("button", name="Start sweep").click()
+    page.get_by_text("It took").wait_for()
+    expect(page.locator("#tasks td.produced")).to_have_text([re.compile(r"3\.\d")] * 3)
 
-        page.goto(f"{url}/api/swagger")
-        operation = page.locator(".opblock[id$=list_batches]")
-        operation.get_by_role("button").first.click()
-        operation.get_by_role("button", name="Try it out").click()
-        with page.expect_response(re.compile("/api/v1/batches")) as called:
-            operation.get_by_role("button", name="Execute").click()
-        assert called.value.status == 200
+    page.goto(f"{url}/api/swagger")
+    operation = page.locator(".opblock[id$=list_batches]")
+    operation.get_by_role("button").first.click()
+    operation.get_by_role("button", name="Try it out").click()
+    with page.expect_response(re.compile("/api/v1/batches")) as called:
+        operation.get_by_role("button", name="Execute").click()
+    assert called.value.status == 200
 
-        page.get_by_role("button", name="Sign out").click()
-        expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
-        assert context.cookies() == []
-        assert [r for r in requested if r.startswith("http") and not r.startswith(f"{url}/")] == []
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
+    assert context.cookies() == []
+    assert [r for r in requested if r.startswith("http") and not r.startswith(f"{url}/")] == []

@@ -41,7 +41,7 @@ def mount_at(app: Flask, prefix: str) -> None:
         environ["SCRIPT_NAME"] = prefix
         return serve(environ, start_response)
 
-    app.wsgi_app = serve_below_prefix  # type: ignore[method-assign,assignment]  # as Flask documents
+    app.wsgi_app = serve_below_prefix  # type: ignore[method-assign]  # as Flask documents
 
 
 def _can_start_with(rule: str, prefix: str) -> bool:

@@ -35,7 +35,9 @@ def test_samples_are_grouped_by_problem_and_reason(site, monkeypatch):
         site.executor.finish(job, make_result() if job.task.labels["sample"] == "2" else wrong)
     text, next_url = read_section(site, batch["links"]["page"])
     assert text.endswith(f"A 1 of 3 {REASON} Samples 1 3 Next problems")
-    assert read_section(site, next_url)[0].endswith(f"failed B 1 of 2 {REASON} Sample 1 First problems")
+    assert read_section(site, next_url)[0].endswith(
+        f"failed B 1 of 2 {REASON} Sample 1 First problems"
+    )
 
 
 def test_other_batches_have_no_problems(site):
