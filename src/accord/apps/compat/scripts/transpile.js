@@ -11,7 +11,9 @@ const host = { getCanonicalFileName: (name) => name, getCurrentDirectory: () => 
 for (const fileName of ts.sys.readDirectory(".", process.argv.slice(2), ["**/*.d.ts", "**/node_modules"], ["**/*"])) {
   const source = fs.readFileSync(fileName, "utf8");
   const { outputText, diagnostics } = ts.transpileModule(source, { fileName, compilerOptions, reportDiagnostics: true });
-  fs.writeFileSync(fileName.replace(/\.ts$/, ".js"), outputText);
+  // Jest moves jest.mock() above the imports, but only if it is spelled so.
+  const code = source.includes("@jest/globals") ? outputText.replace(/\bglobals_\d+\.jest\b/g, "jest") : outputText;
+  fs.writeFileSync(fileName.replace(/\.ts$/, ".js"), code);
   if (diagnostics.length) {
     process.stderr.write(ts.formatDiagnostics(diagnostics, host));
     process.exitCode = 1;
