@@ -1,0 +1,55 @@
+# Calls the same make targets as .ci/run. Put build logic into the Makefile, not here.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  # The tests need Debian's packages, and root for namespaces, cgroups and a Docker engine.
+  test:
+    name: ${{ matrix.name }}, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged --init
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: Tests, python: "3.11", command: make test }
+          - { name: Tests, python: "3.14", command: make test }
+          - { name: System tests, python: "3.11", command: make test-system }
+          - { name: Coverage, python: "3.14", command: make coverage }
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make deps-system
+      - run: ${{ matrix.command }}
+
+  dist:
+    name: Documentation, sdist and wheel
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: make dist
+      - uses: actions/upload-artifact@v7
+        with:
+          name: dist
+          path: dist/
+          if-no-files-found: error
