@@ -10,6 +10,7 @@ release = __version__
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 myst_heading_anchors = 6
+smartquotes = False  # it would turn the two hyphens of an option into a dash
 highlight_language = "text"
 suppress_warnings = ["misc.highlighting_failure"]  # examples shorten JSON with an ellipsis
 

@@ -24,7 +24,7 @@ def test_a_built_site_needs_no_valid_token_and_allows_no_inline_script(site: Sit
     site_dir.mkdir()
     (site_dir / "index.html").write_text("The guides")
     with site.get("/docs/", token="expired") as response:
-        assert response.text == "The guides"
+        assert response.get_data() == b"The guides"
         assert "script-src 'self';" in response.headers["Content-Security-Policy"]
 
 
