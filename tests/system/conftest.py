@@ -22,6 +22,7 @@ _GROUPS = {
     "containers/test_kubernetes_nodes.py": "clusters",
     "faults/test_cluster.py": "clusters",
     "apps/chaos/test_chaos.py": "clusters",
+    "release/test_readme_cluster.py": "clusters",
     "faults/test_etcd_nodes.py": "servers",
     "faults/test_mongodb.py": "servers",
     "stores/test_mongodb_failover.py": "servers",
