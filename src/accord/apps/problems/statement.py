@@ -46,6 +46,9 @@ _SUBSTACK_PATTERN = re.compile(r"\\substack\{((?:[^{}]|\{[^{}]*\})*)\}")
 _NUMBERING_PATTERN = re.compile(r"\\label\{[^{}]*\}|\\nonumber\b")
 _DEFINITION_PATTERN = re.compile(r"\\(?:[a-z]*def|let|[a-z]*command|Declare[A-Za-z]*)\b")
 
+_SCHEME_PATTERN = re.compile(r"([^/?#:]*):")
+_LINK_SCHEMES = ("http", "https", "mailto")
+
 _TAGS = frozenset(
     "a b blockquote br caption center code col colgroup dd del details div dl dt em figcaption "  # noqa: SIM905  # shorter
     "figure font h1 h2 h3 h4 h5 h6 hr i img kbd li ol p pre s samp small span strong sub summary sup "
@@ -117,8 +120,10 @@ def render_statement(
         for path in (f"pictures/{file_name}", f"attachments/{file_name}"):
             if path in files:
                 return f"{files_url}/{quote(path)}"
-        if name == "href" or value.startswith("data:image/"):
-            return None if value.strip().lower().startswith("data:") else value
+        if name == "href":
+            return value if _is_safe_link(value) else None
+        if value.startswith("data:image/"):
+            return value
         warnings.append(f"The picture {value[:100]} is not shown. Put it beside the statement.")
         return None
 
@@ -141,7 +146,7 @@ def render_statement(
         tags={*_TAGS},
         attributes=_ATTRIBUTES,
         attribute_filter=filter_attribute,
-        url_schemes={"data", "http", "https", "mailto"},
+        url_schemes={"data", *_LINK_SCHEMES},
     )
     html = "".join(
         _PLACEHOLDER_PATTERN.sub(lambda match: escape(restore_source(match)), part)
@@ -150,6 +155,12 @@ def render_statement(
         for index, part in enumerate(_CODE_PATTERN.split(_HEADING_PATTERN.sub(_demote, html)))
     )
     return RenderedStatement(Markup(html), tuple(dict.fromkeys(warnings)))  # noqa: S704  # sanitized
+
+
+def _is_safe_link(url: str) -> bool:
+    """Check the scheme as a browser reads it. nh3 has checked it only before placeholders were removed."""
+    scheme = _SCHEME_PATTERN.match(re.sub(r"[\0- ]", "", url))
+    return scheme is None or scheme[1].lower() in _LINK_SCHEMES
 
 
 def _demote(heading: re.Match[str]) -> str:
