@@ -13,7 +13,12 @@ from typing import Annotated
 from typer import Argument, Option, Typer
 
 from accord.apps.problems.grading_cli import parse_time
-from accord.apps.problems.roster import decode_roster, extract_user_names, parse_roster
+from accord.apps.problems.roster import (
+    decode_roster,
+    escape_formulas,
+    extract_user_names,
+    parse_roster,
+)
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, without_none
@@ -86,8 +91,11 @@ def add(
     if teacher:
         print_progress(f"New teachers must accept: accord course accept {name}")
     issued = {person["listed_as"]: person for person in added if person["token"]}
-    token_rows = [
-        {**row, **{k: v for k, v in issued[user].items() if k != "listed_as"}}
+    token_rows: list[dict[str, str | None]] = [
+        {
+            **{escape_formulas(column): escape_formulas(cell) for column, cell in row.items()},
+            **{k: v for k, v in issued[user].items() if k != "listed_as"},
+        }
         for row, user in zip(rows, students, strict=True)
         if user in issued
     ]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from accord.apps.problems.contest import ContestBoard
 from accord.apps.problems.deadlines import Adjustment, Adjustments
-from accord.apps.problems.roster import Roster
+from accord.apps.problems.roster import Roster, escape_formulas
 from accord.apps.problems.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.scores import ExportedSubmission, Score
 from accord.core.grading.cases import format_points
@@ -20,8 +20,8 @@ from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
 
-_FORMULA_PATTERN = re.compile(r"[=@\t\r]|[+-](?![\d .e+-]*$)")
-"""Matches a cell that a spreadsheet would evaluate. Signed numbers are harmless."""
+_UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
+"""Windows has more separators, and drops dots and spaces from the end of a name: ".. " is the parent."""
 _DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment")
 _SUBMISSION_COLUMNS = (
     *("directory", "problem", "user", "submitted", "status", "points", "days late"),
@@ -117,11 +117,10 @@ def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> s
 
 
 def _to_csv(lines: Iterable[Row]) -> str:
-    """Return CSV that a spreadsheet shows as it is. Students may have chosen their names."""
+    """Return CSV that a spreadsheet shows as it is."""
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(
-        [f"'{c}" if isinstance(c, str) and _FORMULA_PATTERN.match(c) else c for c in line]
-        for line in lines
+        [escape_formulas(c) if isinstance(c, str) else c for c in line] for line in lines
     )
     return text.getvalue()
 
@@ -204,10 +203,10 @@ def zip_submissions(
 
 
 def _source_files(source: Source | None) -> dict[str, Content]:
-    """Return the files by name, without backslashes, which Windows would take for separators."""
+    """Return the files under names that stay in their directory when Windows unpacks them."""
     if source is None:
         return {}
-    files = {name.replace("\\", "_"): content for name, content in source.files.items()}
+    files = {_UNSAFE_NAME_PATTERN.sub("_", name): content for name, content in source.files.items()}
     name = "source.zip"
     while name in files:
         name = f"_{name}"

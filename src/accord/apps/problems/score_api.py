@@ -26,6 +26,7 @@ from accord.apps.problems.model import ProblemEntry, ProblemQuery
 from accord.apps.problems.roster import Roster
 from accord.apps.problems.scoreboard import Scoreboard, Verdicts, standings
 from accord.apps.problems.scores import ExportedSubmission
+from accord.apps.problems.submitted_source import restore_source_name
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import ProblemName, TaskId
 from accord.core.model.result import Verdict
@@ -212,7 +213,7 @@ def export_submissions(path: CoursePath, query: ExportParameters) -> Response:
     judicator = services.judicator
     archive = exports.zip_submissions(
         _course_submissions(course, _list_problems(course, query.problem)),
-        lambda task: judicator.get(task).task.spec.source,
+        lambda task: restore_source_name(judicator.get(task).task.spec),
         lambda content: iter_chunks(partial(read_content, judicator, content)),
     )
     slot = services.acquire_request_slot(current_caller().user)

@@ -99,12 +99,12 @@ def submit(page: Page, source: str, result: str) -> None:
 
 def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     (school.directory / "class.csv").write_text(
-        "Name;E-Mail\nAda L.;ada@uni.example\nBob;bob@uni.example\n"
+        "Name;E-Mail\nAda L.;ada@uni.example\n=Bob();bob@uni.example\n"
     )
     school.accord("course", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
     school.put("sum", {**PROBLEM, "audience": {"courses": ["algo"]}})
     rows = list(csv.DictReader(io.StringIO((school.directory / "tokens.csv").read_text())))
-    assert [row["Name"] for row in rows] == ["Ada L.", "Bob"]
+    assert [row["Name"] for row in rows] == ["Ada L.", "'=Bob()"]
     assert school.accord("course", "add", "algo", "--from", "class.csv") == ""
 
     student = sign_in(browser, rows[0]["link"])
@@ -144,7 +144,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
     assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
         ("Ada L.", "100", ""),
-        ("Bob", "5", "Neat."),
+        ("'=Bob()", "5", "Neat."),
     ]
     tests = school.accord("course", "scores", "algo", "--problem", "sum").splitlines()
     assert tests[-1].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]

@@ -173,11 +173,18 @@ def test_zip_has_each_submission_of_the_students_once(course: Course) -> None:
     assert [(row["points"], row["counts"]) for row in table] == [("50", "1"), ("20", "0")]
 
 
-def test_zip_notes_deleted_files_and_has_no_backslashes() -> None:
+def test_zip_has_a_file_under_its_submitted_name(course: Course) -> None:
+    program = {"language": "python", "source": {"files": {"stack.py": "pass"}}}
+    course.site.post(f"{PROBLEMS}/sum/submissions", json=program, token=course.sam)
+    with course.site.get(f"{COURSES}/algo/submissions.zip", token=course.tina) as response:
+        assert zipfile.ZipFile(io.BytesIO(response.data)).namelist()[0] == "sum/sam/1/stack.py"
+
+
+def test_zip_notes_deleted_files_and_has_no_way_out_on_windows() -> None:
     def get_source(task: TaskId) -> Source:
         if task == "gone":
             raise NotFound
-        return Source(files={"..\\x": inline_content(b"x")})
+        return Source(files=dict.fromkeys(("..\\x", ".. /c:x."), inline_content(b"x")))
 
     rows = [
         (SUM, ExportedSubmission(TaskId(t), SAM, 0, "success", 1, 0), True)
@@ -185,5 +192,5 @@ def test_zip_notes_deleted_files_and_has_no_backslashes() -> None:
     ]
     data = b"".join(zip_submissions(rows, get_source, lambda _: iter([b"x"])))
     archive = zipfile.ZipFile(io.BytesIO(data))
-    assert archive.namelist() == ["sum/sam/2/.._x", "submissions.csv"]
+    assert archive.namelist() == ["sum/sam/2/.._x", "sum/sam/2/.._/c_x_", "submissions.csv"]
     assert b"gone,files were deleted" in archive.read("submissions.csv")

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import csv
+import re
 from collections.abc import Iterator
 
 import pytest
 
-from accord.apps.problems.roster import decode_roster, extract_user_names, parse_roster
+from accord.apps.problems.roster import (
+    decode_roster,
+    escape_formulas,
+    extract_user_names,
+    parse_roster,
+)
 from accord.core.model.errors import Invalid
 
 
@@ -59,3 +65,10 @@ def _default_field_limit() -> Iterator[None]:
 def test_unusable_list_is_refused_with_advice(data: bytes, advice: str) -> None:
     with pytest.raises(Invalid, match=advice):
         extract_user_names(parse_roster(decode_roster(data)))
+
+
+@pytest.mark.parametrize("start", ["", " ", "Sam;", 'Sam;"', "Sam\r", "Sam\n", "\t"])
+@pytest.mark.parametrize("formula", ["=A1", "@SUM(A1)", "+cmd|x", "-1+f()"])
+def test_no_spreadsheet_finds_a_formula_in_a_name(start, formula):
+    cells = re.split("[;\t\r\n]", escape_formulas(start + formula))
+    assert [cell for cell in cells if cell.lstrip(' "').startswith(formula)] == []
