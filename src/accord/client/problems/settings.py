@@ -8,6 +8,9 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
+_MAX_YAML_VALUES = 1_000_000
+"""Aliases can make a small file expand to any number."""
+
 
 def load_yaml(path: Path) -> dict[str, Any]:
     """Safely load a YAML mapping; a missing file gives an empty one. Raises ValueError if it is invalid."""
@@ -22,9 +25,21 @@ def load_yaml(path: Path) -> dict[str, Any]:
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise ValueError(f"{path} is not valid YAML: {error}.") from error
+    if _has_too_many_values(document):
+        raise ValueError(f"{path} has more than {_MAX_YAML_VALUES} values. Remove its aliases.")
     if document is None or isinstance(document, dict):
         return {str(key): value for key, value in (document or {}).items()}
     raise ValueError(f"{path} must be a YAML mapping, such as name: Two sums.")
+
+
+def _has_too_many_values(document: object) -> bool:
+    pending, count = [document], 0
+    while pending and count <= _MAX_YAML_VALUES:
+        value = pending.pop()
+        if isinstance(value, dict | list | tuple):
+            pending += value.values() if isinstance(value, dict) else value
+            count += len(value)
+    return count > _MAX_YAML_VALUES
 
 
 class Settings:

@@ -23,6 +23,8 @@ _PYTEST_DRIVER, _JUNIT_DRIVER = "accord_pytest.py", "AccordJUnit.java"
 _JUNIT_COMMAND = "java -XX:+UseSerialGC @class.path.txt AccordJUnit"
 _MAX_NAME_CHARS = 128
 _MAX_LISTED_NAMES = 5
+_MAX_MATCHED_CHARS = 20_000_000
+"""The patterns times the length of all names. For an upload, the gateway does this work."""
 _PYTEST_ADVICE = (
     "Create an environment with accord env create pytest pytest, and add environment: pytest to "
     "accord.yaml."
@@ -113,6 +115,8 @@ def _list_passed(report: bytes, summary: str, tests: UnitTests) -> list[Reported
 
 def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Document]:
     names = [test.name for test in reported]
+    if (len(tests.visible) + len(tests.points)) * sum(map(len, names)) > _MAX_MATCHED_CHARS:
+        raise Invalid("accord.yaml, unit_tests: there are too many patterns. Combine them with *.")
     visible = {name for pattern in tests.visible for name in _select(names, pattern, "visible")}
     points = {
         name: value

@@ -11,7 +11,12 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-_DECLARATION_PATTERN = re.compile(rb"(\xef\xbb\xbf)?<\?xml[^>]*\?>")
+_DECLARATION_PATTERN = re.compile(rb"(\xef\xbb\xbf)?<\?xml[^<>]{0,200}\?>")
+_MAX_REPORT_BYTES = 8 << 20
+_MAX_REPORT_TAGS = 100_000
+"""A student writes the report, and must not make this checker exceed its own limits."""
+_MAX_MESSAGE_CHARS = 1000
+_NO_RESULT_MESSAGE = "The program ended before the test had finished, or the report is too large."
 
 
 class ReportedTest(NamedTuple):
@@ -29,12 +34,14 @@ class ReportedTest(NamedTuple):
 
 
 def parse_report(data: bytes) -> list[ReportedTest]:
-    """Return the tests in any number of concatenated reports; none if they are not valid XML.
+    """Return the tests in any number of concatenated reports; none if they are too large or not XML.
 
     >>> report = b'<?xml version="1.0"?><testcase classname="A" name="b"><error message="no"/></testcase>'
     >>> [(test.name, test.outcome, test.message) for test in parse_report(report * 2)]
     [('A::b', 'failed', 'no'), ('A::b', 'failed', 'no')]
     """
+    if len(data) > _MAX_REPORT_BYTES or data.count(b"<") > _MAX_REPORT_TAGS:
+        return []
     # Inside an element, a document type is an error, so no entity can be declared.
     document = b"<reports>" + _DECLARATION_PATTERN.sub(b"", data) + b"</reports>"
     try:
@@ -49,7 +56,8 @@ def _parse_test(element: ElementTree.Element) -> ReportedTest:
     for tag, outcome in (("failure", "failed"), ("error", "failed"), ("skipped", "skipped")):
         if (detail := element.find(tag)) is not None:
             text = detail.get("message") or (detail.text or "").strip().partition("\n")[0]
-            return ReportedTest(*names, outcome, " ".join(text.split()) or f"The test {outcome}.")
+            message = " ".join(text[:_MAX_MESSAGE_CHARS].split())
+            return ReportedTest(*names, outcome, message or f"The test {outcome}.")
     # GoogleTest marks a disabled test in this way alone.
     return ReportedTest(*names, "skipped" if element.get("status") == "notrun" else "passed", "")
 
@@ -57,11 +65,13 @@ def _parse_test(element: ElementTree.Element) -> ReportedTest:
 def main() -> int:
     """Print the reason and return 1, unless the test passed each time that it is reported."""
     name, report = sys.argv[-4], Path(sys.argv[-2])
-    runs = [test for test in parse_report(report.read_bytes()) if test.name == name]
+    with report.open("rb") as file:
+        reported = parse_report(file.read(_MAX_REPORT_BYTES + 1))
+    runs = [test for test in reported if test.name == name]
     failure = next((test for test in runs if test.outcome != "passed"), None)
     if runs and failure is None:
         return 0
-    message = failure.message if failure else "The program ended before the test had finished."
+    message = failure.message if failure else _NO_RESULT_MESSAGE
     sys.stdout.write(f"{message or 'The test was skipped.'}\n")
     return 1
 
