@@ -58,8 +58,10 @@ FROM system
 # Compilers and runtimes for tasks. Optional languages, a few hundred megabytes each: perl nodejs ruby
 # default-jdk-headless golang-go rustc
 ARG TOOLCHAINS="gcc g++ make python3"
+# They convert the LaTeX and PDF statements of uploaded problem packages, and take 200 MB.
+ARG CONVERTERS="pandoc poppler-utils"
 RUN apt-get update \
- && apt-get install -y --no-install-recommends bubblewrap ${TOOLCHAINS} \
+ && apt-get install -y --no-install-recommends bubblewrap ${TOOLCHAINS} ${CONVERTERS} \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=build /opt/accord /opt/accord
 USER 10001:10001

@@ -36,6 +36,10 @@ _POLYGON_SECTIONS = {
     "scoring": "Scoring",
     "notes": "Notes",
 }
+_INSTALL_ADVICE = (
+    "Install it (apt install {package}) where you run accord problem push, or for an upload in the "
+    "browser on the executors, and push again."
+)
 _MAX_PDF_PAGES = 20
 _PDF_TIMEOUT_SECONDS = 30
 
@@ -157,7 +161,10 @@ class _Reader:
             has_body = text.replace(name[0] if name else "", "").strip()
             return title or own_title, converter.to_markdown(text) if has_body else ""
         except FileNotFoundError:
-            self.warn("The statement is shown as LaTeX source. To convert it, install pandoc.")
+            self.warn(
+                "The statement is shown as LaTeX source, because pandoc is not installed. "
+                f"{_INSTALL_ADVICE.format(package='pandoc')}"
+            )
         except (ValueError, RecursionError) as error:
             self.warn(f"The statement is shown as LaTeX source, because {error}.")
         # Comments may hold hints that solvers must not see.
@@ -224,7 +231,10 @@ class _Reader:
                 command, capture_output=True, timeout=_PDF_TIMEOUT_SECONDS, check=False
             )
         except FileNotFoundError:
-            self.warn("To show PDF files in the statement, install pdftocairo (poppler-utils).")
+            self.warn(
+                "PDF files are not shown in the statement, because pdftocairo is not installed. "
+                f"{_INSTALL_ADVICE.format(package='poppler-utils')}"
+            )
             return None
         except subprocess.TimeoutExpired:
             self.warn(f"{path.name} takes too long to convert.")
