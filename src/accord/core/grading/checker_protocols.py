@@ -290,9 +290,13 @@ def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) ->
     if score_file is None or not check.checks_correctness:
         return True
     number = _float_or_nan(score_file.decode("ascii", "replace"))
-    if not math.isfinite(number):
-        return False
     points = number if _SCORE_PATH in files else None
+    if not math.isfinite(number) or (points is None and not 0 <= number <= 1):
+        raise Invalid(
+            f"The program in {check.field} failed: it wrote {first_line(score_file)[:40]!r} as a score. "
+            "score.txt must hold a number, and score_multiplier.txt one from 0 to 1.",
+            field=check.field,
+        )
     share = min(max(number if points is None else _fraction(points, check.points), 0.0), 1.0)
     feedback = _partial_feedback(check, share, message) if share < 1 else None
     return CheckResult(Verdict.OK, feedback, share, points)

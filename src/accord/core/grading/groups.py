@@ -69,6 +69,10 @@ class GroupRules(msgspec.Struct, frozen=True, kw_only=True):
     """The points for each of its own test cases that fails."""
     unbounded: bool = False
     """Let a Kattis output validator award its own test cases more than their points."""
+    validator_score: Annotated[str, constraint(enum=("optional", "required", "forbidden"))] = (
+        "optional"
+    )
+    """Whether a Kattis output validator must or must not score the test cases that it accepts."""
     grader_args: Annotated[tuple[str, ...] | None, constraint(maxItems=100)] = None
     """If given, the problem's grader runs with these arguments and decides the verdict and score."""
     max_points: Points | None = None

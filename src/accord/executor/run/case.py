@@ -21,6 +21,7 @@ from accord.core.grading.exposure import has_confidential_cases
 from accord.core.grading.grader import grader_spec, parse_grader_output
 from accord.core.grading.groups import GraderCall, TestGroup
 from accord.core.grading.text_files import normalize_chunks
+from accord.core.grading.validator_scores import ScoreRule, find_score_error, list_score_rules
 from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.languages import HELPER_DIR
@@ -62,6 +63,8 @@ class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The hidden test cases, whose outputs must not be disclosed."""
     first_confidential: int = NO_CASE_CUTOFF
     """The index from which on the task's user may not read the test cases."""
+    score_rules: tuple[tuple[ScoreRule, ...], ...] = ()
+    """For each test case of a problem that has a Kattis output validator."""
     snapshot: Path | None = None
     """The prepared work directory; None if the source is written for each test case."""
 
@@ -258,13 +261,12 @@ def _run_passes(
     """Run all passes of a test case once, each in a clean sandbox."""
     case, is_hidden = plan.spec.cases[index], index in plan.hidden_indexes
     outputs = Outputs(run, file_prefix, partial(_read_case_input, run, plan, index))
+    blame = partial(_blame_checker_error, run, f"the output of test case {index + 1}")
     checker = create_checker_runner(
         run,
         outputs,
         keep_prepared=len(plan.spec.cases) > 1,
-        on_error=partial(_blame_checker_error, run, f"the output of test case {index + 1}")
-        if plan.is_problem
-        else _reraise,
+        on_error=blame if plan.is_problem else _reraise,
     )
 
     def run_pass(spec: Spec) -> tuple[Result, CheckResult]:
@@ -294,6 +296,11 @@ def _run_passes(
             previous = result
             result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
             result = _with_peak_usage(result, previous)
+        if result.verdict is Verdict.OK and plan.score_rules:
+            errors = (find_score_error(rule, check) for rule in plan.score_rules[index])
+            if error := next(filter(None, errors), ""):
+                check = blame(Invalid(error, field="expected"))
+                result = replace(result, verdict=check.verdict, feedback=check.feedback)
     except BaseException:
         outputs.discard()
         raise
@@ -375,8 +382,10 @@ def load_cases(run: Run) -> CasePlan:
     hidden_indexes: frozenset[int] = frozenset()
     if pack_ref.problem:
         hidden_indexes = frozenset(range(pack_ref.case_count)) - sample_indexes(tests)
+    spec = expand_spec(spec, tests)
     return CasePlan(
-        spec=expand_spec(spec, tests),
+        spec=spec,
+        score_rules=list_score_rules(spec, tests.groups) if pack_ref.problem else (),
         test_set=tests,
         is_problem=bool(pack_ref.problem),
         hidden_indexes=hidden_indexes,

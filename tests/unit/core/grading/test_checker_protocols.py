@@ -97,6 +97,8 @@ def test_kattis_validator_output_is_parsed(code, files, expected):
         ("kattis", 1, "Traceback", {}),
         ("kattis", 42, "", {"score": "many"}),
         ("kattis", 42, "", {"score": "inf"}),
+        ("kattis", 42, "", {"score_multiplier": "1.5"}),
+        ("kattis", 42, "", {"score_multiplier": "-1"}),
         ("kattis", 42, "", {"score": "1", "score_multiplier": "1"}),
         ("accord", 1, "wrong answer", {}),
     ],
