@@ -305,8 +305,8 @@ class Problem(_ApiModel):
     version: int = 0
     statement: str = ""
     """Markdown."""
-    statement_warnings: Sequence[str] = ()
-    """For its teachers: the parts of the statement that the website cannot show."""
+    warnings: Sequence[str] = ()
+    """For its teachers: risks to its hidden test cases, and what is not shown of the statement."""
     attachments: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The URL path of each attachment, by name."""
     samples: Sequence[Mapping[str, Any]] = ()

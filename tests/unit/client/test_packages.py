@@ -263,6 +263,7 @@ def test_in_a_draft_groups_without_a_score_share_the_remaining_points(tmp_path):
         (SCORING, "data/secret/testdata.yaml", "grader_flags: mean", "cannot contain mean"),
         (SCORING, "data/secret/testdata.yaml", "grading: custom", "has no grader"),
         (SCORING, "data/secret/testdata.yaml", "range: 100 0", "the lowest and the highest"),
+        ("", "accord.yaml", "files: &a {x: *a}", "Remove its aliases"),
         (SCORING, "data/extra/1.in", "", "would not be judged"),
         (SCORING, "domjudge-problem.ini", "time_limit = 3", "Change it to timelimit"),
         (CURRENT, "data/secret/test_group.yaml", "max_score: 5", "needs type: scoring"),
@@ -495,3 +496,54 @@ def test_link_that_leaves_a_directory_of_test_cases_or_a_program_is_refused(tmp_
         load_cases(tmp_path / "a")
     with pytest.raises(CliError, match="is a link to"):
         program_fields(str(tmp_path / "a"), None, None, None)
+
+
+@pytest.mark.parametrize(
+    ("meta", "settings", "rule"),
+    [
+        ("validation: custom", "", "forbidden"),
+        (CURRENT + SCORING, "score_aggregation: pass-fail", "forbidden"),
+        (CURRENT + SCORING, "max_score: unbounded", "required"),
+        (CURRENT + SCORING, "", None),
+    ],
+)
+def test_the_format_decides_whether_a_validator_may_give_scores(tmp_path, meta, settings, rule):
+    files = {"output_validator/v.py": "score", "data/secret/test_group.yaml": settings}
+    package = read(tmp_path, {**CASE_FILES, **files, "problem.yaml": meta})
+    assert package.problem["groups"][-1].get("validator_score") == rule
+
+
+def test_each_input_validator_gets_its_own_arguments_or_a_warning(tmp_path):
+    files = {
+        "problem.yaml": CURRENT,
+        "data/secret/test_group.yaml": "{input_validator_args: {b: [small]}, args: [x]}",
+        **{f"input_validators/{name}": "" for name in ("a.py", "b.cpp", "b.h", "c.ctd")},
+    }
+    package = read(tmp_path, CASE_FILES | files)
+    first, second, third = package.input_validators
+    assert [v.valid[-1]["args"] for v in (first, second)] == [["x"], ["small", "x"]]
+    assert (list(second.program["source"]["files"]), third.program) == (["b.h", "b.cpp"], {})
+    assert "input_validators/c.ctd was not run" in package.notes[0]
+
+
+@pytest.mark.parametrize(
+    ("change", "is_isolated", "note"),
+    [
+        ({}, True, "run apart"),
+        ({"accord.yaml": "commands: {python: python3 -m pytest && echo ok}"}, False, "can read"),
+        ({"include/python/drive.py": "import subprocess"}, False, "can read"),
+        ({"checker.py": ""}, False, "can read"),
+        ({"accord.yaml": "unit_tests: {isolate: false}"}, False, ""),
+        ({"include/python/test_a.py": "import main"}, False, ""),
+    ],
+)
+def test_included_tests_are_isolated_or_get_a_warning(tmp_path, change, is_isolated, note):
+    files = {
+        "accord.yaml": "commands: {python: python3 drive.py}",
+        "include/python/drive.py": "",
+        "include/python/test_a.py": "import os, pytest\nimport main",
+    }
+    package = read(tmp_path, CASE_FILES | files | change)
+    assert ("interactor" in package.problem) == is_isolated
+    assert bool(package.problem.get("include")) != is_isolated
+    assert note in package.notes[0] if note else not package.notes

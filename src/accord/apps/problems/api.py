@@ -19,6 +19,7 @@ from pydantic import BaseModel, Field
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.intake import ProblemIntake
 from accord.apps.problems.model import (
+    MIN_CONFIDENTIAL_ISOLATION,
     GroupSummary,
     ProblemEntry,
     ProblemQuery,
@@ -35,8 +36,10 @@ from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.result import Content
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
+from accord.core.scheduling.executor import ExecutorState, own_executors
 from accord.gateway.api.batches import batch_created_response, create_custom_batch
 from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
 from accord.gateway.api.intake.task import TaskParser
@@ -137,7 +140,7 @@ class ProblemOut(ApiDocument):
             "title",
             "version",
             "statement",
-            "statement_warnings",
+            "warnings",
             "attachments",
             "samples",
             "max_score",
@@ -155,8 +158,9 @@ class ProblemOut(ApiDocument):
     version: int
     created: Time
     statement: str = Field(description="Markdown.")
-    statement_warnings: list[str] = Field(
-        description="For its teachers: the parts of the statement that the website cannot show."
+    warnings: list[str] = Field(
+        description="For its teachers: a risk to its hidden test cases, and what the website cannot show "
+        "of the statement."
     )
     attachments: dict[str, str] = Field(description="The URL path of each attachment, by name.")
     samples: list[SampleOut]
@@ -324,7 +328,9 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         title=version.title or version.name,
         version=version.number,
         statement=statement,
-        statement_warnings=_statement_warnings(version, statement) if teaches else [],
+        warnings=[*_isolation_warnings(version), *_statement_warnings(version, statement)]
+        if teaches
+        else [],
         attachments={
             name.removeprefix("attachments/"): f"{path}/files/{quote(name)}"
             for name in version.public_files
@@ -356,6 +362,28 @@ def render_problem_statement(version: ProblemVersion, text: str) -> RenderedStat
     """Render a version's statement, whose Markdown is ``text``."""
     files_url = site_path(f"{API_PREFIX}/problems/{version.name}/files")
     return run_in_thread(lambda: render_statement(text, files_url, frozenset(version.public_files)))
+
+
+def _isolation_warnings(version: ProblemVersion) -> list[str]:
+    """Warn if hidden test cases may run without cgroups, unless the problem names its isolation itself."""
+    if version.requires.isolation or version.case_pack.samples == version.case_pack.case_count:
+        return []
+    services, rank = current_services(), ISOLATION_LEVELS.index
+    levels = {
+        executor.info.isolation.level
+        for executor in own_executors(services.judicator.executors())
+        if executor.state is ExecutorState.ONLINE
+        and rank(executor.info.isolation.level) >= rank(services.settings.judicator.min_isolation)
+    }
+    weak = [level for level in levels if rank(level) < rank(MIN_CONFIDENTIAL_ISOLATION)]
+    if not weak:
+        return []
+    advice = (
+        f"add requires: {{isolation: {MIN_CONFIDENTIAL_ISOLATION}}} to accord.yaml"
+        if len(weak) < len(levels)
+        else "ask the administrator to enable cgroups (accord doctor says how)"
+    )
+    return [f"An executor has no cgroups, so a student can extract hidden inputs: {advice}."]
 
 
 def _statement_warnings(version: ProblemVersion, text: str) -> list[str]:

@@ -29,6 +29,7 @@ from accord.apps.problems.deadlines import (
 )
 from accord.apps.problems.interface import ProblemCalls
 from accord.apps.problems.model import (
+    MIN_CONFIDENTIAL_ISOLATION,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -65,8 +66,6 @@ RESERVATION_PREFIX = "problem-reservation/"
 ADJUSTMENTS_PREFIX = "problem-adjustments/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
-_MIN_EXAM_ISOLATION = "bwrap+cgv1"
-"""Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
 
 _read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
 _adjustments_reader = Decoder(Adjustments)
@@ -139,15 +138,15 @@ class ProblemHandler(ProblemCalls):
         """
         rank = ISOLATION_LEVELS.index
         levels = [e.info.isolation.level for e in self._store.executors() if not e.info.public]
-        best = max(levels, key=rank, default=_MIN_EXAM_ISOLATION)
-        if rank(best) < rank(_MIN_EXAM_ISOLATION):
+        best = max(levels, key=rank, default=MIN_CONFIDENTIAL_ISOLATION)
+        if rank(best) < rank(MIN_CONFIDENTIAL_ISOLATION):
             raise Invalid(
                 "No executor uses cgroups, so a submission could leave hidden test cases in the page "
                 "cache for a later run to print. Ask the administrator to enable cgroups (accord doctor "
                 f'says how). To accept the risk, add "requires": {{"isolation": "{best}"}}.',
                 field="exam",
             )
-        return max(_MIN_EXAM_ISOLATION, self._min_isolation, key=rank)
+        return max(MIN_CONFIDENTIAL_ISOLATION, self._min_isolation, key=rank)
 
     def _validate(self, new: ProblemVersion, size: int) -> None:
         """Validate names and size, and renew the blobs' grace period. Raises NotFound or Invalid."""

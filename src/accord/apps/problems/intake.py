@@ -15,6 +15,7 @@ import msgspec
 from accord.apps.problems.group_tree import order_groups
 from accord.apps.problems.model import Group, GroupSummary, Problem, ProblemSettings, ProblemVersion
 from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.grading.function_tests import PYTHON_COMMAND, PYTHON_PROTOCOL
 from accord.core.grading.groups import GroupRules, TestGroup, full_scores
 from accord.core.lifecycle.admission import (
     check_caps,
@@ -35,6 +36,7 @@ from accord.core.model.spec import (
     Case,
     CustomChecker,
     Environment,
+    Source,
     Spec,
     Step,
     Submission,
@@ -157,7 +159,9 @@ class ProblemIntake:
                     requires=replace(problem.requires, language_version=""),
                     redundancy=problem.redundancy,
                 )
-                check_task(NewTask(user=self._owner, spec=spec), caps)
+                check_task(
+                    NewTask(user=self._owner, spec=_with_function_tests(spec, problem)), caps
+                )
 
     # -- packing -------------------------------------------------------------------------
 
@@ -250,11 +254,24 @@ class ProblemIntake:
                 stream is None or stream.inline is not None for stream in streams
             ):
                 budget -= size
-                yield replace(case, stdin=streams[0], expected=streams[1])
+                yield replace(case, stdin=streams[0], expected=streams[1], test=None)
 
 
 def _placeholder_step(problem: Problem) -> Step:
     return Step(command=_PLACEHOLDER_COMMAND, limits=problem.limits or DEFAULT_EXECUTE_LIMITS)
+
+
+def _with_function_tests(spec: Spec, problem: Problem) -> Spec:
+    """Add the problem's function tests, if it has any, and an empty program of the kind that they need."""
+    if problem.interactor is None or problem.interactor.protocol != PYTHON_PROTOCOL:
+        return spec
+    return replace(
+        spec,
+        language="python",
+        source=Source(files={PRESETS["python"].file: inline_content(b"pass")}),
+        execute=replace(spec.execute, command=PYTHON_COMMAND),
+        interactor=problem.interactor,
+    )
 
 
 def _check_case_count(groups: list[Any]) -> None:

@@ -50,6 +50,9 @@ from accord.core.model.spec import (
     Spec,
 )
 
+MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
+"""Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
+
 replace = msgspec.structs.replace
 
 Command = str | tuple[str, ...]

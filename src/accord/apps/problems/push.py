@@ -10,8 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from accord.apps.problems.input_validation import validate_inputs
 from accord.apps.problems.trials import Trial
 from accord.apps.problems.unit_tests.discovery import add_unit_tests
+from accord.apps.problems.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.verification import Verifier, limits_with_time
 from accord.client import Client, NotFound, Problem
 from accord.client.problems.model import ProblemPackage
@@ -35,13 +37,15 @@ def push_package(
     is set. If neither ``audience`` nor the package gives an audience, the current one is kept. ``report``
     receives lines of progress.
     """
-    resolve_files = partial(_resolve_files, client, report)
+    resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(package.problem)
     if audience is not None:
         problem["audience"] = audience
     elif "audience" not in problem:
         with suppress(NotFound):
             problem["audience"] = client.problem(name).raw.get("audience") or {}
+    if package.uses_pytest and "environment" not in problem:
+        problem["environment"] = provide_pytest(client)
     verifier_for = partial(Verifier, client, name, package, resolve_files, report)
     if package.unit_tests:
         problem = add_unit_tests(problem, package.unit_tests, verifier_for)
@@ -49,12 +53,13 @@ def push_package(
         report(f"Unit tests: {', '.join(case_counts)}")
     with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
+    trials += validate_inputs(client, package.input_validators, resolve_files)
     if not force and not all(trial.passed for trial in trials):
         return None, trials
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
     _raise_full_score(problem["groups"], trials, verifier.full_score)
     stored = client.put_problem(name, problem)
-    for warning in stored.statement_warnings:
+    for warning in stored.warnings:
         report(warning)
     return stored, trials
 
@@ -70,11 +75,14 @@ def _raise_full_score(
 
 
 def _resolve_files(
-    client: Client, report: Callable[[str], None], problem: Mapping[str, Any]
+    client: Client,
+    report: Callable[[str], None],
+    uploads: dict[Path, Any],
+    problem: Mapping[str, Any],
 ) -> dict[str, Any]:
     """Replace the paths in a document: small files by their content, others by an uploaded blob.
 
-    Blobs that the server already has are not uploaded again.
+    ``uploads`` remembers the blobs by path, because many test cases may link to one large file.
     """
     budget, inline = _MAX_INLINE_BYTES, dict[Path, Any]()
     files = sorted(_find_paths(problem), key=lambda path: path.stat().st_size)
@@ -84,12 +92,13 @@ def _resolve_files(
         text = _encode_content(path.read_bytes())
         budget -= len(json.dumps(text))
         inline[path] = text
-    if upload_count := sum(path not in inline for path in files):
-        report(f"Uploading {upload_count} files that the server may not have")
+    if missing := {path.resolve() for path in files if path not in inline} - uploads.keys():
+        report(f"Uploading {len(missing)} files that the server may not have")
+        uploads |= {path: client.upload(path) for path in sorted(missing)}
 
     def resolve(value: Any) -> Any:
         if isinstance(value, Path):
-            return inline[value] if value in inline else client.upload(value)
+            return inline[value] if value in inline else uploads[value.resolve()]
         if isinstance(value, Mapping):
             return {key: resolve(inner) for key, inner in value.items()}
         return [resolve(inner) for inner in value] if isinstance(value, list | tuple) else value

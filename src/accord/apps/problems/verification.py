@@ -24,11 +24,14 @@ from accord.cli.user.run import describe_outcome
 from accord.client import Client, Invalid, NotFound, Problem, Task
 from accord.client.problems.model import ExampleSubmission, ProblemPackage
 from accord.client.problems.programs import find_main_file, list_files
+from accord.core.grading.function_tests import PYTHON_PROTOCOL
 from accord.core.model.languages import PRESETS, language_from_files, language_from_suffix
 
 _CALIBRATION_CPU_SECONDS = 60.0
 """The CPU limit per test case until the real limit has been derived."""
 _INTERACTOR_WAIT_SECONDS = 5.0
+_FUNCTION_TEST_WAIT_SECONDS = 30.0
+"""The program waits while its test starts a framework, which takes seconds on a busy machine."""
 _STUDENT_ONLY_FIELDS = ("audience", "opens", "closes", "max_attempts", "languages")
 _OUTPUT_CHECK_FIELDS = ("expected", "check", "requires")
 _OUTPUT_FILE = "output"
@@ -44,7 +47,10 @@ def limits_with_time(problem: Mapping[str, Any], cpu_seconds: float | None) -> D
     limits = dict(problem.get("limits", {}))
     if cpu_seconds is None:
         return limits
-    wall = 2 * cpu_seconds + (_INTERACTOR_WAIT_SECONDS if problem.get("interactor") else 1)
+    interactor = problem.get("interactor")
+    has_tests = isinstance(interactor, Mapping) and interactor.get("protocol") == PYTHON_PROTOCOL
+    wait = _FUNCTION_TEST_WAIT_SECONDS if has_tests else _INTERACTOR_WAIT_SECONDS
+    wall = 2 * cpu_seconds + (wait if interactor else 1)
     return limits | {"cpu": cpu_seconds, "wall": max(limits.get("wall", wall), cpu_seconds)}
 
 

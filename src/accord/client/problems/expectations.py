@@ -68,7 +68,7 @@ def find_examples(root: Path, *, packaged: bool) -> list[ExampleSubmission]:
         expectations = [Expectation(label=category.replace("_", " "), **rules)] if rules else []
         if len(codes := _domjudge_results(path)) > 1 or (codes and not rules):
             expectations = [Expectation(label=" or ".join(codes), overall=codes)]
-        language = _special_language(path) if packaged else None
+        language = special_language(path) if packaged else None
         examples.append(
             ExampleSubmission(name=name, path=path, language=language, expectations=expectations)
         )
@@ -111,7 +111,7 @@ def find_configured_examples(
         ExampleSubmission(
             name=name,
             path=path,
-            language=accord_language(setting(name, "language")) or _special_language(path),
+            language=accord_language(setting(name, "language")) or special_language(path),
             entrypoint=setting(name, "entrypoint"),
             expectations=expectations[name],
         )
@@ -207,7 +207,7 @@ def _list_submissions(root: Path) -> Iterator[tuple[str, Path]]:
                 yield f"{directory.name}/{path.name}", path
 
 
-def _special_language(path: Path) -> str | None:
+def special_language(path: Path) -> str | None:
     """Return the language if the format decides it differently from Accord's file suffixes.
 
     It is empty for Accord's languages that the format lacks.

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.client.case_directories import find_cases, list_directory
+from accord.client.problems.input_validators import Input
 from accord.client.problems.model import ExampleOutput, Interval
 from accord.client.problems.programs import list_files
 from accord.client.problems.settings import Settings
@@ -99,6 +100,8 @@ class GroupTree:
         """The path under ``data`` of each test case, by its name."""
         self.score_ranges: dict[str, Interval] = {}
         self.notes: list[str] = []
+        self._case_settings: dict[Path, Settings] = {}
+        """By the input file."""
 
     # -- the legacy format ---------------------------------------------------------------
 
@@ -230,10 +233,12 @@ class GroupTree:
                     "writes score.txt",
                 )
             group |= {"aggregation": mode, "unbounded": True}
+            group |= {} if draft else self._validator_score("required")
             return None
         self.score_ranges[group["name"]] = (0.0, max_score)
         if mode == "pass-fail":
             group["points"] = max_score
+            group |= {} if draft else self._validator_score("forbidden")
             return max_score
         stated = [
             self._max_score(child, None) for child in children.values() if "max_score" in child
@@ -317,6 +322,23 @@ class GroupTree:
                     if (output := case["stdin"].with_suffix(".out")).is_file():
                         yield ExampleOutput(case=case, output=output, is_valid=is_valid)
 
+    def valid_inputs(self) -> list[Input]:
+        """Return the test cases that are judged."""
+        cases = (case for group in self.groups for case in group["cases"])
+        return [(case, self._case_settings[case["stdin"]]) for case in cases]
+
+    def invalid_inputs(self) -> list[Input]:
+        """Return the inputs in ``invalid_input``, which some input validator must reject."""
+        directory, inputs = self._data_dir / "invalid_input", list[Input]()
+        for path in sorted(directory.rglob("*.in")):
+            own = Settings.load(path.with_suffix(".yaml"))
+            parents = (p for p in reversed(path.parents) if p.is_relative_to(self._data_dir))
+            configs = (*map(self._load_config, parents), own)
+            settings = Settings({k: v for c in configs for k, v in c.values.items()}, own.location)
+            name = path.relative_to(self._data_dir).with_suffix("").as_posix()
+            inputs.append(({"name": name, "stdin": path}, settings))
+        return inputs
+
     # -- both ----------------------------------------------------------------------------
 
     def _check_top_level(self) -> None:
@@ -336,10 +358,15 @@ class GroupTree:
 
     def _add_group(self, name: str, parent: str, **fields: Any) -> dict[str, Any]:
         is_sample = self._show_samples and name.partition("/")[0] == "sample"
+        if not self._scoring:
+            fields |= self._validator_score("forbidden")
         self.groups.append(
             {"name": name, "parent": parent, "sample": is_sample, "cases": [], **fields}
         )
         return self.groups[-1]
+
+    def _validator_score(self, rule: str) -> dict[str, str]:
+        return {"validator_score": rule} if self._has_validator else {}
 
     def _load_config(self, directory: Path) -> Settings:
         paths = [directory / name for name in _CONFIG_FILES if (directory / name).is_file()]
@@ -370,6 +397,7 @@ class GroupTree:
         settings = Settings(
             group.values | own.values, own.location if own.values else group.location
         )
+        self._case_settings[stdin] = settings
         path = stdin.relative_to(self._data_dir).with_suffix("").as_posix()
         name = path.removeprefix("secret/")
         name = path if name in self.test_paths else name

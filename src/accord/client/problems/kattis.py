@@ -14,6 +14,7 @@ from typing import Any
 
 from accord.client.problems.expectations import find_configured_examples, find_examples
 from accord.client.problems.group_tree import GroupTree, uses_legacy_graders
+from accord.client.problems.input_validators import read_input_validators
 from accord.client.problems.model import ExampleOutput, ProblemPackage, Timing
 from accord.client.problems.programs import (
     accord_language,
@@ -142,8 +143,10 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
     if "points" in ini and "scoring" not in types:
         tree.groups[0]["points"] = ini.number("points")
     is_batch = not types & {"interactive", "multi-pass"}
+    validators = read_input_validators(root, tree.valid_inputs(), tree.invalid_inputs(), notes)
     return ProblemPackage(
         problem=problem,
+        input_validators=validators,
         programs=examples,
         outputs=[*_sample_outputs(problem), *tree.example_outputs()] if is_batch else (),
         notes=[*notes, *tree.notes, *statement.notes],

@@ -65,6 +65,19 @@ class ExampleOutput:
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
+class InputValidator:
+    """A program that exits with 42 if an input has the form that the statement promises."""
+
+    name: str
+    program: Mapping[str, Any]
+    """As in the API. Empty if Accord cannot run it."""
+    valid: Sequence[Mapping[str, Any]]
+    """Test cases that it must accept, each with ``name``, ``stdin``, ``args`` and ``files``."""
+    invalid: Sequence[Mapping[str, Any]]
+    """Likewise, those that at least one of the package's validators must reject."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
 class Timing:
     """How the time limit relates to the times of the example submissions."""
 
@@ -111,6 +124,7 @@ class ProblemPackage:
     """The API document. Content may be given as a ``Path``. Without ``limits.cpu``, that is derived."""
     programs: Sequence[ExampleSubmission] = ()
     outputs: Sequence[ExampleOutput] = ()
+    input_validators: Sequence[InputValidator] = ()
     notes: Sequence[str] = ()
     """Warnings about ignored parts of the package."""
     timing: Timing = Timing()
@@ -120,3 +134,4 @@ class ProblemPackage:
     """True if the expectations concern even the test cases that follow a failure."""
     unit_tests: UnitTests | None = None
     """If given, ``problem`` has no test cases yet."""
+    uses_pytest: bool = False

@@ -59,6 +59,7 @@ def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
 
 
 def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
+    from accord.client.problems.included_tests import isolate_included_tests
     from accord.client.problems.settings import Settings
 
     overrides = Settings.load(root / "accord.yaml")
@@ -69,7 +70,9 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
         **overrides.values,
         "limits": {**package.problem.get("limits", {}), **limits.values},
     }
-    if problem.pop("unit_tests", None) is not None and package.unit_tests is None:
+    problem.pop("unit_tests", None)
+    test_settings = overrides.section("unit_tests")
+    if package.unit_tests is None and test_settings.values.keys() - {"isolate"}:
         raise overrides.error("unit_tests", "needs a directory of that name with the tests")
     for name in ("opens", "closes"):
         if name in overrides:
@@ -78,7 +81,13 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     if "cpu" in limits:  # the teacher knows better than the package's margins
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
     problem = {name: value for name, value in problem.items() if value}
-    return dataclasses.replace(package, problem=problem, timing=timing)
+    package = dataclasses.replace(package, problem=problem, timing=timing)
+    may_isolate = test_settings.choice("isolate", ("True", "False"), "True") == "True"
+    # What accord.yaml gives in the API's form has no paths, and has not been checked yet.
+    has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}
+    if package.unit_tests or has_raw_fields or not may_isolate:
+        return package
+    return isolate_included_tests(package)
 
 
 def _parse_timestamp(value: Any) -> float:

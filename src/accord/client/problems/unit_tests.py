@@ -62,7 +62,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         report=settings.text("report", "report.xml"),
         visible=settings.words("visible"),
         points={pattern: points.number(pattern) for pattern in points.values},
-        modules=settings.words("modules") or _find_modules(reference, files),
+        modules=settings.words("modules") or find_modules(reference, files),
         reference=reference.name,
     )
     if not _REPORT_PATTERN.fullmatch(tests.report):
@@ -78,7 +78,11 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         "include": {language: describe_included_code(language, files, examples)},
     }
     return ProblemPackage(
-        problem=problem, programs=examples, unit_tests=tests, notes=statement.notes
+        problem=problem,
+        programs=examples,
+        unit_tests=tests,
+        uses_pytest=framework == "pytest",
+        notes=statement.notes,
     )
 
 
@@ -108,9 +112,9 @@ def _choose_framework(settings: Settings, language: str) -> str:
     return framework
 
 
-def _find_modules(reference: ExampleSubmission, tests: Mapping[str, Path]) -> Sequence[str]:
+def find_modules(reference: ExampleSubmission | None, tests: Mapping[str, Path]) -> Sequence[str]:
     """Return the reference's top-level modules, or ``main`` if the tests call its only one so."""
-    names = sorted(set(_list_top_level_modules(list_files(reference.path))))
+    names = sorted(set(_list_top_level_modules(list_files(reference.path)))) if reference else []
     sources = (path.read_bytes() for path in tests.values() if path.suffix == ".py")
     imports_main = any(_IMPORT_MAIN_PATTERN.search(source) for source in sources)
     return ["main"] if imports_main and len(names) <= 1 else names

@@ -201,6 +201,21 @@ def test_a_zipped_package_is_scored_by_its_validator_and_its_grader(server, clie
     ]
 
 
+def test_a_score_above_the_maximum_and_invalid_inputs_are_reported(server, tmp_path):
+    files = {
+        **case_files("secret/1", "secret/bad", "invalid_input/bad", "invalid_input/fine"),
+        "problem.yaml": "problem_format_version: 2025-09\ntype: scoring\n",
+        "input_validators/v.py": "import sys\nsys.exit('too bad' if 'bad' in input() else 42)",
+        "output_validator/score.py": SCORING_VALIDATOR,
+        "submissions/accepted/greedy.py": "print(51)",
+    }
+    result = run_problem_command(server, "push", str(write_files(tmp_path / "greedy", files)))
+    assert result.returncode == 1
+    assert "can get 0 to 50 points" in " ".join(result.stdout.split()), result.stdout
+    assert "it rejects the input bad: too bad" in result.stderr
+    assert "no input validator rejects invalid_input/fine" in result.stderr
+
+
 def test_included_drivers_run_with_submissions_that_keep_their_names(server, client, tmp_path):
     echo = "def echo(text):\n    return text\n"
     files = {

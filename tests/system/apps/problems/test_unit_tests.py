@@ -77,8 +77,6 @@ def submit(student, problem, source, language="python"):
 
 @pytest.fixture(scope="module")
 def stack(server, tmp_path_factory):
-    if not Path("/usr/bin/pytest-3").exists():
-        skip_missing_dependency("Sandboxes have no pytest. make deps-system installs it.")
     directory = tmp_path_factory.mktemp("stack")
     pushed = push(server, directory, STACK_PACKAGE)
     assert pushed.returncode == 0, pushed.stdout + pushed.stderr
@@ -91,6 +89,10 @@ def test_a_teacher_can_create_the_environment(server):
     with Client(server.url, token) as teacher, Client(server.url) as administrator:
         assert detect_target(teacher) == detect_target(administrator)
         assert detect_target(teacher, "3.99").needs_interpreter
+
+
+def test_executors_need_no_pytest(student, stack):
+    assert student.problem(stack).environment == "accord-pytest"
 
 
 def test_a_student_sees_the_name_points_and_message_of_a_visible_test(student, stack):
@@ -131,19 +133,58 @@ def test_python_tests_can_be_neither_read_nor_faked(student, stack, source):
         ({"accord.yaml": "unit_tests: {visible: [test_oder]}"}, "visible names test_oder"),
     ],
 )
-@pytest.mark.usefixtures("stack")
 def test_a_mistake_of_the_teacher_is_named(server, tmp_path, change, message):
     pushed = push(server, tmp_path / "mistake", STACK_PACKAGE | change)
     assert pushed.returncode != 0
     assert message in " ".join(pushed.stderr.decode().split())
 
 
-@pytest.mark.usefixtures("stack")
 def test_the_tests_may_import_the_submission_as_main(server, student, tmp_path):
     test = "from main import Stack\ndef test_empty(): assert len(Stack()) == 0"
     files = {"submissions/accepted/stack.py": STACK, "unit_tests/test_stack.py": test}
     assert push(server, tmp_path / "as-main", files).returncode == 0
     assert submit(student, "as-main", STACK).score == 1
+
+
+DRIVERS = {
+    "pytest": "import pytest, sys\nname, out, sys.stdout = input(), sys.stdout, sys.stderr\n"
+    "print('failed' if pytest.main(['suite.py::Suite::' + name]) else 'ok', file=out)",
+    "unittest": "import unittest\nrun = unittest.main('suite', 'Suite.' + input(), exit=False)\n"
+    "print('ok' if run.result.wasSuccessful() else 'failed')",
+}
+SUITE = """import unittest
+from main import Stack
+class Suite(unittest.TestCase):
+    def test_new(self): self.assertEqual(len(Stack()), 0, "it starts empty")
+    def test_push(self): Stack().push("SECRET")
+"""
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_included_tests_with_a_driver_can_be_neither_read_nor_faked(
+    server, student, tmp_path, driver
+):
+    files = {
+        "accord.yaml": "commands: {python: python3 drive.py}",
+        "include/python/drive.py": DRIVERS[driver],
+        "include/python/suite.py": SUITE,
+        "sample/new.in": "test_new",
+        "secret/push.in": "test_push",
+        "sample/new.ans": "ok",
+        "secret/push.ans": "ok",
+        "submissions/accepted/stack.py": STACK,
+    }
+    pushed = push(server, tmp_path / driver, files)
+    assert pushed.returncode == 0, pushed.stdout + pushed.stderr
+    partial = submit(student, driver, STACK + "    def __len__(self): return 1")
+    assert (partial.score, partial.cases[0].name) == (1, "sample/new")
+    assert "it starts empty" in partial.cases[0].feedback.message
+    for source in (
+        "import os\nprint('ok', flush=True)\nos._exit(0)",
+        "assert False, open('suite.py').read()",
+    ):
+        task = submit(student, driver, source)
+        assert (task.score, "SECRET" in str(task.raw)) == (0, False)
 
 
 def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student, tmp_path):
@@ -162,6 +203,8 @@ def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student,
 
 
 def test_any_command_that_writes_junit_xml_grades_a_submission(server, student, tmp_path):
+    if not Path("/usr/bin/pytest-3").exists():
+        skip_missing_dependency("Sandboxes have no pytest. make deps-system installs it.")
     files = {
         "accord.yaml": 'unit_tests: {command: "pytest-3 -k \\"$2\\" --junitxml=report.xml"}',
         "submissions/accepted/stack.py": STACK,

@@ -35,6 +35,7 @@ from accord.core.model.result import (
 )
 from accord.core.model.user import Role
 from tests.support.site import Site
+from tests.unit.apps.problems.test_api import put_problem
 
 INPUT, EXPECTED_OUTPUT, CHECKER = "SECRET-INPUT-4711", "SECRET-ANSWER-0815", "# SECRET-CHECKER-1234"
 GROUP = {"cases": [{"stdin": INPUT, "expected": EXPECTED_OUTPUT}]}
@@ -226,3 +227,10 @@ def test_first_difference_is_shown_if_the_teacher_allows_it(auth_site: Site) -> 
     assert body["feedback"]["actual"] == "difference"
     assert (body["exit_code"], body["exception"], body["outputs"]) == (None, None, [])
     assert [case["verdict"] for case in body["cases"]] == ["ok", "wrong_answer"]
+
+
+def test_problem_may_have_function_tests_and_shows_none(auth_site: Site) -> None:
+    tina = auth_site.token("tina", Role.TEACHER)
+    groups = [{"sample": True, "cases": [{"test": "assert f() == 'SECRET'"}]}]
+    problem = put_problem(auth_site, tina, groups=groups, interactor={"protocol": "python"})
+    assert (problem["max_score"], "SECRET" in str(problem)) == (1, False)

@@ -20,6 +20,7 @@ from tests.unit.apps.problems.test_api import (
     put_problem,
     submit,
 )
+from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 SUBMISSIONS = f"{PROBLEMS}/sum/submissions"
 
@@ -147,3 +148,25 @@ def test_exam_runs_only_with_cgroups_unless_its_teacher_accepts_the_risk(
     assert "page cache" in refused.text
     put_problem(auth_site, tina, exam=True, requires={"isolation": "bwrap+poll"})
     assert required_isolation() == "bwrap+poll"
+
+
+def test_teacher_is_warned_if_hidden_cases_may_run_without_cgroups(
+    auth_site: Site, tina: str, sam: str
+) -> None:
+    def page_warns(token: str) -> bool:
+        return "no cgroups" in auth_site.get("/problems/sum", token=token, headers=ACCEPT_HTML).text
+
+    auth_site.executor.isolation = "bwrap+poll"
+    auth_site.executor.register()
+    (warning,) = put_problem(auth_site, tina)["warnings"]
+    assert "accord doctor" in warning
+    assert (page_warns(tina), page_warns(sam)) == (True, False)
+    only_samples = [{"sample": True, "cases": [{"expected": ""}]}]
+    for change in ({"requires": {"isolation": "bwrap+poll"}}, {"groups": only_samples}):
+        assert put_problem(auth_site, tina, **change)["warnings"] == []
+
+
+def test_teacher_is_not_warned_with_cgroups(auth_site: Site, tina: str) -> None:
+    auth_site.executor.isolation = "bwrap+cgv1"
+    auth_site.executor.register()
+    assert put_problem(auth_site, tina)["warnings"] == []

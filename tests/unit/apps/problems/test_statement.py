@@ -45,6 +45,8 @@ def test_what_cannot_be_shown_is_reported_and_no_command_is_dropped() -> None:
     [
         "<script>a()</script><img src=x onerror=a()><svg onload=a()><style>b{}</style>",
         "[x](javascript:a()) <a href=' dAta:text/html,x'>y</a> <form action=/x>",
+        '<a href="java\ue000script:a()">x</a> <a href="java\ue0007\ue001script:a()">y</a>',
+        '<a href="&#1;java&#57344;script:a()">x</a> <a href="da&#57344;ta:text/html,x">y</a>',
         r'<img alt="$\text{" onerror="a()}$"> <a title="&#57344;0&#57345;">$\text{" onclick="a()}$</a>',
         r"$\text{</math><script>a()</script>}$ $\color{red;position:fixed}x$ $<script>\bad$",
         r'$\operatorname{<script>}$ $\tag{<script>}$ $\eqref{"><script>}$',
@@ -88,7 +90,7 @@ def test_pictures_and_attachments_are_served_harmlessly_to_the_audience(auth_sit
         "pictures": {"a b.svg": "<svg><script>a()</script></svg>"},
         "attachments": {"tool.html": "<script>a()</script>", "empty": ""},
     }
-    assert "gone.png" in put_problem(auth_site, tina, **files)["statement_warnings"][0]
+    assert "gone.png" in put_problem(auth_site, tina, **files)["warnings"][-1]
     page = auth_site.get("/problems/sum", token=sam, headers=ACCEPT_HTML).text
     urls = {*re.findall(f'"({PROBLEMS}/sum/files/[^"]*)"', page)}
     assert (len(urls), "gone.png" in page) == (3, False)

@@ -1,0 +1,41 @@
+"""Give a problem the pytest that is installed with Accord, so that no executor needs one."""
+
+from __future__ import annotations
+
+import functools
+import gzip
+import io
+import tarfile
+from importlib import metadata
+
+from accord.client import Client
+
+ENVIRONMENT_NAME = "accord-pytest"
+_DISTRIBUTIONS = ("pytest", "iniconfig", "packaging", "pluggy", "pygments")
+"""pytest and what it needs on Python 3.11 and newer. All are pure Python."""
+
+
+def provide_pytest(client: Client) -> str:
+    """Store an environment with pytest and return its name, or "" if pytest is not installed here."""
+    try:
+        archive = _build_archive()
+    except metadata.PackageNotFoundError:
+        return ""
+    client.put_environment(ENVIRONMENT_NAME, io.BytesIO(archive))
+    return ENVIRONMENT_NAME
+
+
+@functools.cache
+def _build_archive() -> bytes:
+    """Return a .tar.gz without times, so that the server and the executors store it once."""
+    buffer = io.BytesIO()
+    with (
+        gzip.GzipFile("", "wb", 1, buffer, mtime=0) as compressed,
+        tarfile.open(fileobj=compressed, mode="w") as archive,
+    ):
+        for file in sorted(f for name in _DISTRIBUTIONS for f in metadata.files(name) or ()):
+            if ".." not in file.parts and file.suffix != ".pyc":  # scripts lie outside
+                entry, content = tarfile.TarInfo(file.as_posix()), file.read_binary()
+                entry.size = len(content)
+                archive.addfile(entry, io.BytesIO(content))
+    return buffer.getvalue()
