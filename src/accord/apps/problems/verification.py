@@ -109,7 +109,8 @@ class Verifier:
             return []
         cases = [{**o.case, "args": [], "files": {_OUTPUT_FILE: o.output}} for o in outputs]
         problem = {k: v for k, v in self._problem.items() if k in _OUTPUT_CHECK_FIELDS}
-        problem |= self._resolve_files({"groups": [{"cases": cases}]})
+        group = {"cases": cases, "points": 0}  # so that any score is allowed
+        problem |= self._resolve_files({"groups": [group]})
         if "output" in (limits := self._problem.get("limits", {})):
             problem["limits"] = {"output": limits["output"]}
         stored = self._client.put_problem(self._name, problem)

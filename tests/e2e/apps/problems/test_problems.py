@@ -205,6 +205,8 @@ def test_a_score_above_the_maximum_and_invalid_inputs_are_reported(server, tmp_p
     files = {
         **case_files("secret/1", "secret/bad", "invalid_input/bad", "invalid_input/fine"),
         "problem.yaml": "problem_format_version: 2025-09\ntype: scoring\n",
+        "data/sample/1.in": "1",
+        "data/sample/1.ans": "99",
         "input_validators/v.py": "import sys\nsys.exit('too bad' if 'bad' in input() else 42)",
         "output_validator/score.py": SCORING_VALIDATOR,
         "submissions/accepted/greedy.py": "print(51)",
@@ -212,6 +214,7 @@ def test_a_score_above_the_maximum_and_invalid_inputs_are_reported(server, tmp_p
     result = run_problem_command(server, "push", str(write_files(tmp_path / "greedy", files)))
     assert result.returncode == 1
     assert "can get 0 to 50 points" in " ".join(result.stdout.split()), result.stdout
+    assert "✓  the model answers" in result.stdout
     assert "it rejects the input bad: too bad" in result.stderr
     assert "no input validator rejects invalid_input/fine" in result.stderr
 
