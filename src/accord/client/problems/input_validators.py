@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -47,11 +48,9 @@ def read_input_validators(
 def _load_validator(
     path: Path, files: Mapping[str, Path], name: str, notes: list[str]
 ) -> dict[str, Any]:
-    try:
-        if special_language(path) in (None, "python"):
+    if special_language(path) in (None, "python"):
+        with suppress(ValueError):  # its language is unknown, which the note says
             return load_program(path, files)
-    except ValueError:
-        pass  # the note says why
     notes.append(
         f"{name} was not run: Accord runs input validators in C, C++, Python 3 and Java. Check the inputs "
         "with verifyproblem or BAPCtools."
