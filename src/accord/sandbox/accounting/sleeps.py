@@ -1,0 +1,219 @@
+"""Bounds a command's wall time by the timeouts that its threads wait for. Times are in seconds.
+
+Samples alone miss the start and the end of a sleep: on a busy machine they are far apart, and some other
+thread waits for a CPU in between. But a command whose threads are all asleep is woken by one of their
+timeouts, and would be on an idle machine too. Which one cannot be seen, so there are two bounds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from accord.sandbox.accounting.threads import JVM_BACKGROUND_THREADS, ThreadSample, Timeout
+
+_HOUSEKEEPING_THREADS = JVM_BACKGROUND_THREADS | {b"VM Thread", b"Common-Cleaner"}
+"""Their timeouts expire all the time, but do not wake the program."""
+
+
+class _Sleep(NamedTuple):
+    """One wait with a timeout."""
+
+    min_seconds: float
+    max_seconds: float
+    earliest_end: float
+    is_sleep: bool
+    """See ``Timeout``."""
+
+
+class _Thread(msgspec.Struct):
+    """What the samples prove about one thread.
+
+    The clock minus its running and waiting grows only while it is blocked. So that difference, taken
+    before it fell asleep, tells when it did. The kernel has yet to report the current wait of a runnable
+    thread, so the difference is known only within bounds.
+    """
+
+    sample: ThreadSample
+    min_blocked: float
+    max_blocked: float
+    earliest_stop: float
+    latest_stop: float
+    """The bounds of when it last left a CPU, if it is asleep."""
+    max_wall_at_stop: float
+    sleep: _Sleep | None = None
+    was_inspected: bool = False
+
+    @property
+    def is_foreground(self) -> bool:
+        return self.sample.name not in _HOUSEKEEPING_THREADS
+
+    def inspect(self, read_timeout: Callable[[ThreadSample], Timeout | None]) -> None:
+        if self.was_inspected or self.sample.state != b"S":
+            return
+        self.was_inspected = True
+        if (timeout := read_timeout(self.sample)) is None:
+            return
+        seconds = timeout.seconds
+        if timeout.is_absolute:
+            bounds = (seconds - self.latest_stop, seconds - self.earliest_stop, seconds)
+        else:
+            bounds = (seconds, seconds, self.earliest_stop + seconds)
+        self.sleep = _Sleep(*bounds, timeout.is_sleep)
+
+    def is_unchanged(self, sample: ThreadSample | None) -> bool:
+        """Return whether it has slept, or waited for a CPU, ever since its last sample."""
+        old = self.sample
+        return sample is not None and (sample.state, sample.ran) == (old.state, old.ran)
+
+
+class SleepTracker:
+    """Follows one command from sample to sample."""
+
+    def __init__(self, read_timeout: Callable[[ThreadSample], Timeout | None]) -> None:
+        self._read_timeout = read_timeout
+        self._threads: dict[int, _Thread] = {}
+        self._main = 0
+        self._seems_asleep = False
+        """True if it has not run since a sample in which at most a JVM's background threads were active."""
+        self._is_asleep = False
+        """True if two samples agree that none was. One is not read at once, so it can miss a handover."""
+        self._last_main_sleep = (0.0, 0.0)
+        """The bounds of the wall time at the end of the main thread's last sleep, which counts even if other
+        threads work meanwhile. Earlier ones may be polls for them, and an idle machine would need fewer.
+        """
+        self._longest_sleep = 0.0
+        """A bound of its own, to which nothing is added: the program may have needed a background thread."""
+        self._min_wall = 0.0
+        self.max_wall = 0.0
+        """It may have taken this long, counting only sleeps that a sample saw."""
+
+    @property
+    def min_wall(self) -> float:
+        """The command would certainly have taken this long on an idle machine."""
+        return max(self._min_wall, self._longest_sleep)
+
+    def add_sample(
+        self,
+        samples: Mapping[int, ThreadSample],
+        main: int,
+        since: float,
+        now: float,
+        charge: float,
+    ) -> None:
+        """Record the threads, by id, as they were read after ``now``.
+
+        ``main`` is the id of the main thread, ``since`` the time of the previous sample, and ``charge`` the
+        wall time that is certain for the interval between them.
+        """
+        max_wall_before = self.max_wall
+        self._min_wall += charge
+        self.max_wall += charge
+        self._charge_timeouts(
+            samples, max((item.read_at for item in samples.values()), default=now)
+        )
+        previous, self._main = self._threads, main
+        self._threads = {
+            tid: _follow(previous.get(tid), sample, since, now, max_wall_before)
+            for tid, sample in samples.items()
+        }
+        changed = [item for tid, item in self._threads.items() if item is not previous.get(tid)]
+        if any(thread.is_foreground for thread in changed):
+            self._seems_asleep = False
+        self._seems_asleep |= not any(
+            sample.is_active and sample.name not in JVM_BACKGROUND_THREADS
+            for sample in samples.values()
+        )
+        self._is_asleep = all(
+            sample.is_ignored or (sample.state in b"SZ" and self._threads[tid] is previous.get(tid))
+            for tid, sample in samples.items()
+        )
+        if len(samples) == 1:  # nothing can hide its sleep
+            return
+        for tid, thread in self._threads.items():
+            if tid == main or (self._seems_asleep and not thread.sample.is_ignored):
+                thread.inspect(self._read_timeout)
+        if main in self._threads and self._is_main_sleep(self._threads[main]):
+            self._last_main_sleep = (0.0, 0.0)
+
+    def finish(self, ended_at: float, min_charge: float, max_charge: float) -> None:
+        """Record the command's exit, and the bounds of the wall time since the last sample."""
+        self._min_wall += min_charge
+        self.max_wall += max_charge
+        self._charge_timeouts({}, ended_at)
+        self._min_wall = max(self._min_wall, self._last_main_sleep[0])
+        self.max_wall = max(self.max_wall, self._last_main_sleep[1])
+
+    def _charge_timeouts(self, samples: Mapping[int, ThreadSample], now: float) -> None:
+        """Raise the bounds for the timeouts that have expired since the last sample."""
+        sleepers = [
+            (thread, thread.sleep)
+            for thread in self._threads.values()
+            if thread.sleep and not thread.sample.is_ignored
+        ]
+        for thread, sleep in sleepers:
+            if thread.is_unchanged(samples.get(thread.sample.tid)) or now < sleep.earliest_end:
+                continue
+            if self._is_main_sleep(thread):
+                ran = thread.sample.ran
+                is_certain = sleep.is_sleep or not self._has_finished_work(samples)
+                self._last_main_sleep = (
+                    is_certain * (ran + sleep.min_seconds),
+                    ran + sleep.max_seconds,
+                )
+            if not thread.is_foreground:
+                continue
+            if self._seems_asleep:
+                since = max(
+                    item.latest_stop for item in self._threads.values() if item.is_foreground
+                )
+                self._longest_sleep = max(self._longest_sleep, sleep.earliest_end - since)
+                self.max_wall = max(self.max_wall, thread.max_wall_at_stop + sleep.max_seconds)
+            if self._is_asleep:  # an idle machine might have reached another timeout first
+                first = min(other.sample.ran + its.min_seconds for other, its in sleepers)
+                self._min_wall = max(self._min_wall, first)
+        self.max_wall = max(self.max_wall, self.min_wall)
+
+    def _is_main_sleep(self, thread: _Thread) -> bool:
+        """Return whether the main thread is in a ``sleep``. A JVM's is not the first, and uses a futex."""
+        sample, sleep = thread.sample, thread.sleep
+        return (
+            sleep is not None
+            and sample.tid == self._main
+            and (sleep.is_sleep or sample.tid != sample.pid)
+        )
+
+    def _has_finished_work(self, samples: Mapping[int, ThreadSample]) -> bool:
+        """Return whether a thread has stopped working, and so may have woken the main thread in time."""
+        return any(
+            thread.sample.is_active
+            and thread.is_foreground
+            and not (tid in samples and samples[tid].is_active)
+            for tid, thread in self._threads.items()
+        )
+
+
+def _follow(
+    known: _Thread | None, sample: ThreadSample, since: float, now: float, max_wall: float
+) -> _Thread:
+    """Return what is known about a thread after this sample. ``max_wall`` is that of the previous one."""
+    reported = sample.ran + sample.waited
+    if known and known.is_unchanged(sample):
+        known.sample = sample
+        if sample.state != b"R":
+            known.min_blocked, known.max_blocked = now - reported, sample.read_at - reported
+        return known
+    min_blocked = (since if sample.state == b"R" else now) - reported
+    earliest_stop, latest_stop = since, sample.read_at
+    if known:
+        min_blocked = max(min_blocked, known.min_blocked)
+        earliest_stop = min(latest_stop, max(since, known.min_blocked + reported))
+        # With more slices, it may have been blocked by something else in between.
+        if known.sample.state == b"R" and sample.slice_count <= known.sample.slice_count + 1:
+            latest_stop = min(latest_stop, max(earliest_stop, known.max_blocked + reported))
+    max_wall += sample.ran - (known.sample.ran if known else 0.0)
+    return _Thread(
+        sample, min_blocked, sample.read_at - reported, earliest_stop, latest_stop, max_wall
+    )
