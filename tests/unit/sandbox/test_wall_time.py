@@ -178,7 +178,7 @@ def test_a_timeout_that_only_a_busy_machine_reaches_is_no_time_limit(measure):
 
 def test_a_wait_that_another_thread_may_have_ended_in_time_is_no_time_limit(measure):
     main = (run(0.002), sleep(0.95, timeout=1.0), wait())
-    program = make_jvm(main, (b"Thread-0", wait(0.85), run(0.1)))
+    program = make_jvm(main, (b"Thread-0", wait(0.85), run(0.1), wait()))
     assert measure(program, [0.01, 0.4, 0.8, 1.1], 1.2)[0] != "time_limit"
 
 

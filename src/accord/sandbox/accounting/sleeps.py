@@ -158,7 +158,7 @@ class SleepTracker:
                 continue
             if self._is_main_sleep(thread):
                 ran = thread.sample.ran
-                is_certain = sleep.is_sleep or not self._has_finished_work(samples)
+                is_certain = sleep.is_sleep or not self._may_have_woken_main(samples)
                 self._last_main_sleep = (
                     is_certain * (ran + sleep.min_seconds),
                     ran + sleep.max_seconds,
@@ -185,12 +185,12 @@ class SleepTracker:
             and (sleep.is_sleep or sample.tid != sample.pid)
         )
 
-    def _has_finished_work(self, samples: Mapping[int, ThreadSample]) -> bool:
-        """Return whether a thread has stopped working, and so may have woken the main thread in time."""
+    def _may_have_woken_main(self, samples: Mapping[int, ThreadSample]) -> bool:
+        """Return whether a working thread has run, and so may have ended the wait before its timeout."""
         return any(
             thread.sample.is_active
             and thread.is_foreground
-            and not (tid in samples and samples[tid].is_active)
+            and not thread.is_unchanged(samples.get(tid))
             for tid, thread in self._threads.items()
         )
 
