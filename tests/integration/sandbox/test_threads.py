@@ -20,6 +20,11 @@ WAITS = {
 }
 
 
+def read_timeout(pid):
+    thread = threads.read_thread(pid, pid)
+    return thread and threads.read_timeout(thread)
+
+
 @pytest.mark.parametrize("name", WAITS)
 def test_the_timeout_of_a_blocked_thread_is_read(name):
     code, is_sleep = WAITS[name]
@@ -28,9 +33,7 @@ def test_the_timeout_of_a_blocked_thread_is_read(name):
         [sys.executable, "-Sc", f"import _thread, select, time; {code}"]
     ) as child:
         try:
-            timeout = poll_until(
-                lambda: threads.read_timeout(threads.read_thread(child.pid, child.pid))
-            )
+            timeout = poll_until(lambda: read_timeout(child.pid))
         finally:
             child.kill()
     assert timeout.is_sleep == is_sleep

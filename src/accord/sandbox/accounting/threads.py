@@ -7,8 +7,6 @@ import struct
 import time
 from typing import NamedTuple
 
-from accord.sandbox.launch.syscalls import ALLOWED_CALLS
-
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 JVM_BACKGROUND_THREADS = frozenset(
     {
@@ -20,23 +18,23 @@ JVM_BACKGROUND_THREADS = frozenset(
     }
 )
 """They work while the main thread sleeps. On a busy machine their waits would hide that."""
-_TIMEOUT_ARGUMENTS = {
-    "nanosleep": (0, "timespec"),
-    "clock_nanosleep": (2, "timespec"),
-    "futex": (3, "timespec"),
-    "poll": (2, "milliseconds"),
-    "ppoll": (2, "timespec"),
-    "select": (4, "timeval"),
-    "pselect6": (4, "timespec"),
-    "epoll_wait": (3, "milliseconds"),
-    "epoll_pwait": (3, "milliseconds"),
-    "epoll_pwait2": (3, "timespec"),
+_TIMED_CALLS = {
+    "nanosleep": ((35, 101), 0, "timespec"),
+    "clock_nanosleep": ((230, 115), 2, "timespec"),
+    "futex": ((202, 98), 3, "timespec"),
+    "poll": ((7, None), 2, "milliseconds"),
+    "ppoll": ((271, 73), 2, "timespec"),
+    "select": ((23, None), 4, "timeval"),
+    "pselect6": ((270, 72), 4, "timespec"),
+    "epoll_wait": ((232, None), 3, "milliseconds"),
+    "epoll_pwait": ((281, 22), 3, "milliseconds"),
+    "epoll_pwait2": ((441, 441), 3, "timespec"),
 }
-"""The position and the type of the timeout, by system call."""
+"""Each system call's numbers on x86-64 and aarch64, and the position and the type of its timeout."""
 _CALLS_BY_NUMBER = {
     b"%d" % number: name
-    for name in _TIMEOUT_ARGUMENTS
-    if (number := ALLOWED_CALLS[name][os.uname().machine == "aarch64"]) is not None
+    for name, (numbers, _, _) in _TIMED_CALLS.items()
+    if (number := numbers[os.uname().machine == "aarch64"]) is not None
 }
 _TIMER_ABSTIME = 1
 _FUTEX_WAIT, _FUTEX_COMMAND_MASK, _FUTEX_CLOCK_REALTIME = 0, 0x7F, 0x100
@@ -158,7 +156,7 @@ def read_idle_seconds() -> dict[int, float]:
 
 
 def _decode_timeout(pid: int, call: str, arguments: list[int]) -> Timeout | None:
-    position, kind = _TIMEOUT_ARGUMENTS[call]
+    _, position, kind = _TIMED_CALLS[call]
     if kind == "milliseconds":  # a C int; negative means none
         milliseconds = arguments[position] & 0xFFFF_FFFF
         return Timeout(milliseconds / 1e3) if milliseconds < 1 << 31 else None
