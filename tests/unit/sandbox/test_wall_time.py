@@ -186,3 +186,13 @@ def test_polling_for_a_waiting_thread_is_not_charged(measure):
     polls = [phase for _ in range(20) for phase in (run(1e-4), sleep(0.1))]
     program = make_jvm(polls, (b"Thread-0", wait(1.5), run(0.35)))
     assert measure(program, sample_every(0.07, 1.91), 1.91)[0] == "ok"
+
+
+def test_a_sleep_that_no_sample_saw_does_not_pass(measure):
+    main = (wait(0.3), run(0.002), sleep(0.65), wait(0.3), run(0.002), wait())
+    assert measure(make_jvm(main), [0.01, 0.25, 1.0, 1.3], 1.4)[0] == "starved"
+
+
+def test_late_samples_do_not_starve_a_single_thread_that_never_sleeps(measure):
+    program = [(b"main", *[wait(0.9), run(0.15)] * 3)]
+    assert measure(program, sample_every(0.8, 3.15), 3.15) == ("ok", pytest.approx(0.45))

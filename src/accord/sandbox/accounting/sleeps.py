@@ -89,6 +89,8 @@ class SleepTracker:
         self._min_wall = 0.0
         self.max_wall = 0.0
         """It may have taken this long, counting only sleeps that a sample saw."""
+        self.max_unseen_sleep = 0.0
+        """The longest that one of its threads may have slept between two samples."""
 
     @property
     def min_wall(self) -> float:
@@ -120,8 +122,13 @@ class SleepTracker:
             for tid, sample in samples.items()
         }
         changed = [item for tid, item in self._threads.items() if item is not previous.get(tid)]
-        if any(thread.is_foreground for thread in changed):
-            self._seems_asleep = False
+        for thread in changed:
+            if thread.is_foreground:
+                self._seems_asleep = False
+                known = previous.get(thread.sample.tid)
+                blocked = thread.max_blocked - (known.min_blocked if known else since)
+                span = thread.sample.read_at - since
+                self.max_unseen_sleep = max(self.max_unseen_sleep, min(blocked, span))
         self._seems_asleep |= not any(
             sample.is_active and sample.name not in JVM_BACKGROUND_THREADS
             for sample in samples.values()
@@ -130,8 +137,6 @@ class SleepTracker:
             sample.is_ignored or (sample.state in b"SZ" and self._threads[tid] is previous.get(tid))
             for tid, sample in samples.items()
         )
-        if len(samples) == 1:  # nothing can hide its sleep
-            return
         for tid, thread in self._threads.items():
             if tid == main or (self._seems_asleep and not thread.sample.is_ignored):
                 thread.inspect(self._read_timeout)

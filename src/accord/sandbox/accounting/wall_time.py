@@ -206,7 +206,11 @@ class WallMeter:
         if self._proven_wait > charged:  # the machine is busy
             may_have_waited |= self._was_active or not saw_all_threads
         min_wall = max(certain, self._sleeps.min_wall) if may_have_waited else charged
-        max_wall = max(charged, min(self._sleeps.max_wall, ended_at - self._started_at))
+        elapsed = ended_at - self._started_at
+        unseen = max(self._sleeps.max_unseen_sleep, interval if was_sampled else 0.0)
+        if self._is_single_threaded:  # its totals are known
+            unseen = min(unseen, elapsed - leader_active)
+        max_wall = max(charged, min(max(self._sleeps.max_wall, unseen), elapsed))
         self.is_undecidable = min_wall < self._limit <= max_wall
         return charged
 
