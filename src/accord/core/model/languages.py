@@ -254,8 +254,8 @@ PRESETS: Mapping[str, Preset] = {
             suffixes=(".go",),
             aliases=("golang",),
             package="golang-go",
-            compile=("go", "build", "-o", "main", "."),
-            compile_all=("go", "build", "-o", "main", "."),
+            compile=("go", "build", "-o", "main"),
+            compile_all=("go", "build", "-o", "main"),
             library=PrebuiltLibrary(
                 command_pattern="go ",
                 build_script="export GOCACHE=/box; "

@@ -303,8 +303,9 @@ class Workspace:
         if preset is None or preset.library is None or self._spec.image:
             return ()
         version = self._context.toolchains.version_for(self._spec)
+        command = step.command if isinstance(step.command, str) else (*step.command, *step.args)
         path = self._context.libraries.get_or_build(
-            preset, step.command, self._toolchain, version, self._run.control.stop
+            preset, command, self._toolchain, version, self._run.control.stop
         )
         return ("bash", "-c", preset.library.wrapper_script, path) if path else ()
 

@@ -1,6 +1,7 @@
 // Compiles every .java file below the work directory, whatever it is called, and writes the name of the class
 // to run to main.class.txt. javac wants a public class in a file of its name, and nobody to ask for main.
 // Jars there are on the class path, which it writes to class.path.txt as an option of java.
+// Its arguments are options of javac.
 
 import com.sun.source.tree.*;
 import com.sun.source.util.*;
@@ -17,7 +18,7 @@ class Compile {
     static final List<String> FLAGS =
         List.of("-d", ".", "-proc:none", "-implicit:none", "-Xlint:-options");
 
-    public static void main(String[] none) throws IOException {
+    public static void main(String[] options) throws IOException {
         List<JavaFileObject> sources = new ArrayList<>();
         String classPath = ".";
         try (Stream<Path> found = Files.walk(HERE)) {
@@ -33,7 +34,15 @@ class Compile {
         JavaCompiler compiler = ToolProvider.getSystemJavaCompiler();
         List<String> flags = new ArrayList<>(FLAGS);
         flags.addAll(List.of("-cp", classPath));
-        JavacTask task = (JavacTask) compiler.getTask(null, null, null, flags, null, sources);
+        flags.addAll(List.of(options));
+        JavacTask task;
+        try {
+            task = (JavacTask) compiler.getTask(null, null, null, flags, null, sources);
+        } catch (IllegalArgumentException badOption) {
+            System.err.println(badOption.getMessage());
+            System.exit(2);
+            return;
+        }
         Mains mains = new Mains();
         task.addTaskListener(mains);
         if (!task.call()) {
