@@ -14,6 +14,7 @@ from accord.judicator.state.executor_sessions import ExecutorCache, SessionRegis
 from accord.judicator.state.long_poll import PollRegistry, WatchRegistry
 from accord.judicator.state.recent_runs import RecentRunTracker
 from accord.judicator.state.reputation import ReputationTracker
+from accord.judicator.state.run_history import RunCounter
 from accord.judicator.state.storage_quota import StorageQuota
 from accord.judicator.state.submissions import SubmissionGate
 from accord.judicator.state.task_updater import TaskUpdater
@@ -49,7 +50,10 @@ class JudicatorContext:
         self.policy = policy
         self.executors = ExecutorCache(store)
         self.reputation = ReputationTracker(store, self.executors, trust_policy, request_flush)
-        self.recent_runs = RecentRunTracker(self.executors.get, self.reputation.observe_change)
+        self.run_counter = RunCounter(store)
+        self.recent_runs = RecentRunTracker(
+            self.executors.get, self.reputation.observe_change, self.run_counter.count
+        )
         self.metrics_registry = CollectorRegistry()
         replica_metrics = ReplicaMetrics(self.metrics_registry, self.recent_runs.observe_change)
         self.task_updater = TaskUpdater(

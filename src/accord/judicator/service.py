@@ -17,7 +17,7 @@ from types import MappingProxyType
 
 from accord import logs
 from accord.config import JudicatorSettings
-from accord.core.model.errors import NotRegistered
+from accord.core.model.errors import NotRegistered, Unavailable
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
 from accord.core.model.policy import Policy
 from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
@@ -216,6 +216,7 @@ class JudicatorService(JudicatorStub):
                 drop_output,
                 LoadUserWeights(store, evaluator.shares, volunteer_evaluator.shares),
                 context.storage,
+                context.run_counter,
             ],
             store,
             clock,
@@ -297,6 +298,10 @@ class JudicatorService(JudicatorStub):
         self._feed_listener.stop()
         self.context.sessions.flush()
         self.context.reputation.flush()
+        try:
+            self.context.run_counter.run(self.context.clock.now())
+        except Unavailable:
+            _log.warning("The last run counts were not stored", extra={"action": "counts_lost"})
         _log.info("The judicator stopped", extra={"action": "stopped"})
 
     def _read_samples(self) -> list[Sample]:

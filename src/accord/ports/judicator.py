@@ -475,7 +475,10 @@ class ClusterCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # RPC arguments are positional
-        """Return the last minute's activity on this judicator, or on all that respond if ``cluster_wide``."""
+        """Return the last minute's activity on this judicator, or on all that respond if ``cluster_wide``.
+
+        Only then does ``history`` include the stored counts of the last day.
+        """
 
 
 class Judicator(

@@ -1,16 +1,18 @@
-"""Data for the website's activity view: the runs of the last minute, and the pending tasks."""
+"""Data for the website's activity view: recent runs, the counts of a day, and the pending tasks."""
 
 from __future__ import annotations
 
 import enum
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 
 ACTIVITY_WINDOW_SECONDS = 60.0
+COARSE_COUNT_SECONDS = 900
+"""Runs that ended over an hour ago are counted in intervals of this length, newer ones by the minute."""
 _MAX_TIME_BUCKETS = 800
 """Total over all executors."""
 
@@ -56,14 +58,44 @@ class RunAggregate(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
 
 
+class RunCount(msgspec.Struct, frozen=True, kw_only=True):
+    """The number of runs with one outcome that ended in the interval that starts at ``begin``."""
+
+    begin: int
+    outcome: RunOutcome
+    count: int
+
+
+class RunHistory(msgspec.Struct, frozen=True, kw_only=True):
+    """The stored counts of the last day."""
+
+    counts: tuple[RunCount, ...] = ()
+
+
+def compact_counts(counts: Iterable[RunCount], now: float) -> tuple[RunCount, ...]:
+    """Add up equal intervals, widen those older than an hour, and drop those older than a day."""
+    sums = Counter[tuple[int, RunOutcome]]()
+    for entry in counts:
+        is_coarse = now - entry.begin > 3600
+        begin = entry.begin - entry.begin % COARSE_COUNT_SECONDS if is_coarse else entry.begin
+        if now - begin <= 86400:
+            sums[begin, entry.outcome] += entry.count
+    return tuple(
+        RunCount(begin=begin, outcome=outcome, count=count)
+        for (begin, outcome), count in sorted(sums.items())
+    )
+
+
 class Activity(msgspec.Struct, frozen=True, kw_only=True):
-    """The runs of the last minute."""
+    """The runs of the last minute, and the counts of the last day."""
 
     now: float
     """The store's time."""
     runs: tuple[Run, ...] = ()
     aggregates: tuple[RunAggregate, ...] = ()
     """Aggregates, used when there are too many runs to list individually."""
+    history: tuple[RunCount, ...] = ()
+    """In no order. Counts of the same interval and outcome add up."""
 
 
 def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:

@@ -40,6 +40,7 @@ class ClusterHandler(ClusterCalls):
     ) -> None:
         self._store = context.store
         self._recent_runs = context.recent_runs
+        self._run_counter = context.run_counter
         self._clock = context.clock
         self._registry = elector.registry
         self._elector = elector
@@ -104,17 +105,22 @@ class ClusterHandler(ClusterCalls):
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # the port's signature
         now = self._store.now()
         self._recent_runs.prune_ended(self._store, now)
-        local = self._recent_runs.activity(now)
-        if not cluster_wide or self._call_peer is None:
+        local = msgspec.structs.replace(
+            self._recent_runs.activity(now), history=self._run_counter.unsaved_counts()
+        )
+        if not cluster_wide:
             return local
-        peers = [m for m in self._registry.judicators() if m.name != self._local_member.name]
-        activities = (local, *map_with_timeout(self._fetch_activity, peers, PEER_TIMEOUT_SECONDS))
+        activities = [local, Activity(now=now, history=self._run_counter.stored_counts())]
+        if self._call_peer is not None:
+            peers = [m for m in self._registry.judicators() if m.name != self._local_member.name]
+            activities += filter(
+                None, map_with_timeout(self._fetch_activity, peers, PEER_TIMEOUT_SECONDS)
+            )
         return Activity(
             now=local.now,
-            runs=tuple(run for activity in activities if activity for run in activity.runs),
-            aggregates=tuple(
-                sum_ for activity in activities if activity for sum_ in activity.aggregates
-            ),
+            runs=tuple(run for activity in activities for run in activity.runs),
+            aggregates=tuple(sum_ for activity in activities for sum_ in activity.aggregates),
+            history=tuple(count for activity in activities for count in activity.history),
         )
 
     def _fetch_activity(self, member: RegisteredJudicator) -> Activity | None:

@@ -74,14 +74,19 @@ class _SlotHistory:
 
 
 class RecentRunTracker:
-    """Records runs from each task change, then passes the change on to ``next_observer``."""
+    """Records runs from each task change, then passes the change on to ``next_observer``.
+
+    ``on_run_ended`` gets the outcome and the time of each run that ends.
+    """
 
     def __init__(
         self,
         get_executor: Callable[[ExecutorName], Executor | None],
         next_observer: Callable[[Task, Task, float], None],
+        on_run_ended: Callable[[RunOutcome, float], None],
     ) -> None:
         self._get_executor = get_executor
+        self._on_run_ended = on_run_ended
         self._next_observer = next_observer
         self._lock = threading.Lock()
         self._pruned_at = 0.0
@@ -117,6 +122,7 @@ class RecentRunTracker:
             else:
                 self._open_runs.pop(key, None)
                 self._place_in_slot(run)
+                self._on_run_ended(run.outcome, now)
 
     def prune_ended(self, store: TaskStore, now: float) -> None:
         """Drop open runs that ended at another judicator. Queries the store at most every few seconds."""

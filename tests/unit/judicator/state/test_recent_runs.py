@@ -37,7 +37,7 @@ def run(
 
 
 def test_a_thousand_short_runs_are_a_few_bars_and_long_ones_stay_apart() -> None:
-    recent = RecentRunTracker(lambda _: None, lambda *_: None)
+    recent = RecentRunTracker(lambda _: None, lambda *_: None, lambda *_: None)
     for number in range(1, 1001):
         run(recent, number, NOW + number / 50, 0.01, Verdict.OK)
     run(recent, 1001, NOW + 23, 2.0, Verdict.WRONG_ANSWER)
@@ -50,7 +50,7 @@ def test_a_thousand_short_runs_are_a_few_bars_and_long_ones_stay_apart() -> None
 
 
 def test_short_runs_without_a_pause_count_only_for_a_minute() -> None:
-    recent = RecentRunTracker(lambda _: None, lambda *_: None)
+    recent = RecentRunTracker(lambda _: None, lambda *_: None, lambda *_: None)
     for number in range(1, 901):
         run(recent, number, NOW + number / 5, 0.1, Verdict.OK)
     activity = recent.activity(NOW + 180).runs
@@ -60,7 +60,7 @@ def test_short_runs_without_a_pause_count_only_for_a_minute() -> None:
 def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
     executor = make_executor()
     large = replace(executor, info=replace(executor.info, slots=40))
-    recent = RecentRunTracker(lambda _: large, lambda *_: None)
+    recent = RecentRunTracker(lambda _: large, lambda *_: None, lambda *_: None)
     for number in range(1, 1501):
         run(recent, number, NOW + number / 30, 1.0, Verdict.OK)
     activity = recent.activity(NOW + 50)
