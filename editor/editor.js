@@ -38,6 +38,7 @@ import { ruby } from "@codemirror/legacy-modes/mode/ruby";
 import { rust } from "@codemirror/legacy-modes/mode/rust";
 import { shell } from "@codemirror/legacy-modes/mode/shell";
 import { sqlite } from "@codemirror/legacy-modes/mode/sql";
+import { lintGutter, setDiagnostics } from "@codemirror/lint";
 import { Compartment, EditorState } from "@codemirror/state";
 import { EditorView, drawSelection, highlightActiveLine, highlightActiveLineGutter, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
@@ -71,6 +72,10 @@ const theme = EditorView.theme({
   ".cm-gutters": { border: "0", color: "var(--comment)", backgroundColor: "var(--bs-body-bg)" },
   ".cm-activeLine, .cm-activeLineGutter": { backgroundColor: "color-mix(in srgb, var(--busy) 8%, transparent)" },
   "&.cm-focused > .cm-scroller > .cm-selectionLayer .cm-selectionBackground, .cm-selectionBackground": { backgroundColor: "color-mix(in srgb, var(--busy) 30%, transparent)" },
+  ".cm-gutter-lint": { width: "1.1em" },
+  ".cm-lint-marker": { width: "0.8em", height: "0.8em", marginTop: "0.15em" },
+  ".cm-lintRange-error": { backgroundColor: "color-mix(in srgb, var(--bad) 12%, transparent)" },
+  ".cm-tooltip": { maxWidth: "min(30rem, 80vw)", border: "1px solid var(--bs-border-color)", backgroundColor: "var(--bs-body-bg)" },
   "&.cm-focused .cm-matchingBracket": { backgroundColor: "color-mix(in srgb, var(--busy) 25%, transparent)" },
 });
 
@@ -81,12 +86,25 @@ function languageExtensions(name) {
 
 // Replaces a multi-line selection. Browsers would add inline styles when they join the lines.
 function replaceLines(event, view) {
-  const { from, to } = view.state.selection.main;
-  const { doc } = view.state;
-  if (event.inputType !== "insertText" || doc.lineAt(from).number === doc.lineAt(to).number) return false;
-  view.dispatch(view.state.replaceSelection(event.data), { userEvent: "input.type", scrollIntoView: true });
+  if (event.inputType !== "insertText") return false;
+  const { doc, selection } = view.state;
+  // The editor learns of a new selection only after the browser has made it.
+  const shown = view.root.getSelection?.();
+  const ends = shown?.anchorNode ? [view.posAtDOM(shown.anchorNode, shown.anchorOffset), view.posAtDOM(shown.focusNode, shown.focusOffset)] : [0];
+  const ranges = [selection.main, { from: Math.min(...ends), to: Math.max(...ends) }];
+  const lines = ranges.find(({ from, to }) => doc.lineAt(from).number !== doc.lineAt(to).number);
+  if (!lines) return false;
+  const insert = view.state.toText(event.data ?? "");
+  view.dispatch({ changes: { from: lines.from, to: lines.to, insert }, selection: { anchor: lines.from + insert.length }, userEvent: "input.type", scrollIntoView: true });
   event.preventDefault();
   return true;
+}
+
+// Returns the range from a 1-based column to the end of its line. Without a column, it starts after the indentation.
+function rangeAt(doc, { line: number, column }) {
+  const line = doc.line(Math.min(number, doc.lines));
+  const offset = column ? column - 1 : line.length - line.text.trimStart().length;
+  return { from: line.from + Math.min(offset, line.length), to: line.to };
 }
 
 // Replaces a textarea with an editor. The hidden textarea still holds the form's value.
@@ -107,7 +125,7 @@ export function edit(area, language) {
     state: EditorState.create({
       doc: area.value,
       extensions: [
-        lineNumbers(), highlightActiveLineGutter(), highlightActiveLine(), history(), drawSelection(), indentOnInput(),
+        lintGutter(), lineNumbers(), highlightActiveLineGutter(), highlightActiveLine(), history(), drawSelection(), indentOnInput(),
         bracketMatching(), closeBrackets(), syntaxHighlighting(highlighting), theme,
         // Mod-Enter runs the program: the page listens to it.
         keymap.of([{ key: "Mod-Enter", run: () => true }, ...closeBracketsKeymap, ...defaultKeymap, ...historyKeymap, indentWithTab]),
@@ -127,6 +145,13 @@ export function edit(area, language) {
   if (typing) view.focus();
   return {
     focus: () => view.focus(),
+    // Marks places, each with a line, a column, a severity and a message. The marks follow later edits.
+    mark: (places) => view.dispatch(setDiagnostics(view.state, places.map((place) => ({ ...place, ...rangeAt(view.state.doc, place) })))),
+    goTo(place) {
+      view.dispatch({ selection: { anchor: rangeAt(view.state.doc, place).from }, scrollIntoView: true });
+      view.focus();
+      host.scrollIntoView({ block: "nearest" });
+    },
     speak: (name) => view.dispatch({ effects: languageCompartment.reconfigure(languageExtensions(name)) }),
     write: (text) => view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: text } }),
   };

@@ -49,9 +49,9 @@ def submit(page: Page, source: str, **fields: str) -> None:
 
 
 def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
-    submit(page, "print('got', input(), 6 * 7)\n", Input="some input", Name="typed in")
+    submit(page, "print('got', input(), 6 * 7)\n", stdin="some input", Name="typed in")
     page.locator("#verdict").wait_for()
-    expect(page.locator("#status")).to_have_text("success")
+    expect(page.locator("#status")).to_have_text("Success")
     expect(page.get_by_label("Output (stdout)")).to_have_text("got some input 42")
 
 

@@ -44,6 +44,7 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
         client.wait_batch(sweep.id)
     names = (
         "",
+        "?period=hour",
         "submit",
         "tasks",
         "batches",

@@ -17,5 +17,6 @@ def test_page_highlights_source_and_marks_the_error_line(site: Site) -> None:
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
     assert '<span class="kt">int</span>' in page
-    (faulty,) = re.findall(r'<span class="faulty">(.*?)\n</span>', page)
+    (faulty,) = re.findall(r'<span id="main.cpp:2" class="faulty">(.*?)\n</span>', page)
     assert "return" in faulty
+    assert '<a href="#main.cpp:2"' in page

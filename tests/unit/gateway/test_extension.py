@@ -61,14 +61,16 @@ def test_every_page_renders_without_apps(kernel):
 def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
     teacher = kernel.token("grace", Role.TEACHER)
     assert kernel.get("/", token=teacher).location == "/submit"
-    assert read_menu(kernel, teacher) == "Run, Tasks"
+    assert read_menu(kernel, teacher) == "Run, Tasks, Docs"
 
 
 def test_the_menu_has_one_section_per_job(auth_site):
     admin, user = auth_site.token("root", Role.ADMIN), auth_site.token("ada", Role.SUBMITTER)
     assert read_menu(auth_site, admin) == "Run, Tasks, Batches, Problems, Admin, Docs"
     assert read_menu(auth_site, user) == "Run, Tasks, Batches, Problems, Docs"
-    assert read_menu(auth_site, auth_site.token("grace", Role.TEACHER)) == "Problems, Run, Tasks"
+    assert (
+        read_menu(auth_site, auth_site.token("grace", Role.TEACHER)) == "Problems, Run, Tasks, Docs"
+    )
 
 
 @pytest.mark.parametrize(

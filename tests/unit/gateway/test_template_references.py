@@ -9,7 +9,7 @@ from flask import Flask
 from jinja2 import nodes
 
 from accord.gateway.extension import current_extensions
-from accord.gateway.web.site import _MENU
+from accord.gateway.web.menu import _KERNEL_ITEMS
 from tests.support.site import open_site
 
 
@@ -57,6 +57,9 @@ def test_filters_in_templates_exist(app):
 
 
 def test_endpoints_in_menus_exist(app):
-    items = [*_MENU, *(item for extension in current_extensions() for item in extension.menu)]
-    assert len(items) > len(_MENU)
+    items = [
+        *_KERNEL_ITEMS,
+        *(item for extension in current_extensions() for item in extension.menu),
+    ]
+    assert len(items) > len(_KERNEL_ITEMS)
     assert {item.endpoint for item in items} - app.view_functions.keys() == set()

@@ -39,6 +39,10 @@ PROBLEMS = GatewayExtension(
         MenuItem(52, "Problems", "web.courses.index", "Courses", _can_teach),
         MenuItem(53, "Problems", "web.scores.index", "Scores", _can_teach),
     ],
-    includes={"task.html": "task_problem.html", "users.html": "student_tokens.html"},
+    includes={
+        "task.html": "task_problem.html",
+        "users.html": "student_tokens.html",
+        "welcome.html": "welcome_step.html",
+    },
     task_policy=SubmissionPolicy(),
 )

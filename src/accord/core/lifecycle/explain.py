@@ -478,9 +478,18 @@ def _explain_completed(task: Task, _cluster: ClusterSnapshot) -> str:
         return "The task has ended."
     location = f" on {replica.executor}" if replica.executor else ""
     description = _describe_result(task, replica.result, location)
+    return f"{description}{_attempts_note(task)}{_agreement_note(task)}"
+
+
+def result_notes(task: Task) -> str:
+    """Return what there is to say about a result besides its verdict. Each sentence starts with a space."""
+    notes = (_attempts_note, _agreement_note, _dispute_note, _assimilation_note)
+    return "".join(note(task) for note in notes)
+
+
+def _attempts_note(task: Task) -> str:
     retried = sum(r.outcome is Outcome.RETRIED for r in task.replicas)
-    attempts_note = f" It took {retried + 1} attempts." if retried else ""
-    return f"{description}{attempts_note}{_agreement_note(task)}"
+    return f" It took {retried + 1} attempts." if retried else ""
 
 
 def _agreement_note(task: Task) -> str:
@@ -584,16 +593,23 @@ def _failure_advice(task: Task, result: Result, step: StepResult, step_name: str
         return f" {result.feedback.message.rstrip('.')}."
     if step.limit is not None:
         return f" Make it use less, or submit it again with a larger limits.{step.limit}."
-    if note := _forbidden_call_note(step):
+    if note := sandbox_note(task, result, step):
         return note
-    network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF
-    if network_off or (not task.spec.network and _has_network_error(step)):
-        return " It tried to use the network, but the network is off for this task."
     if step.exception is not None:
         exception_text = excerpt(f"{step.exception.type}: {step.exception.message}".rstrip(": "))
         return f" It raised {exception_text.rstrip('.')}. See stderr for the traceback."
     stream = "compile_stderr" if step_name == "compile step" else "stderr"
     return f" See {stream} for details."
+
+
+def sandbox_note(task: Task, result: Result, step: StepResult) -> str:
+    """Say which rule of the sandbox a failed step ran into, if any. The sentence starts with a space."""
+    if note := _forbidden_call_note(step):
+        return note
+    network_off = classify_result(result, network=task.spec.network) is NETWORK_OFF
+    if network_off or (not task.spec.network and _has_network_error(step)):
+        return " It tried to use the network, but the network is off for this task."
+    return ""
 
 
 _SIGSYS, _SHELL_SIGNAL_OFFSET = 31, 128

@@ -23,6 +23,7 @@ _KERNEL_ITEMS = (
     MenuItem(70, "Admin", "web.judicators", "Judicators", lambda who: who.manages_cluster),
     MenuItem(80, "Admin", "web.users.index", "Users", lambda who: who.manages_cluster),
     MenuItem(90, "Admin", "web.storage", "Storage", lambda who: who.manages_cluster),
+    MenuItem(100, "Docs", "docs.page", "Guides", lambda _: True),
     MenuItem(110, "Docs", "web.api_start", "API", lambda who: who.sees_machines),
 )
 
@@ -37,7 +38,7 @@ class MenuSection(msgspec.Struct, frozen=True):
     def is_current(self) -> bool:
         """Whether the request is for one of its pages, or for a page below one."""
         path = f"{request.script_root}{request.path}/"
-        return any(path.startswith(f"{url_for(page.endpoint)}/") for page in self.pages)
+        return any(path.startswith(url_for(page.endpoint).rstrip("/") + "/") for page in self.pages)
 
 
 def build_menu(caller: Caller) -> list[MenuSection]:

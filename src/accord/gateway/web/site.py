@@ -1,4 +1,4 @@
-"""The home, submit, task, cluster and sign-in pages. Other pages have their own modules.
+"""The task, cluster and sign-in pages. Other pages have their own modules.
 
 Cross-site form posts are rejected by ``csrf``.
 """
@@ -23,14 +23,9 @@ from flask import (
     request,
     url_for,
 )
-from werkzeug.datastructures import MultiDict
-from werkzeug.exceptions import BadRequest
 from werkzeug.wrappers import Response as BaseResponse
 
-from accord.core.lifecycle.status import TaskQuery
-from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
-from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
-from accord.core.model.spec import Comparator, ExpectedOutput, shorthand_types
+from accord.core.model.errors import AccordError, AlreadyDone, Unauthenticated
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import accepts_work
@@ -38,13 +33,12 @@ from accord.gateway.api import dead_letters
 from accord.gateway.api.cluster import (
     ExecutorPath,
     apply_executor_action,
-    languages_out,
     storage_out,
     visible_credit,
     visible_executors,
 )
-from accord.gateway.api.responses import StoreMemberOut, SummaryOut, executor_out, judicator_out
-from accord.gateway.api.tasks import get_task, get_task_for_update, send_input, submit_task
+from accord.gateway.api.responses import StoreMemberOut, executor_out, judicator_out
+from accord.gateway.api.tasks import get_task, get_task_for_update, send_input
 from accord.gateway.extension import current_extensions
 from accord.gateway.http.auth import (
     TOKEN_COOKIE,
@@ -53,16 +47,13 @@ from accord.gateway.http.auth import (
     is_token_required,
     needs_tokens,
 )
-from accord.gateway.http.errors import STATUS_BY_CODE
-from accord.gateway.http.fairness import render_cooperatively
-from accord.gateway.http.parsing import parse_json
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
-from accord.gateway.web.pages import batches, forms, sweep, task_list, users
+from accord.gateway.web.pages import batches, forms, home, run, sweep, task_list, users
 from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
-from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, PROGRESS_FILTERS
+from accord.gateway.web.widgets.progress_bar import PROGRESS_FILTERS
 
 blueprint = Blueprint("web", __name__)
 for _name, _filter in {**FILTERS, **PROGRESS_FILTERS}.items():
@@ -72,7 +63,6 @@ for _part in (batches, forms, images, sweep, task_list, users):
 
 PageResponse = str | BaseResponse | tuple[str, int]
 
-_RECENT_TASK_COUNT = 8
 _MAX_SIGN_IN_BYTES = 64 * 1024
 """Small, because this is the only form accepted from unauthenticated clients."""
 
@@ -82,19 +72,6 @@ _ACTIONS_BY_EXECUTOR_STATE = {
     ExecutorState.QUARANTINED: ("release",),
     ExecutorState.LOST: ("forget",),
 }
-
-_COMPARISON_LABELS = {
-    "default": "output and files",
-    "exact": "exact output",
-    "lines": "output by lines",
-    "tokens": "output by words",
-    "numbers": "numbers with tolerance",
-    "json": "output as JSON",
-}
-
-
-def _comparison_choices(union: Any) -> list[tuple[str, str]]:
-    return [(name, _COMPARISON_LABELS.get(name, name)) for name in shorthand_types(union)]
 
 
 class Viewer(msgspec.Struct, frozen=True):
@@ -152,123 +129,9 @@ def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG00
     return response
 
 
-@blueprint.get("/")
-def home() -> PageResponse:
-    """Show the cluster overview. Redirect users who may not see it to their first menu item."""
-    principal = current_caller()
-    if not principal.sees_machines:
-        return redirect(url_for(build_menu(principal)[0].pages[0].endpoint), 302)
-    overview = current_services().overview("")
-    recent_query = TaskQuery(
-        user=None if principal.admin else principal.user,
-        status=DONE_STATUSES,
-        limit=_RECENT_TASK_COUNT,
-    )
-    latest = [
-        SummaryOut.from_sources(summary)
-        for summary in current_services().judicator.search(recent_query).items
-    ]
-    return render_cooperatively(
-        "home.html",
-        overview=overview,
-        chart=slot_chart.build_slot_chart(overview, principal.user, admin=principal.admin),
-        latest=latest,
-        backlog=current_services().backlog("").for_user(recent_query.user),
-    )
-
-
-# -- submitting ------------------------------------------------------------------------------
-
-
-@blueprint.get("/submit")
-def submit() -> PageResponse:
-    """Show the form for a new task."""
-    current_caller()
-    return _render_submit_form(MultiDict(), None)
-
-
-@blueprint.post("/submit")
-def create_task() -> PageResponse:
-    """Create a task and redirect to it, or show the form again with the error."""
-    principal = current_caller()
-    principal.require_role(Role.SUBMITTER)
-    try:
-        task = submit_task(
-            principal, _parse_submission(request.form) | forms.parse_program(request), lax=True
-        )
-    except AccordError as error:
-        return _render_submit_form(request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
-    return redirect(url_for("web.task", task_id=task.id), 303)
-
-
-def _render_submit_form(values: MultiDict[str, str], error: str | None) -> str:
-    services = current_services()
-    return render_template(
-        "submit.html",
-        languages=languages_out(services.judicator.executors()),
-        values=values,
-        error=error,
-        defaults=DEFAULT_EXECUTE_LIMITS,
-        caps=services.settings.caps,
-        samples=forms.sample_programs(),
-        comparators=_comparison_choices(Comparator),
-        output_comparisons=_comparison_choices(ExpectedOutput),
-    )
-
-
-def _parse_submission(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Convert the form to a submission, omitting empty fields."""
-    submission: dict[str, Any] = {name: form[name] for name in ("name", "umask") if form.get(name)}
-    if form.get("live_input"):
-        submission["live_input"] = True
-    elif form.get("stdin"):
-        submission["stdin"] = forms.normalize_newlines(form["stdin"])
-    submission["args"] = forms.parse_arguments(form)
-    for step in ("compile", "execute"):
-        if form.get(step, "").strip():
-            submission[step] = {"command": forms.normalize_newlines(form[step])}
-    return (
-        submission
-        | {"limits": forms.parse_limits(form)}
-        | _parse_redundancy(form)
-        | _parse_checks(form)
-    )
-
-
-def _parse_checks(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the form's output checks."""
-    checks: dict[str, Any] = {}
-    if form.get("expected"):
-        checks["expected"] = {
-            "type": form.get("compare") or "lines",
-            "text": forms.normalize_newlines(form["expected"]),
-        }
-    if form.get("schema", "").strip():
-        checks["check"] = {"type": "json", "schema": _parse_json_field(form, "schema")}
-    if form.get("cases", "").strip():
-        checks["cases"] = _parse_json_field(form, "cases")
-    return checks
-
-
-def _parse_json_field(form: MultiDict[str, str], field: str) -> object:
-    try:
-        return parse_json(form[field].encode())
-    except BadRequest as error:
-        raise Invalid(f"{field}: {error.description}", field=field) from error
-
-
-def _parse_redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the form's redundancy policy."""
-    if not form.get("quorum"):
-        return {}
-    policy: dict[str, Any] = {"min_quorum": forms.parse_integer(form["quorum"], "quorum")}
-    if form.get("distinct"):
-        policy["distinct"] = form["distinct"]
-    if form.get("comparator"):
-        policy["comparator"] = {"type": form["comparator"]}
-    if form.get("comparator") == "numbers" and form.get("tolerance"):
-        policy["comparator"]["rel"] = forms.parse_number(form["tolerance"], "tolerance")
-    return {"redundancy": policy}
+blueprint.add_url_rule("/", "home", home.show_home)
+blueprint.add_url_rule("/submit", "submit", run.show_form)
+blueprint.add_url_rule("/submit", "create_task", run.create_task, methods=["POST"])
 
 
 # -- tasks -----------------------------------------------------------------------------------

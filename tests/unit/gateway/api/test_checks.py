@@ -170,7 +170,7 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
     page = site.get(submitted["links"]["page"]).text
     assert "10 of 15.5 points" in page
     assert "&lt;3&gt;" in page
-    assert "right in 1 of 3 cases" in page
+    assert "passed 1 of 3 test cases" in page
 
 
 def test_many_cases_are_packed_and_their_results_come_in_pages(site: Site) -> None:
@@ -270,9 +270,19 @@ def test_the_form_takes_an_expected_output_and_a_schema(site: Site) -> None:
     assert "schema: The JSON cannot be read" in refused.text
 
 
-def test_the_form_takes_cases(site: Site) -> None:
-    form = {"execute": "cat", "cases": '[{"stdin": "1", "expected": "2"}]'}
+def test_the_form_takes_a_table_of_cases_and_skips_blank_rows(site: Site) -> None:
+    form = {
+        "execute": "cat",
+        "case_stdin": ["1\r\n2", "", "3"],
+        "case_expected": ["2", "", ""],
+        "case_points": ["", "", "2.5"],
+        "compare": "numbers",
+        "max_error": "0.01",
+    }
     assert site.post("/submit", data=form).status_code == 303
-    assert unpack_inline_cases(site.executor.take().task.spec).cases[0].expected == inline_content(
-        b"2"
-    )
+    spec = unpack_inline_cases(site.executor.take().task.spec)
+    assert [(case.stdin, case.expected, case.points) for case in spec.cases] == [
+        (inline_content(b"1\n2"), inline_content(b"2"), 1),
+        (inline_content(b"3"), None, 2.5),
+    ]
+    assert spec.expected == ExpectedNumbers(abs=0.01, rel=0.01)

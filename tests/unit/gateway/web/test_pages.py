@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 import pytest
+from markupsafe import Markup
 
-from accord.core.model.result import CaseResult, Verdict, inline_content
+from accord.core.model.result import CaseResult, ExceptionInfo, StepResult, Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunOutcome
@@ -29,10 +30,32 @@ def submit(site: Site, **fields: Any) -> Any:
     return site.post("/submit", data={"language": "python", **empty, **fields})
 
 
-def test_empty_home_page_says_what_to_do(site: Site) -> None:
+def test_empty_home_page_says_what_accord_is_and_offers_first_steps(site: Site) -> None:
     page = site.get("/").text
     assert "There is no executor" in page
-    assert "Run a sample program" in page
+    assert "runs programs in sandboxes" in page
+    steps = re.findall(r'href="([^"]+)"', page.partition("First steps")[2].partition("</ul>")[0])
+    assert [site.get(step).status_code for step in steps] == [200] * 5
+    site.submit()
+    assert "First steps" not in site.get("/").text
+
+
+@pytest.mark.parametrize(("period", "failures", "x"), [("hour", 1, "98.33"), ("day", 6, "98.96")])
+def test_the_activity_chart_covers_an_hour_and_a_day(
+    site: Site, period: str, failures: int, x: str
+) -> None:
+    counter, now = site.judicator.context.run_counter, site.store.now()
+    for age in (1800, *[7200] * 5, 90000):
+        counter.count(RunOutcome.FAILED, now - age)
+    counter.run(now)
+    counter.count(RunOutcome.CANCELLED, now + 900)  # a clock that is ahead
+    site.submit(execute={"command": "true"})
+    site.executor.finish(site.executor.take(), make_result())
+    page = site.get(f"/?period={period}").text
+    assert f"program failure: {failures}<" in page
+    assert "success: 1<" in page
+    assert f'<rect class="ended-cancelled" x="{x}%"' in page
+    assert site.get("/?period=year").status_code == 422
 
 
 def test_home_shows_what_runs_and_why_others_wait(site: Site) -> None:
@@ -68,6 +91,20 @@ def test_the_form_submits_exactly_what_was_typed(site: Site) -> None:
     assert task.spec.execute.args == ("--x", "a b")
     assert (task.spec.execute.limits.wall, task.spec.execute.limits.memory) == (2.5, 64 << 20)
     assert task.name == "mine"
+
+
+def test_the_form_takes_an_environment_flags_variables_and_output_files(site: Site) -> None:
+    digest = inline_content(b"packages").digest
+    site.call("PUT", f"/api/v1/blobs/{digest}", data=b"packages")
+    site.call("PUT", "/api/v1/environments/sci", json={"sha256": digest})
+    assert '<option value="sci">' in site.get("/submit").text
+    fields = {"flags": "-Wall '-DA=b c'", "env": "A=b=c\r\n\r\n", "outputs": "*.png 'a b'"}
+    assert submit(site, language="cpp", source="x", environment="sci", **fields).status_code == 303
+    spec = site.executor.take().task.spec
+    assert spec.compile is not None
+    assert spec.environment is not None
+    assert (spec.environment.name, spec.compile.args) == ("sci", ("-Wall", "-DA=b c"))
+    assert (spec.execute.env, spec.outputs) == ({"A": "b=c"}, ("*.png", "a b"))
 
 
 def test_form_accepts_a_zip_with_custom_commands(site: Site) -> None:
@@ -107,6 +144,12 @@ def test_language_is_detected_from_uploaded_files(site: Site) -> None:
         ({"source": "x", "memory": "1e11"}, "limits.memory must lie between"),
         ({"source": "x", "language": "cobol"}, "There is no language"),
         ({"files": (io.BytesIO(b"nonsense"), "x.zip")}, "not a zip file"),
+        ({"source": "x", "flags": "-O2"}, "This language has no compiler"),
+        ({"source": "x", "language": "c", "flags": "'"}, "close the quotation mark"),
+        ({"source": "x", "compile": "make", "flags": "-O2"}, "into your compile command"),
+        ({"source": "x", "env": "DEBUG"}, "as NAME=value"),
+        ({"source": "x", "case_points": "many"}, "points of test case 1 must be a number"),
+        ({"source": "x", "expected": "1", "max_error": "1"}, "needs the comparison"),
         ({"source": "x", "name": "a\x00"}, "name must"),
     ],
     ids=lambda value: value if isinstance(value, str) else "form",
@@ -124,7 +167,7 @@ def test_invalid_form_is_shown_again_with_the_error(
 def test_task_page_shows_the_result(site: Site) -> None:
     task = site.submit(language="python", source="x", name=HOSTILE, labels={"k": HOSTILE})
     page = site.get(f"/tasks/{task['id']}").text
-    assert "pending" in page
+    assert "Pending" in page
     assert f"/api/v1/tasks/{task['id']}/events" in page
     step = make_step_result(HOSTILE.encode(), b"\xff", exit_code=3, limit="wall")
     kept = {f"out/{HOSTILE}": inline_content(b"1")}
@@ -134,14 +177,62 @@ def test_task_page_shows_the_result(site: Site) -> None:
     assert HOSTILE not in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     for message in (
-        "exit code 3",
-        "limit hit: wall",
+        "Took too long",
         "Retry",
         "box1",
         "\N{REPLACEMENT CHARACTER}",
     ):
         assert message in page
     assert "task.js" not in page
+
+
+COMPILER_ERROR = b"main.cpp:1:1: warning: unused\nmain.cpp:2:3: error: no 'x'\n"
+RAISED = make_step_result(
+    b"",
+    b'File "/box/main.cpp", line 4, in f',
+    exit_code=1,
+    exception=ExceptionInfo(type="KeyError", message="1"),
+)
+
+
+@pytest.mark.parametrize(
+    ("verdict", "step", "words"),
+    [
+        (Verdict.OK, make_step_result(wall_time=0.012), "Success It ran for 12 ms."),
+        (
+            Verdict.COMPILE_ERROR,
+            make_step_result(b"", COMPILER_ERROR, exit_code=1),
+            "Did not compile Line 2: no 'x'",
+        ),
+        (Verdict.RUNTIME_ERROR, RAISED, "Ended with an error Line 4: KeyError: 1"),
+        (
+            Verdict.RUNTIME_ERROR,
+            make_step_result(exit_code=3),
+            "Ended with an error The program returned exit code 3.",
+        ),
+        (
+            Verdict.RUNTIME_ERROR,
+            make_step_result(exit_code=None, signal=13),
+            "Ended with an error The program wrote to a closed pipe: SIGPIPE (13).",
+        ),
+        (
+            Verdict.MEMORY_LIMIT,
+            make_step_result(exit_code=None, signal=9, limit="memory"),
+            "Ran out of memory The program was stopped at its limit of 512 MiB.",
+        ),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_the_verdict_is_said_once_in_plain_words(
+    site: Site, verdict: Verdict, step: StepResult, words: str
+) -> None:
+    task = site.submit(language="cpp", source="")
+    steps: dict[str, Any] = {"compile": make_step_result(), "execute": step}
+    if verdict is Verdict.COMPILE_ERROR:
+        steps = {"compile": step, "execute": None}
+    site.executor.finish(site.executor.take(), make_result(verdict=verdict, **steps))
+    outcome = site.get(f"/tasks/{task['id']}").text.partition('id="verdict">')[2]
+    assert Markup(outcome.partition("</section>")[0]).striptags() == words  # noqa: S704  # not rendered
 
 
 def test_a_page_shows_a_wrong_output_beside_the_expected_one(site: Site) -> None:
@@ -152,6 +243,16 @@ def test_a_page_shows_a_wrong_output_beside_the_expected_one(site: Site) -> None
     page = site.get(f"/tasks/{task['id']}").text
     (differs,) = re.findall(r'<tr class="differs">(.*?)</tr>', page)
     assert "<td>&lt;<mark>4</mark>&gt;</td><td>&lt;<mark>5</mark>&gt;</td>" in differs
+
+
+def test_a_wrong_test_case_is_shown_with_its_input_and_expected_output(site: Site) -> None:
+    task = site.submit(execute={"command": "true"}, cases=[{"stdin": "question", "expected": "4"}])
+    case = CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(0, 1))
+    result = make_result(b"5", verdict=Verdict.WRONG_ANSWER, cases=(case,), points=0)
+    site.executor.finish(site.executor.take(), result)
+    page = site.get(f"/tasks/{task['id']}").text
+    assert "<td><mark>4</mark></td><td><mark>5</mark></td>" in page
+    assert ">question</pre>" in page
 
 
 def test_task_page_shows_running_state_and_timing(site: Site) -> None:
@@ -183,7 +284,7 @@ def test_cancelled_task_page_does_not_claim_empty_output(site: Site) -> None:
     site.post(f"/tasks/{task['id']}/cancel")
     site.executor.finish(job, None, killed=True)
     page = site.get(f"/tasks/{task['id']}").text
-    assert "cancelled" in page
+    assert "Cancelled" in page
     assert "printed nothing" not in page
 
 
@@ -260,7 +361,7 @@ def test_cancel_and_retry_by_button(site: Site) -> None:
     task = site.submit()
     response = site.post(f"/tasks/{task['id']}/cancel")
     assert (response.status_code, response.headers["Location"]) == (303, f"/tasks/{task['id']}")
-    assert "cancelled" in site.get(f"/tasks/{task['id']}").text
+    assert "Cancelled" in site.get(f"/tasks/{task['id']}").text
     response = site.post(f"/tasks/{task['id']}/retry")
     retried = response.headers["Location"]
     assert task["id"] in site.get(retried).text
@@ -377,8 +478,10 @@ def test_language_list_shows_availability(site: Site) -> None:
     site.submit()
     site.executor.take()
     page = site.get("/submit").text
-    assert re.search(r'value="python"[^>]* selected>\s*Python\W+Python 3.11.2', page)
-    assert re.search(r"Rust\W+unavailable", page)
+    installed, _, missing = page.partition('<optgroup label="Not installed">')
+    assert " selected>Python 3.11</option>" in installed
+    assert ">C++ 20</option>" in installed
+    assert ">Rust</option>" in missing
 
 
 @pytest.mark.parametrize("path", ["/nothing", "/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV", "/tasks?x=1"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
@@ -26,6 +25,8 @@ from accord.core.model.spec import Case, type_tag
 from accord.core.model.task import Task, quorum_of
 from accord.gateway.api.responses import (
     API_PREFIX,
+    TaskOut,
+    load_case_pack,
     load_cases,
     read_content,
     read_text_preview,
@@ -38,9 +39,11 @@ from accord.gateway.http.urls import site_path
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.dependency_graph import build_graph
 from accord.gateway.web.widgets.diff import SideBySideDiff
+from accord.gateway.web.widgets.error_locations import Location, find_locations, split_at_locations
 from accord.gateway.web.widgets.highlight import highlight_lines
 from accord.gateway.web.widgets.images import list_images
 from accord.gateway.web.widgets.timeline import build_timeline
+from accord.gateway.web.widgets.verdict import describe_result, describe_status
 from accord.ports.judicator import TaskView
 
 _MAX_SOURCE_FILES = 5
@@ -48,20 +51,26 @@ _MAX_CASE_DIFFS = 10
 _MAX_DIFF_BYTES = 16 << 10
 """Per test case."""
 _MAX_STDIN_PREVIEW_BYTES = 1 << 10
-_COMPILER_ERROR_PATTERN = re.compile(r"^([^\s:]+):(\d+):\d+: (?:fatal )?error", re.MULTILINE)
 
 
 def template_context(view: TaskView) -> dict[str, Any]:
     """Return the variables for ``task.html``."""
     task, services = view.task, current_services()
     task_response = task_out(view, services.judicator)
+    locations = _find_error_locations(task, task_response)
+    errors = [at for found in locations.values() for at in found if at.severity == "error"]
     return {
         "task": task_response,
-        "explanation": explain_task(view),
+        "verdict": describe_result(task, task_response, errors)
+        or describe_status(view.status, explain_task(view)),
+        "messages": {
+            name: list(split_at_locations(getattr(task_response, name) or "", found))
+            for name, found in locations.items()
+        },
         "live_output": _live_output(view) if task.spec.live_input else "",
         "images": list_images(task),
         "attestation": _attestation_summary(task),
-        "sources": _source_files(task, _error_locations(task_response)),
+        "sources": _source_files(task, errors),
         "dependencies": build_graph(task.spec.after),
         "usages": _resource_usages(task),
         "differences": dict(_output_diffs(task)),
@@ -90,30 +99,31 @@ class SourceFile(msgspec.Struct, frozen=True, kw_only=True):
     """Line numbers mentioned by an exception or a compiler error."""
 
 
-def _source_files(task: Task, error_locations: frozenset[tuple[str, int]]) -> list[SourceFile]:
+def _source_files(task: Task, errors: list[Location]) -> list[SourceFile]:
     files = task.spec.source.files if task.spec.source else {}
     source_files = []
     for name, content in list(files.items())[:_MAX_SOURCE_FILES]:
         text, _ = read_text_preview(current_services().judicator, content)
         if text and "\0" not in text:
-            error_lines = frozenset(
-                line for file, line in error_locations if file == name.rpartition("/")[2]
-            )
+            error_lines = frozenset(error.line for error in errors if error.file == name)
             source_files.append(
                 SourceFile(name=name, lines=highlight_lines(name, text), error_lines=error_lines)
             )
     return source_files
 
 
-def _error_locations(task: Any) -> frozenset[tuple[str, int]]:
-    """Return the (file name, line) pairs in the traceback and the compiler errors."""
-    frames = task.exception.frames if task.exception else ()
-    locations = [(frame.file, frame.line) for frame in frames]
-    locations += [
-        (file, int(line))
-        for file, line in _COMPILER_ERROR_PATTERN.findall(task.compile_stderr or "")
-    ]
-    return frozenset((file.rpartition("/")[2], line) for file, line in locations)
+def _find_error_locations(task: Task, shown: TaskOut) -> dict[str, list[Location]]:
+    """Return the references to the displayed source files in each stream of messages."""
+    files = list(task.spec.source.files if task.spec.source else ())[:_MAX_SOURCE_FILES]
+    failed_by_stream = {
+        "compile_stderr": shown.verdict == Verdict.COMPILE_ERROR,
+        "compile_stdout": shown.verdict == Verdict.COMPILE_ERROR,
+        "stderr": shown.verdict == Verdict.RUNTIME_ERROR,
+    }
+    return {
+        name: find_locations(getattr(shown, name) or "", files, failed=failed)
+        for name, failed in failed_by_stream.items()
+    }
 
 
 # -- limits ----------------------------------------------------------------------------------
@@ -209,11 +219,14 @@ def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
         text = _read_text(stdout, begin, min(end - begin, _MAX_DIFF_BYTES))
         if case.expected and (
             comparison := _compare_in_thread(
-                _read_text(case.expected, 0, _MAX_DIFF_BYTES), text, *rule
+                _read_case_text(task, case.expected, _MAX_DIFF_BYTES), text, *rule
             )
         ):
-            stdin = case.stdin or task.spec.execute.stdin
-            stdin_preview = _read_text(stdin, 0, _MAX_STDIN_PREVIEW_BYTES) if stdin else ""
+            stdin_preview = ""
+            if case.stdin:
+                stdin_preview = _read_case_text(task, case.stdin, _MAX_STDIN_PREVIEW_BYTES)
+            elif task.spec.execute.stdin:
+                stdin_preview = _read_text(task.spec.execute.stdin, 0, _MAX_STDIN_PREVIEW_BYTES)
             yield index + 1, msgspec.structs.replace(comparison, stdin=stdin_preview)
 
 
@@ -230,6 +243,17 @@ def _wrong_answer_cases(task: Task, result: Result) -> list[tuple[int, Case, Cas
     return [
         (index, cases[index], case) for index, case in wrong[:_MAX_CASE_DIFFS] if index < len(cases)
     ]
+
+
+def _read_case_text(task: Task, content: Content, size: int) -> str:
+    """Read the start of a test case's file. In a case pack, it is neither inline nor a blob of its own."""
+    pack = load_case_pack(task.spec, current_services().judicator)
+    if pack is None:
+        return _read_text(content, 0, size)
+    try:
+        return pack.read_range(content, 0, size).decode("utf-8", "replace")
+    except NotFound:  # files of old tasks are deleted
+        return ""
 
 
 def _read_text(content: Content, start: int, size: int) -> str:

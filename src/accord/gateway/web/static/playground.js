@@ -1,5 +1,6 @@
 // Turns a program form into an editor, and shows the result on the same page.
 import { parsePage, refresh } from "./site.js";
+import { keepDraft } from "./draft.js";
 import { follow } from "./task.js";
 
 const MAX_EDITABLE_BYTES = 256 << 10; // larger files are uploaded instead of opened in the editor
@@ -11,8 +12,24 @@ const selection = form.querySelector("#chosen");
 const options = [...(language?.options ?? [])];
 const samples = options.map((option) => option.dataset.sample).filter(Boolean);
 let eventSource = null;
-let editor = { speak() {}, write: (text) => (area.value = text) }; // fallback: the plain textarea
+let ranEditorText = false; // false if uploaded files ran instead
 
+// The fallback if the editor is not built: the plain textarea.
+let editor = {
+  speak() {},
+  mark() {},
+  write(text) {
+    area.value = text;
+    area.dispatchEvent(new Event("input", { bubbles: true }));
+  },
+  goTo({ line }) {
+    const start = area.value.split("\n", line - 1).reduce((sum, text) => sum + text.length + 1, 0);
+    area.focus();
+    area.setSelectionRange(start, start);
+  },
+};
+
+if ("draft" in form.dataset) keepDraft(form);
 try {
   if (area) editor = (await import("./editor.js")).edit(area, language?.value ?? form.dataset.language);
 } catch (error) {
@@ -22,8 +39,18 @@ form.dataset.ready = ""; // the source field is not replaced after this point
 
 language?.addEventListener("change", () => {
   editor.speak(language.value);
+  editor.mark([]);
   const sample = language.selectedOptions[0].dataset.sample;
   if (sample && (!area.value.trim() || samples.includes(area.value))) editor.write(sample);
+});
+
+// The event comes before the fields are reset. Writing to the editor keeps its undo history.
+form.addEventListener("reset", (event) => {
+  if (event.target !== form) return; // the result's form for live input
+  editor.write(area.defaultValue);
+  editor.mark([]);
+  editor.speak(options.find((option) => option.defaultSelected)?.value);
+  selection.textContent = "";
 });
 
 // -- files ----------------------------------------------------------------------------------
@@ -44,6 +71,7 @@ async function openFiles(list) {
     files.value = "";
   }
   showSelectedFiles();
+  form.dispatchEvent(new Event("input")); // the language may have changed
 }
 
 function showSelectedFiles() {
@@ -69,6 +97,30 @@ form.addEventListener("drop", (event) => {
   openFiles(event.dataTransfer.files);
 });
 
+// -- errors ---------------------------------------------------------------------------------
+
+// The server turns references to source lines into links. A traceback's frames have no message of their own.
+function placeOf({ dataset }) {
+  const message = dataset.message || document.getElementById("explanation").textContent;
+  return { line: Number(dataset.line), column: Number(dataset.column), severity: dataset.severity, message };
+}
+
+// Replaces the result, and marks its errors in the editor. Without the source at hand, they link to the task's page.
+function replaceResult(result, url) {
+  document.getElementById("result").replaceWith(result);
+  const links = [...result.querySelectorAll("a[data-line]")];
+  for (const link of links) link.href = new URL(link.hash, url);
+  const places = ranEditorText ? links.map(placeOf).filter((place) => place.severity !== "note") : [];
+  editor.mark([...new Map(places.map((place) => [JSON.stringify(place), place])).values()]);
+}
+
+document.addEventListener("click", (event) => {
+  const link = event.target.closest("#result a[data-line]");
+  if (!link || !ranEditorText) return;
+  event.preventDefault();
+  editor.goTo(placeOf(link));
+});
+
 // -- running --------------------------------------------------------------------------------
 
 function showMessage(text, role) {
@@ -81,18 +133,21 @@ function showMessage(text, role) {
 }
 
 function showResult(result, url) {
-  document.getElementById("result").replaceWith(result);
+  replaceResult(result, url);
   const share = document.getElementById("share");
   share.hidden = false;
   share.href = url;
   if (!result.dataset.events) return;
-  eventSource = follow(result, (page) => result.replaceWith(page.getElementById("result")));
+  eventSource = follow(result, (page) => replaceResult(page.getElementById("result"), url));
 }
 
 async function run(event) {
   event.preventDefault();
   eventSource?.close();
   showMessage("Sending …", "status");
+  document.getElementById("share").hidden = true;
+  editor.mark([]);
+  ranEditorText = Boolean(area) && !files?.files.length;
   const button = event.submitter ?? form.querySelector("button.btn-primary");
   button.disabled = true;
   try {

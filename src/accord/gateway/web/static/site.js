@@ -87,6 +87,7 @@ document.addEventListener("click", closeDropdowns);
 document.addEventListener("keyup", closeDropdowns);
 document.addEventListener("toggle", makeTablesFocusable, true);
 window.addEventListener("resize", makeTablesFocusable);
+document.getElementById("sign-out")?.addEventListener("submit", () => sessionStorage.clear()); // the drafts
 document.querySelector("form[data-continue]")?.submit();
 localizeTimes(document);
 makeTablesFocusable();
