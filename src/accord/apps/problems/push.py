@@ -60,7 +60,7 @@ def push_package(
     _raise_full_score(problem["groups"], trials, verifier.full_score)
     stored = client.put_problem(name, problem)
     for warning in stored.warnings:
-        report(warning)
+        report(warning.removesuffix("."))
     return stored, trials
 
 
