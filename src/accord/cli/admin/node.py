@@ -160,6 +160,7 @@ def join(context: Context) -> None:
         if settings.data == str(default_data_dir()):  # a local server may be using it
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
+        _refuse_server_data(settings)
         settings = with_node_defaults(_with_node_name(settings))
         ready_message = f"{settings.executor.name} runs tasks now"
         if sys.stderr.isatty():  # not in the log of a service or a Slurm job
@@ -172,6 +173,16 @@ def join(context: Context) -> None:
         context.args, _SETTING_GROUPS_BY_ROLE[EXECUTOR], run_executor, context.command_path
     )
     raise Exit(code if isinstance(code, int) else 0)
+
+
+def _refuse_server_data(settings: Settings) -> None:
+    """Raise CliError for a server's data directory. Joining would replace its certificate."""
+    from accord.tls.credentials import Credentials, node_directory
+
+    if Credentials(node_directory(settings)).ca_key.exists():
+        raise CliError(
+            f"{settings.data} is the data directory of a server. Choose another one with --data."
+        )
 
 
 def _with_node_name(settings: Settings) -> Settings:
