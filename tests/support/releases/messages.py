@@ -30,6 +30,7 @@ from accord.core.model.result import CaseResult
 from accord.core.model.spec import Environment
 from accord.core.model.task import Task
 from accord.core.model.user import Token, User
+from accord.core.scheduling.activity import RunHistory
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
 from accord.executor.spool import SpoolEntry
@@ -45,7 +46,7 @@ FILE_NAME = "messages.jsonl.xz"
 STORED_TYPES = (
     *(Task, TaskSummary, CaseResult, TestSet, ReplicaProgress, Batch, BatchCounters, Environment),
     *(Executor, Reliability, Credit, User, Token, KeyValue, ChangeNotice, SpoolEntry),
-    *(RegisteredJudicator, CertifiedNode),
+    *(RegisteredJudicator, CertifiedNode, RunHistory),
     *(ProblemEntry, ProblemVersion, Course, Roster, Adjustments, Pools),
 )
 _DECODERS = {type_.__name__: serialization.Decoder(type_) for type_ in STORED_TYPES}
