@@ -45,7 +45,10 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
             return
         place, output = "on this machine", _run_locally(settings)
     if missing := output.splitlines():
-        remedy = "Only code benchmarks need them. As root, run deploy/benchmark-libraries.sh"
+        remedy = (
+            "Only code benchmarks need them. As root, run deploy/benchmark-libraries.sh. "
+            "Without root, use an environment: see docs/howto/training/sandboxfusion.md"
+        )
         yield MachineCheck(_SUBJECT, "warning", f"missing {place}: {', '.join(missing)}", remedy)
     else:
         yield MachineCheck(_SUBJECT, "ok", f"all libraries that they assume are {place}")
