@@ -22,7 +22,7 @@ from accord.cli.connection import default_data_dir, load_settings, print_progres
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json, print_json_or_table
-from accord.clock import SystemClock
+from accord.clock import SystemClock, poll_until
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
@@ -44,6 +44,8 @@ ClusterDirectory = Annotated[
 NodeName = Annotated[str, Argument(help="The name of the node, as in accord cluster status.")]
 Role = Literal["judicator", "executor", "gateway"]
 _MAX_NODES_PER_ROLE = 50
+_ELECTION_TIMEOUT_SECONDS = 30.0
+"""A script that has just started a cluster, or killed its leader, is faster than the election."""
 
 
 def _open_cluster(directory: Path | None) -> LocalCluster:
@@ -319,10 +321,11 @@ def kill(
 def _resolve_node(cluster: LocalCluster, name: str) -> LocalNode:
     if name not in ("leader", "mongodb-primary", "etcd-leader"):
         return cluster.node(name)
-    leaders = cluster.leaders()
-    if name not in leaders:
-        raise CliError(f"There is no {name} now. Try again in a few seconds, or name a node.")
-    return cluster.node(leaders[name])
+    try:
+        leader = poll_until(lambda: cluster.leaders().get(name), _ELECTION_TIMEOUT_SECONDS)
+    except TimeoutError as error:
+        raise CliError(f"There is no {name}. See accord cluster status, or name a node.") from error
+    return cluster.node(leader)
 
 
 @app.command()
