@@ -26,7 +26,7 @@ SDIST = f"dist/accord-{__version__}.tar.gz"
 TRACKED = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
 SERVER_BLOCK = find_block("accord up")
 JOBS = [b for b in BLOCKS if not b.script.startswith(("make ", "accord up", "accord cluster"))]
-"""The cluster commands need etcd and MongoDB, and are covered by the cluster tests."""
+"""test_readme_cluster.py runs the cluster."""
 MAKE_COMMANDS = (
     "make setup",  # run by test_conda_python.py
     "make run",  # by tests/e2e/test_quickstart.py
