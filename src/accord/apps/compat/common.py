@@ -52,7 +52,8 @@ _image_probes: dict[tuple[str, str], list[tuple[str, str]]] = {}
 
 def require_authentication() -> None:
     """Raise Unauthenticated for anonymous clients. Runs before any other request handling."""
-    current_caller()
+    if request.method != "OPTIONS":  # a CORS preflight has no token, and runs no view
+        current_caller()
 
 
 def submit_compat_task(api_name: str, document: Mapping[str, Any], key: str | None = None) -> Task:

@@ -255,6 +255,10 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     parts = [f"Task {task.id}: {view.status.replace('_', ' ')}"]
     if body.exit_code:
         parts.append(f"exit code {body.exit_code}")
+    if body.limit:
+        parts.append(f"exceeded the {body.limit} limit")
+    elif body.signal:
+        parts.append(f"killed by signal {body.signal}")
     for name in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
         if output := getattr(body, name):
             parts.append(f"{name}:\n{output}")

@@ -50,6 +50,12 @@ def test_disabled_api_says_how_to_enable_it(shared_site: Site, path: str) -> Non
     assert "accord up --compat" in response.text
 
 
+@pytest.mark.parametrize("path", ["/submissions", "/run_code", "/api/v2/execute", "/mcp"])
+def test_cors_preflight_needs_no_token(opened: Site, path: str) -> None:
+    assert opened.call("OPTIONS", path).status_code == 200
+    assert opened.post(path, json=CODE).status_code == 401
+
+
 def test_identical_request_runs_again(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     for output in ("1", "2"):
@@ -292,6 +298,27 @@ def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:
         opened, lambda: opened.post(path, json=body, token=token), make_result(b"\xff")
     )
     assert (response.json or {})["stdout"] == "/w=="
+
+
+@pytest.mark.parametrize(
+    ("verdict", "limit", "text"),
+    [
+        (Verdict.TIME_LIMIT, "cpu", "exceeded the cpu limit"),
+        (Verdict.RUNTIME_ERROR, None, "killed by signal 9"),
+    ],
+)
+def test_mcp_text_says_why_a_program_was_killed(
+    opened: Site, verdict: Verdict, limit: str | None, text: str
+) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    message = {"id": 1, "method": "tools/call", "params": {"name": "run_code", "arguments": CODE}}
+    step = make_step_result(exit_code=None, signal=9, limit=limit)
+    response, _ = call_with_executor(
+        opened,
+        lambda: opened.post("/mcp", json=message, token=token),
+        make_result(verdict=verdict, execute=step),
+    )
+    assert text in (response.json or {})["result"]["content"][0]["text"]
 
 
 def test_mcp_tasks_report_their_status(opened: Site, monkeypatch: pytest.MonkeyPatch) -> None:
