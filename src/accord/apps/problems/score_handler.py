@@ -176,7 +176,8 @@ class ScoreHandler(ScoreCalls):
             or (entry.audience.everyone and any(u.name == user for u in self._store.users()))
         ):
             raise Invalid(
-                f"{user} is not a student of the problem {entry.name}. Check the user name.",
+                f"{user} is not a student of the problem {entry.name}. "
+                "Check that their course has the problem, and use the full user name from its scores.",
                 field="user",
             )
         ends = [course.contest.ends for course in courses if course.contest]
