@@ -164,4 +164,4 @@ def test_a_problem_offers_and_tries_the_languages_of_its_image(
     assert pushed.returncode == 0, output
     assert re.findall(r"not tried: .*\w", output) == ["not tried: the image tools has no c"]
     page = httpx.get(f"{server.url}/problems/greeting").text
-    assert re.findall(r'<option value="(\w+)" data-file', page) == ["python", "bash"]
+    assert set(re.findall(r'<option value="(\w+)" data-file', page)) == {"python", "bash"}

@@ -230,7 +230,9 @@ def test_the_verdict_is_said_once_in_plain_words(
     steps: dict[str, Any] = {"compile": make_step_result(), "execute": step}
     if verdict is Verdict.COMPILE_ERROR:
         steps = {"compile": step, "execute": None}
-    site.executor.finish(site.executor.take(), make_result(verdict=verdict, **steps))
+    assignment = site.executor.take()
+    site.pass_time(1.0)  # the judicator accepts no time longer than the replica was out
+    site.executor.finish(assignment, make_result(verdict=verdict, **steps))
     outcome = site.get(f"/tasks/{task['id']}").text.partition('id="verdict">')[2]
     assert Markup(outcome.partition("</section>")[0]).striptags() == words  # noqa: S704  # not rendered
 
