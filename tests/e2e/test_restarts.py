@@ -22,7 +22,7 @@ from tests.support.waiting import poll_until
 @pytest.fixture
 def dedicated_server(tmp_path):
     """A server that the test may stop or kill."""
-    running = RunningServer(tmp_path / "data")
+    running = RunningServer(tmp_path / "data", ACCORD_EXECUTOR_DRAIN="3")
     running.restore()
     yield running
     running.stop()

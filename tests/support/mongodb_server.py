@@ -133,15 +133,19 @@ class ReplicaSet:
 
     def empty(self, database: str) -> None:
         """Empty a database. Its schema is kept unless dropping it is faster."""
-        if self.client[database]["tasks"].estimated_document_count() > DROP_THRESHOLD_DOCUMENTS:
-            self.client.drop_database(database)
-            return
-        for name in COLLECTIONS:
-            collection = self.client[database].get_collection(name, write_concern=WriteConcern(1))
-            collection.delete_many({})
-        no_match = {"_id": "none"}
-        # Waits until a majority has the deletes.
-        self.client[database]["schema"].delete_one(no_match)
+        # The client's own timeout is for failover, and too short for a drop on a busy disk.
+        with pymongo.timeout(STARTUP_TIMEOUT_SECONDS):
+            if self.client[database]["tasks"].estimated_document_count() > DROP_THRESHOLD_DOCUMENTS:
+                self.client.drop_database(database)
+                return
+            for name in COLLECTIONS:
+                unreplicated = self.client[database].get_collection(
+                    name, write_concern=WriteConcern(1)
+                )
+                unreplicated.delete_many({})
+            no_match = {"_id": "none"}
+            # Waits until a majority has the deletes.
+            self.client[database]["schema"].delete_one(no_match)
 
     def stop(self) -> None:
         """Kill all members."""
