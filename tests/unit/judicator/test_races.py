@@ -18,6 +18,7 @@ from accord.core.model.ids import TaskId
 from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, Task
 from accord.core.scheduling.executor import ExecutorState
+from accord.judicator.scheduler.claims import MAX_CLAIM_ROUNDS
 from accord.judicator.state.task_updater import MAX_CAS_ATTEMPTS
 from accord.ports.reports import FinishedReplica, ReportResponse
 from accord.ports.store import Chunk
@@ -99,6 +100,39 @@ def test_task_added_between_check_and_wait_is_assigned(world: JudicatorHarness) 
     world.store.after["queues"] = world.add
     poll = BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS))
     assert len(poll.result().assign) == 1
+
+
+def test_poll_that_loses_every_round_of_a_claim_does_not_wait(tmp_path: Path) -> None:
+    world = JudicatorHarness(tmp_path, HookedStore)  # not started, so that no notice wakes a poll
+    machine = world.machine()
+    for _ in range(MAX_CLAIM_ROUNDS + 1):
+        world.add()
+    world.store.losing = MAX_CLAIM_ROUNDS
+    poll = BackgroundCall(partial(machine.poll, vacant=1, wait=LONG_POLL_SECONDS))
+    assert len(poll.result().assign) == 1
+
+
+def test_poll_whose_candidate_another_reserves_takes_the_next(tmp_path: Path) -> None:
+    world = JudicatorHarness(tmp_path, HookedStore)  # not started, so that no notice wakes a poll
+    first, second = world.machine("first"), world.machine("second")
+    tasks = world.add(), world.add()
+    has_reserved, may_commit = threading.Event(), threading.Event()
+
+    def pause_commit() -> None:
+        has_reserved.set()
+        may_commit.wait()
+
+    rival: list[BackgroundCall[ReportResponse]] = []
+
+    def start_rival() -> None:
+        world.store.before["apply"] = pause_commit
+        rival.append(BackgroundCall(partial(first.poll, vacant=1)))
+        has_reserved.wait()
+
+    world.store.after["claimable"] = start_rival
+    assigned = second.poll(vacant=1).assign
+    may_commit.set()
+    assert [a.task.id for a in (*rival[0].result().assign, *assigned)] == [t.id for t in tasks]
 
 
 def test_cancellation_between_check_and_wait_is_delivered(world: JudicatorHarness) -> None:

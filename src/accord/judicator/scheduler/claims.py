@@ -77,6 +77,8 @@ class ClaimResult(msgspec.Struct, frozen=True, kw_only=True):
     assignments: tuple[Assignment, ...] = ()
     declined_classes: tuple[str, ...] = ()
     """The requirement classes of pending work that another executor should be offered first."""
+    has_lost_race: bool = False
+    """True if other polls took the last candidates first. More may be pending, with no notice to come."""
 
 
 class ReplicaClaimer:
@@ -144,7 +146,9 @@ class ReplicaClaimer:
             if attempt.remaining_capacity.slots <= 0 or attempt.remaining_bytes <= 0:
                 break
         return ClaimResult(
-            assignments=tuple(assignments), declined_classes=tuple(attempt.declined_tasks.values())
+            assignments=tuple(assignments),
+            declined_classes=tuple(attempt.declined_tasks.values()),
+            has_lost_race=attempt.has_lost_race,
         )
 
     def _max_held_runs(self, executor: Executor) -> int:
@@ -160,6 +164,7 @@ class ReplicaClaimer:
         """Reserve candidates, and claim those that the executor may run."""
         candidates: list[Task] = []
         chosen: list[Task] = []
+        attempt.has_lost_race = False
         try:
             for turn in turns:
                 fetch_count = (
@@ -167,8 +172,6 @@ class ReplicaClaimer:
                 )
                 reserved = self._reserve_candidates(attempt, turn, fetch_count)
                 candidates += reserved
-                if len(reserved) < fetch_count:
-                    attempt.exhausted_queues.update(turn.queues)
                 selected = self._select_allowed(attempt, reserved, turn.number)
                 attempt.task_sizes.update((task.id, turn.size) for task in selected)
                 chosen += selected
@@ -183,12 +186,12 @@ class ReplicaClaimer:
         with self._lock:
             skip = [*attempt.seen_tasks, *self._reserved_versions]
         claimable = self._store.claimable_tasks(turn.queues, count, skip)
-        if len(claimable) < count and len(skip) > len(attempt.seen_tasks):
+        missing_count = count - len(claimable)
+        if missing_count and len(skip) > len(attempt.seen_tasks):
             # A task's next replica may be ready before the poll that claimed the first releases the task.
-            claimable = self._store.claimable_tasks(turn.queues, count, [*attempt.seen_tasks])
-        use_locality = len(claimable) == count and self._locality.should_look_further(
-            name, claimable
-        )
+            known = [*attempt.seen_tasks, *(task.id for task in claimable)]
+            claimable += self._store.claimable_tasks(turn.queues, missing_count, known)
+        use_locality = not missing_count and self._locality.should_look_further(name, claimable)
         if use_locality:
             claimable = self._store.claimable_tasks(
                 turn.queues, count + LOCALITY_WINDOW_TASKS, skip
@@ -200,6 +203,10 @@ class ReplicaClaimer:
             if use_locality:
                 unreserved = self._locality.choose(name, turn.queues[0], unreserved, count)
             self._reserved_versions.update((task.id, task.version) for task in unreserved)
+        if len(unreserved) < count and missing_count:
+            attempt.exhausted_queues.update(turn.queues)
+        elif len(unreserved) < count:
+            attempt.has_lost_race = True
         return unreserved
 
     def _release_candidates(self, candidates: Sequence[Task]) -> None:
@@ -265,6 +272,10 @@ class ReplicaClaimer:
         claimed = [
             (task, run) for task, run in zip(stored, numbers, strict=True) if task is not None
         ]
+        for (candidate, _), written in zip(updates, stored, strict=True):
+            if written is None:
+                attempt.has_lost_race = True
+                attempt.quotas.for_task(candidate).remaining += 1
         for task, run in claimed:
             attempt.quotas.for_task(task).sent_count += not is_comparison_number(run)
         attempt.quotas.record_sent()
@@ -325,6 +336,8 @@ class ClaimAttempt:
         self.seen_tasks: set[TaskId] = set()
         self.declined_tasks: dict[TaskId, str] = {}
         """The tasks left to other executors, with their requirement classes."""
+        self.has_lost_race = False
+        """True if another poll took a candidate of the latest round."""
         self.has_hit_quota = False
         """True if a candidate was skipped because the executor's quota for its task class is used up."""
         self.blocked_classes: set[tuple[str, UserName | None]] = set()

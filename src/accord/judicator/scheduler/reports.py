@@ -59,7 +59,7 @@ from accord.judicator.scheduler.claims import (
     make_assignment,
 )
 from accord.judicator.state.executor_sessions import ExecutorSession, ReplicaKey
-from accord.judicator.state.long_poll import LongPoll
+from accord.judicator.state.long_poll import UNKNOWN_QUEUE, LongPoll
 from accord.judicator.state.task_updater import (
     MAX_RESULT_METADATA_BYTES,
     result_metadata_bytes,
@@ -198,12 +198,14 @@ class ReportHandler(ReportCalls):
             is_first_check = True
             while True:
                 needs_reconcile, declined_by = self._polls.consume_flags(poll)
-                response = self._check_for_work(
+                response, has_lost_race = self._check_for_work(
                     poll, reported_runs, response, is_first_check or needs_reconcile, declined_by
                 )
                 if _should_respond(response, session, self._store.now):
                     return self._finish_response(response, session, held)
                 wait_started_at = self._clock.monotonic()
+                if has_lost_race and wait_started_at < deadline:
+                    self._polls.offer(UNKNOWN_QUEUE)
                 while (is_flagged := self._polls.wait(poll, deadline, parking.wake)) is None:
                     yield deadline - self._clock.monotonic()
                 held += self._clock.monotonic() - wait_started_at
@@ -220,8 +222,11 @@ class ReportHandler(ReportCalls):
         response: ReportResponse,
         should_reconcile: bool,  # noqa: FBT001  # a flag of the poll
         declined_by: frozenset[ExecutorName],
-    ) -> ReportResponse:
-        """Check the store once: reconcile the executor's runs if required, then claim new work."""
+    ) -> tuple[ReportResponse, bool]:
+        """Check the store once: reconcile the executor's runs if required, then claim new work.
+
+        Returns the response, and whether the claim lost a race.
+        """
         session = poll.session
         executor = self._require_registered(session)
         if should_reconcile:
@@ -239,7 +244,8 @@ class ReportHandler(ReportCalls):
             self._release_unsent(claim.assignments, session)
         self._require_registered(session)
         session.held_runs |= {(assigned.task.id, assigned.number) for assigned in claim.assignments}
-        return msgspec.structs.replace(response, assign=response.assign + claim.assignments)
+        response = msgspec.structs.replace(response, assign=response.assign + claim.assignments)
+        return response, claim.has_lost_race
 
     def _reconcile(self, session: ExecutorSession, reported_runs: _ReportedRuns) -> Reconciliation:
         held_tasks = self._store.tasks_held_by(session.name)
