@@ -276,6 +276,11 @@ class StoreSuite(BatchStoreSuite):
         assert self.store.get_progress(task_id(1)) == {}
         assert self.store.output_sizes(task_id(1), 0) == {}
 
+    def test_purge_of_an_unknown_task_changes_nothing(self) -> None:
+        self.store.append_output([_chunk(1, b"hello")])
+        assert self.store.purge([task_id(1)]) == 0
+        assert self.store.output_sizes(task_id(1), 0) == {"stdout": 5}
+
     def test_purged_tasks_leave_every_index(self) -> None:
         self.store.add(
             [

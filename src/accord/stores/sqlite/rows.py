@@ -300,8 +300,9 @@ def delete_tasks(db: sqlite3.Connection, ids: Sequence[TaskId], now: float) -> C
 def _delete_task(
     db: sqlite3.Connection, task_id: TaskId, deltas: CounterDeltas, queues: set[int | None]
 ) -> bool:
-    db.execute("DELETE FROM progress WHERE task = ?", (task_id,))
-    db.execute("DELETE FROM output WHERE task = ?", (task_id,))
+    of_stored_task = "task = (SELECT id FROM tasks WHERE id = ?)"
+    db.execute(f"DELETE FROM progress WHERE {of_stored_task}", (task_id,))
+    db.execute(f"DELETE FROM output WHERE {of_stored_task}", (task_id,))
     deleted = db.execute(
         "DELETE FROM tasks WHERE id = ? RETURNING user, status, batch, queue", (task_id,)
     ).fetchall()
