@@ -668,7 +668,7 @@ def _walk_contents(value: Any, path: str) -> Iterator[tuple[str, Content]]:
     if isinstance(value, Content):
         yield path, value
     elif isinstance(value, msgspec.Struct):
-        for name, default in _content_fields(type(value)):
+        for name, default in content_fields(type(value)):
             if (child := getattr(value, name)) and child is not default:
                 yield from _walk_contents(child, f"{path}.{name}" if path else name)
     elif isinstance(value, tuple):
@@ -680,7 +680,7 @@ def _walk_contents(value: Any, path: str) -> Iterator[tuple[str, Content]]:
 
 
 @functools.cache
-def _content_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ...]:
+def content_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ...]:
     """Return (name, default) for each field that can hold a ``Content``. The defaults hold none."""
     fields = msgspec.structs.fields(type_)
     return tuple((field.name, field.default) for field in fields if _can_hold_content(field.type))
@@ -688,7 +688,7 @@ def _content_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, object], ..
 
 def _can_hold_content(hint: Any) -> bool:
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        return hint is Content or bool(_content_fields(hint))
+        return hint is Content or bool(content_fields(hint))
     return any(_can_hold_content(part) for part in typing.get_args(hint))
 
 

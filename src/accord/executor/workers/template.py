@@ -22,7 +22,9 @@ from typing import NoReturn
 
 from accord import logs, syscalls
 from accord.clock import SystemClock, SystemIds
+from accord.core.grading.case_pack import TestSet
 from accord.core.model.errors import SandboxError
+from accord.core.model.spec import Spec, content_fields
 from accord.executor.workers.messages import Connections, WorkerSetup
 from accord.executor.workers.worker import Worker
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -53,6 +55,8 @@ def _serve(executor: Connection) -> None:
     except SandboxError as error:
         provider = error
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps the workers
+    for type_ in (Spec, TestSet):  # otherwise each worker evaluates their annotations itself
+        content_fields(type_)
     gc.freeze()  # a collection in a worker would copy every page that has an object
     gc.enable()
     while True:
