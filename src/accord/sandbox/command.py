@@ -174,6 +174,7 @@ class CommandRun:
                     feeder.start()
                 while self._done_frame is None:
                     self._poll_once(stop)
+            pipes.close_write_fds()
             self._drain_output(pipes, sinks)
             return self._build_result(output, pipes.read_record())
         except ConnectionBroken as error:
@@ -254,7 +255,7 @@ class CommandRun:
 
     def _poll_once(self, stop: threading.Event) -> None:
         now = self._clock.monotonic()
-        events = self._poll.poll(max(1, math.ceil(self._poll_timeout(now) * 1000)))
+        events = self._poll.poll(math.ceil(self._poll_timeout(now) * 1000))
         with self._lap_lock:
             for fd, _ in events:
                 handler = self._handlers.get(fd)
@@ -624,6 +625,10 @@ class _Pipes:
         stderr, stderr_write = os.pipe()
         self.output_fds = (stdout, stderr)
         self.child_fds = [stdout_write, stderr_write]
+        self._write_fds = [stderr_write] if command.pipes else [stdout_write, stderr_write]
+        """Kept open while the command runs. Otherwise its exit would wake this process twice: with their
+        EOF, and with the init's response.
+        """
         self.stdin_source = -1 if source is None else source
         self.stdin = -1
         child_pipes = self.child_fds[:]
@@ -653,9 +658,15 @@ class _Pipes:
         return (_read_nonblocking(self._record_fd) or b"") if self._record_fd >= 0 else b""
 
     def close_child_fds(self) -> None:
-        """Close this process's copies of the child's ends."""
+        """Close this process's copies of the child's ends, except those of its output pipes."""
         while self.child_fds:
-            os.close(self.child_fds.pop())
+            if (fd := self.child_fds.pop()) not in self._write_fds:
+                os.close(fd)
+
+    def close_write_fds(self) -> None:
+        """Close this process's write ends of the output pipes. Call ``close_child_fds`` first."""
+        while self._write_fds:
+            os.close(self._write_fds.pop())
 
     def close_stdin(self) -> None:
         """Send EOF to the command. Never closes twice, because another thread may have reused the
@@ -667,6 +678,7 @@ class _Pipes:
 
     def close(self) -> None:
         self.close_child_fds()
+        self.close_write_fds()
         self.close_stdin()
         for stream in (*self.output_fds, self._record_fd):
             if stream >= 0:
