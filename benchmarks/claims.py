@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.support.running_cluster import RunningCluster
 
 from accord.client import Client
-from benchmarks.cluster import cluster_cpu_seconds, judicator_addresses, measure_scheduler_rate
+from benchmarks.cluster import cpu_seconds_by_service, judicator_addresses, measure_scheduler_rate
 from benchmarks.judicator import SLOTS_PER_EXECUTOR
 from benchmarks.simulated import CA_DIR_VARIABLE, simulated_executors
 
@@ -37,9 +37,12 @@ def measure_cpu_ms(
             stack.enter_context(simulated_executors(judicator, 1, 2, slots, f"{name}-{number}"))
         poll_until_online(cluster, name, 2 * len(judicators))
         measure_scheduler_rate(cluster.url, WARM_UP_TASKS)
-        before = cluster_cpu_seconds(cluster.directory)
+        before = cpu_seconds_by_service(cluster.directory)
         measure_scheduler_rate(cluster.url, tasks)
-        return 1000 * (cluster_cpu_seconds(cluster.directory) - before) / tasks
+        after = cpu_seconds_by_service(cluster.directory)
+    task_ms = {service: 1000 * (after[service] - before[service]) / tasks for service in after}
+    print(f"  {name}:", ", ".join(f"{service} {ms:.2f} ms" for service, ms in task_ms.items()))
+    return sum(task_ms.values())
 
 
 def poll_until_online(cluster: RunningCluster, prefix: str, count: int) -> None:

@@ -37,14 +37,21 @@ def judicator_addresses(directory: Path) -> list[str]:
     return [f"{n.settings.judicator.host}:{n.settings.judicator.port}" for n in nodes]
 
 
-def cluster_cpu_seconds(directory: Path) -> float:
-    """Return the total CPU time of the cluster's processes."""
-    total = 0.0
+def cpu_seconds_by_service(directory: Path) -> dict[str, float]:
+    """Return the CPU time of the cluster's processes: ``mongod``, ``judicator`` and ``others``."""
+    totals = dict.fromkeys(("mongod", "judicator", "others"), 0.0)
     for node in LocalCluster(directory).nodes():
+        judicator = list_processes(node, "judicator")
         for process in list_processes(node):
             with contextlib.suppress(psutil.NoSuchProcess):
-                total += sum(process.cpu_times()[:2])
-    return total
+                name = "judicator" if process in judicator else process.name()
+                totals[name if name in totals else "others"] += sum(process.cpu_times()[:2])
+    return totals
+
+
+def cluster_cpu_seconds(directory: Path) -> float:
+    """Return the total CPU time of the cluster's processes."""
+    return sum(cpu_seconds_by_service(directory).values())
 
 
 def measure_scheduler_rate(url: str, tasks: int) -> float:

@@ -150,31 +150,34 @@ def measure_cores(
     return cores
 
 
-def measure_many_slots() -> None:
+def measure_many_slots(slots: int) -> None:
     """Print the slots' utilization with a program that sleeps, then the cost of the idle server."""
-    count = MANY_SLOTS * SLEEP_ROUNDS
-    with open_server(MANY_SLOTS) as server, Client(server.url) as client:
-        print_idle_cost(server, "before the first task")
+    count = slots * SLEEP_ROUNDS
+    with open_server(slots) as server, Client(server.url) as client:
+        print_idle_cost(server, slots, "before the first task")
         # Identical test cases would run only once.
         cases = [{"stdin": str(number), "expected": ""} for number in range(CASE_COUNT)]
         client.put_problem("sleep", {"groups": [{"cases": cases}]})
         program = {"language": "c", "source": SLEEP_SOURCE}
-        for size in (MANY_SLOTS, count):  # the first batch starts the workers and sandboxes
-            start, cpu_before = time.perf_counter(), server.cpu_seconds_by_role()
+        for size in (slots, count):  # the first batch starts the workers and sandboxes
+            cpu_before, idle_before = server.cpu_seconds_by_role(), psutil.cpu_times().idle
+            start = time.perf_counter()
             batch = client.wait_batch(client.submit_all_to("sleep", [program] * size).id, 3600)
             elapsed = time.perf_counter() - start
+            idle_cores = (psutil.cpu_times().idle - idle_before) / elapsed
             assert batch.counts["success"] == size, batch
         busy_seconds = count * CASE_COUNT * SLEEP_SECONDS
-        print(f"  slot utilization: {100 * busy_seconds / (MANY_SLOTS * elapsed):.0f} %")
+        print(f"  slot utilization: {100 * busy_seconds / (slots * elapsed):.0f} %")
+        print(f"  idle meanwhile: {idle_cores:.2f} cores")
         cpu_used = server.cpu_seconds_by_role() - cpu_before
         case_ms = {role: 1000 * spent / count / CASE_COUNT for role, spent in cpu_used.items()}
-        cores = sum(case_ms.values()) / 1000 * MANY_SLOTS / SLEEP_SECONDS
+        cores = sum(case_ms.values()) / 1000 * slots / SLEEP_SECONDS
         print("  ms of CPU per test case:", ", ".join(f"{r} {ms:.2f}" for r, ms in case_ms.items()))
         print(f"  full utilization would take {cores:.1f} cores of {psutil.cpu_count()}")
-        print_idle_cost(server, "after the last task")
+        print_idle_cost(server, slots, "after the last task")
 
 
-def print_idle_cost(server: Server, moment: str) -> None:
+def print_idle_cost(server: Server, slots: int, moment: str) -> None:
     time.sleep(12)  # until the last results are stored, and the spare sandboxes are destroyed
     processes = server.all_processes()
     before = sum(map(cpu_seconds, processes))
@@ -184,20 +187,22 @@ def print_idle_cost(server: Server, moment: str) -> None:
     private_mib = sum(process.memory_full_info().uss for process in slot_processes) / MIB
     print(
         f"  idle, {moment}: {cpu_percent:.1f} % of a core, "
-        f"{private_mib / MANY_SLOTS:.1f} MiB of private memory per slot, with its sandboxes"
+        f"{private_mib / slots:.1f} MiB of private memory per slot, with its sandboxes"
     )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--tasks", type=int, default=TASKS)
-    parser.add_argument("--slots", type=int, default=0, help="0: one per core")
+    parser.add_argument(
+        "--slots", type=int, default=0, help=f"0: one per core, or {MANY_SLOTS} for slots"
+    )
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="batch, requests, slots")
     options = parser.parse_args()
     scenarios: dict[str, Callable[[], object]] = {
         "batch": lambda: measure_cores(judge_batch, options.slots, options.tasks),
         "requests": lambda: measure_cores(judge_requests, options.slots, options.tasks),
-        "slots": measure_many_slots,
+        "slots": lambda: measure_many_slots(options.slots or MANY_SLOTS),
     }
     for name in options.scenarios or scenarios:
         print(f"{name}:", flush=True)
