@@ -264,7 +264,7 @@ def examples(
         server.request_stop()
 
     with (
-        server.log_to_data_dir(),
+        server.claim_data_dir(),
         ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop),
     ):
         try:

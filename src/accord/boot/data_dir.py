@@ -6,11 +6,13 @@ import contextlib
 import fcntl
 import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 
 from accord.boot import pidfile
+from accord.boot.errors import AlreadyRunning
 from accord.boot.pidfile import PidFile
 from accord.config import Settings
 from accord.core.model.errors import Corrupt
@@ -97,6 +99,31 @@ class DataLayout(msgspec.Struct, frozen=True):
                 _restrict_to_owner(path, owner)
         for service in ("judicator", "gateway", "proxy"):
             self.service_dir(service).mkdir(exist_ok=True, mode=0o700)
+
+    @contextlib.contextmanager
+    def claim(self) -> Iterator[None]:
+        """Create the directories, and make this process their only owner within the context.
+
+        Enter it before changing anything that a running server uses: certificates, logs, configuration, the
+        store's schema. Raises AlreadyRunning, and Corrupt like ``check_format``.
+        """
+        self.create_dirs()
+        lock, pid_file = self.lock("boot"), self.pid_file("boot")
+        if not lock.acquire():
+            owner = pid_file.read_if_alive()
+            raise AlreadyRunning(
+                f"Accord is already running in {self.root} (pid {owner.pid if owner else 'unknown'}). "
+                f"Stop it with: kill {owner.pid if owner else 'PID'}, or choose another directory with --data."
+            )
+        try:
+            self.url_file.unlink(missing_ok=True)  # stale if the last owner was killed
+            if identity := pidfile.identify_process(os.getpid()):
+                pid_file.write(identity)
+            yield
+        finally:
+            self.url_file.unlink(missing_ok=True)
+            pid_file.clear()
+            lock.release()
 
     def _mark_format(self) -> None:
         try:

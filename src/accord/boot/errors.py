@@ -6,7 +6,7 @@ class BootError(Exception):
 
 
 class AlreadyRunning(BootError):
-    """Another Boot is using this data directory."""
+    """Another process owns this data directory."""
 
 
 class StartFailed(BootError):

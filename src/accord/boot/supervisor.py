@@ -12,8 +12,8 @@ from pathlib import Path
 from accord import logs
 from accord.boot import pidfile
 from accord.boot.data_dir import DataLayout
-from accord.boot.errors import AlreadyRunning, StartFailed
-from accord.boot.pidfile import ProcessIdentity, identify_process
+from accord.boot.errors import StartFailed
+from accord.boot.pidfile import ProcessIdentity
 from accord.boot.process import ServiceSpec
 from accord.boot.service_monitor import ServiceMonitor
 from accord.ports.clock import Clock
@@ -70,7 +70,10 @@ MAX_FAILED_STARTS = 3
 
 
 class Supervisor:
-    """Runs all services of one data directory. ``before_start`` is called after orphans have been stopped."""
+    """Runs all services of one data directory, which the caller has claimed (``DataLayout.claim``).
+
+    ``before_start`` is called after orphans have been stopped.
+    """
 
     def __init__(
         self,
@@ -87,17 +90,13 @@ class Supervisor:
         self._before_start = before_start
         self._monitors: dict[str, ServiceMonitor] = {}
         self._stopping = threading.Event()
-        self._lock = layout.lock("boot")
-        self._pid_file = layout.pid_file("boot")
-        self._holds_lock = False
 
     def start(self) -> None:
         """Start each service once its dependencies are ready, and return when all are ready.
 
-        Raises AlreadyRunning, or StartFailed with the path of the log. Neither leaves anything running.
+        Raises StartFailed with the path of the log, and then leaves nothing running.
         Returns early if another thread calls ``request_stop``.
         """
-        self._lock_data_dir()
         try:
             self._stop_orphans()
             self._before_start()
@@ -106,25 +105,9 @@ class Supervisor:
             self.stop()
             raise
 
-    def _lock_data_dir(self) -> None:
-        if not self._lock.acquire():
-            raise self._already_running_error()
-        self._holds_lock = True
-        identity = identify_process(os.getpid())
-        if identity:
-            self._pid_file.write(identity)
-
     def _stop_orphans(self) -> None:
         for name, pid in stop_orphans(self._layout, [s.name for s in self._services]).items():
             self._notify(f"Stopped {name} (pid {pid}), left by a Boot that was killed")
-
-    def _already_running_error(self) -> AlreadyRunning:
-        owner = self._pid_file.read()
-        pid = owner.pid if owner else None
-        return AlreadyRunning(
-            f"Accord is already running in {self._layout.root} (Boot has pid {pid or 'unknown'}). "
-            f"Stop it with: kill {pid or 'PID'}, or choose another directory with --data."
-        )
 
     def _start_all(self) -> None:
         for service in sorted(self._services, key=lambda service: bool(service.depends_on)):
@@ -163,11 +146,6 @@ class Supervisor:
         for service in reversed(self._services):
             if monitor := self._monitors.get(service.name):
                 monitor.stop()
-        if self._holds_lock:
-            self._layout.url_file.unlink(missing_ok=True)
-            self._pid_file.clear()
-            self._lock.release()
-            self._holds_lock = False
 
     def skip_grace_period(self) -> None:
         """Kill services instead of waiting for them to stop. No acknowledged data is lost."""

@@ -16,7 +16,7 @@ import pytest
 
 from accord.boot import pidfile
 from accord.boot.data_dir import DataLayout
-from accord.boot.errors import AlreadyRunning, StartFailed
+from accord.boot.errors import StartFailed
 from accord.boot.pidfile import identify_process
 from accord.boot.process import RotatingLog
 from accord.boot.service_monitor import (
@@ -128,18 +128,6 @@ def test_hurry_skips_the_stop_timeout(layout, tmp_path):
     boot.skip_grace_period()
     stopping.join(20)
     assert not stopping.is_alive()
-
-
-def test_there_is_one_boot_for_a_data_directory(boot, layout, tmp_path):
-    boot.start()
-    second = Supervisor([toy("first", tmp_path)], layout, SystemClock())
-    with pytest.raises(AlreadyRunning, match=f"pid {os.getpid()}"):
-        second.start()
-    second.stop()
-    assert layout.pid_file("boot").read_if_alive(), (
-        "the refused one must not clear the first one's file"
-    )
-    assert boot.ready
 
 
 def test_a_service_that_never_starts_fails_the_start_and_names_its_log(layout, tmp_path):

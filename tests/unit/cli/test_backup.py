@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from accord.boot.data_dir import DataLayout
+from accord.boot.errors import AlreadyRunning
 from accord.cli.errors import CliError
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
@@ -89,10 +90,5 @@ def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypat
 
 
 def test_restore_is_refused_while_the_server_runs(backup, tmp_path):
-    layout = DataLayout(tmp_path / "old")
-    layout.create_dirs()
-    lock = layout.lock("boot")
-    assert lock.acquire()
-    with pytest.raises(CliError, match="Stop it first"):
+    with DataLayout(tmp_path / "old").claim(), pytest.raises(AlreadyRunning):
         accord("restore", backup, "--data", tmp_path / "old", "--force")
-    lock.release()

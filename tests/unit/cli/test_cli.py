@@ -61,7 +61,7 @@ def test_up_enables_compatible_apis_on_request(accord, monkeypatch, options, ena
     started = []
     monkeypatch.setattr(
         "accord.cli.admin.launcher.run_until_stopped",
-        lambda settings, _: started.append(settings.gateway.compat_apis),
+        lambda settings, *_: started.append(settings.gateway.compat_apis),
     )
     assert accord("up", *options)[0] == 0
     assert started == [enabled]

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Annotated
 from typer import Argument, Option
 
 from accord import __version__
-from accord.cli.connection import load_server_settings
+from accord.cli.connection import data_dir_layout, load_server_settings
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json
@@ -130,7 +130,7 @@ def restore(
         settings = load_server_settings(config, data, create=True)
         with ExitStack() as stack:
             if not settings.node.role:
-                stack.enter_context(_hold_boot_lock(Path(settings.data)))
+                stack.enter_context(data_dir_layout(Path(settings.data)).claim())
             store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
             service.restore_backup(file, store, blobs, proceed)
             if settings.node.role:
@@ -158,21 +158,3 @@ def _copy_node_records_to_etcd(settings: Settings, store: Store) -> None:
     clock = SystemClock()
     with closing(etcd_client(settings)) as etcd:
         StoreExpiringMap(store, clock).copy_to(EtcdExpiringMap(etcd, clock))
-
-
-@contextmanager
-def _hold_boot_lock(data: Path) -> Iterator[None]:
-    """Keep a server from starting in the data directory. Raises CliError if one is running."""
-    from accord.boot.data_dir import DataLayout
-
-    layout = DataLayout(data)
-    layout.create_dirs()
-    lock = layout.lock("boot")
-    if not lock.acquire():
-        raise CliError(
-            f"Accord runs on {data}. Stop it first, or name another directory with --data."
-        )
-    try:
-        yield
-    finally:
-        lock.release()

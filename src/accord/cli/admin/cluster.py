@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Mapping
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -83,7 +84,7 @@ def init(
 
       accord cluster init --data ./authority --tokens ./tokens
     """
-    from accord.boot.data_dir import make_private_dir
+    from accord.boot.data_dir import DataLayout, make_private_dir
     from accord.cli.admin.join_tokens import write_token_files
     from accord.tls.authority import create_authority
     from accord.tls.credentials import Credentials
@@ -92,7 +93,10 @@ def init(
     make_private_dir(data_dir)
     authority_dir = data_dir / "node"
     if tokens is None or not Credentials(authority_dir).ca_key.exists():
-        create_authority(authority_dir, SystemClock().now())
+        layout = DataLayout(data_dir)
+        # A node that runs here may be waiting for the certificates of another cluster.
+        with layout.claim() if layout.run_dir.exists() else nullcontext():
+            create_authority(authority_dir, SystemClock().now())
     print(
         f"The certificate authority of the cluster is in {authority_dir}. Keep ca.key "
         "secret: it can add any node."

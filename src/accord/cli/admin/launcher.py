@@ -104,14 +104,17 @@ class Launcher:
         self._certificate_copier = BackgroundLoop("website", copy_certificate, self._clock)
 
     @contextmanager
-    def log_to_data_dir(self) -> Iterator[None]:
-        """Write Boot's own log to the data directory within this context."""
-        self.layout.create_dirs()
-        logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
-        try:
-            yield
-        finally:
-            logs.silence()
+    def claim_data_dir(self) -> Iterator[None]:
+        """Own the data directory, and write Boot's log to it. Call ``start`` and ``stop`` in this context.
+
+        Raises AlreadyRunning.
+        """
+        with self.layout.claim():
+            logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
+            try:
+                yield
+            finally:
+                logs.silence()
 
     @property
     def address(self) -> str:
@@ -289,8 +292,15 @@ def _required_ports(settings: Settings) -> list[tuple[str, int, str]]:
     ]
 
 
-def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) -> None:
-    """Run a server or node until SIGTERM or Ctrl-C. Call ``on_ready`` once it has started."""
+def run_until_stopped(
+    settings: Settings,
+    on_ready: Callable[[Launcher], None],
+    prepare: Callable[[Settings], Settings] = lambda settings: settings,
+) -> None:
+    """Run a server or node until SIGTERM or Ctrl-C. Call ``on_ready`` once it has started.
+
+    ``prepare`` may change the data directory, which is claimed by then. It returns the settings to start with.
+    """
     os.umask(0o077)  # for Boot's own log and files
     launcher = Launcher(settings, print_progress)
     stop_requested = threading.Event()
@@ -300,10 +310,11 @@ def run_until_stopped(settings: Settings, on_ready: Callable[[Launcher], None]) 
         stop_requested.set()
 
     with (
-        launcher.log_to_data_dir(),
+        launcher.claim_data_dir(),
         ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop),
     ):
         try:
+            launcher.settings = prepare(settings)
             launcher.start()
             if not stop_requested.is_set():
                 if warning := launcher.layout.read_isolation_warning():
@@ -359,7 +370,7 @@ def temporary_server(
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)
             launcher = Launcher(replace(settings, executor=executor))
-            stack.enter_context(launcher.log_to_data_dir())
+            stack.enter_context(launcher.claim_data_dir())
             with closing(open_store(launcher.settings)) as store:
                 _, secret = create_token(store, LOCAL_USER, Role.ADMIN)
             try:

@@ -161,11 +161,13 @@ def join(context: Context) -> None:
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
         _refuse_server_data(settings)
-        settings = with_node_defaults(_with_node_name(settings))
-        ready_message = f"{settings.executor.name} runs tasks now"
-        if sys.stderr.isatty():  # not in the log of a service or a Slurm job
-            ready_message += ". Ctrl-C stops it, and accord join starts it again"
-        run_until_stopped(settings, lambda _: print_progress(ready_message))
+        # The hint is not for the log of a service or a Slurm job.
+        hint = ". Ctrl-C stops it, and accord join starts it again" if sys.stderr.isatty() else ""
+        run_until_stopped(
+            settings,
+            lambda launcher: print_progress(f"{launcher.address} runs tasks now{hint}"),
+            lambda settings: with_node_defaults(_with_node_name(settings)),
+        )
         return 0
 
     run_executor.__doc__ = join.__doc__

@@ -121,9 +121,10 @@ def up(
         }
     settings = load_settings(config, data, overrides)
     settings = _apply_join_settings(settings, address, join=join)
-    _check_token_exists(settings)
     run_until_stopped(
-        settings, lambda launcher: _print_startup_info(launcher, settings.data, json=json)
+        settings,
+        lambda launcher: _print_startup_info(launcher, settings.data, json=json),
+        _require_token,  # opening the store may migrate it
     )
 
 
@@ -192,24 +193,23 @@ def _settings_overrides(
     return {"gateway": without_none(host=host, port=port), "executor": without_none(slots=slots)}
 
 
-def _check_token_exists(settings: Settings) -> None:
-    """Raise CliError if the server would require tokens but no valid token exists."""
+def _require_token(settings: Settings) -> Settings:
+    """Return the settings. Raises CliError if the server would require tokens but no valid token exists."""
     site, debug = settings.gateway, debug_service_settings(settings.gateway)
     public_hosts = [
         service.host for service in (site, debug) if service and not is_loopback(service.host)
     ]
     public_hosts += filter(None, [site.external_url])
     if not public_hosts and not site.tokens:
-        return
+        return settings
     database = Path(settings.data) / "store"
     if database.exists():
         from accord.stores.factory import open_store
 
-        data_dir_layout(database.parent).create_dirs()
         store = open_store(settings)
         try:
             if any(token.is_valid(store.now()) for token in store.tokens()):
-                return
+                return settings
         finally:
             store.close()
     host = public_hosts[0] if public_hosts else site.host

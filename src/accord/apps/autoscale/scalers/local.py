@@ -193,7 +193,11 @@ _WAIT_INTERVAL_SECONDS = 3600.0
 def run_machine(settings: Settings) -> int:
     """Supervise one executor until SIGTERM or until the server's Boot exits. Return the exit code."""
     layout = DataLayout(Path(settings.data))
-    layout.create_dirs()
+    with layout.claim():
+        return _supervise_executor(settings, layout)
+
+
+def _supervise_executor(settings: Settings, layout: DataLayout) -> int:
     logs.configure("boot", settings.log_level, layout.log_file("boot"))
     supervisor = Supervisor(
         [services.executor_service(settings, layout)],
