@@ -2,13 +2,15 @@
 
 It is ``accord serve etcd`` with two additions: the file NAMES says which addresses a name stands for,
 and if the settings' directory has a file ``freeze`` with the action of a log line, this process and
-its children are stopped (SIGSTOP) the moment that line is logged.
+its children are stopped (SIGSTOP) the moment that line is logged. If there is a file ``keep-learners``
+beside NAMES, idle learners are never removed.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 import signal
 import sys
@@ -55,6 +57,8 @@ def main(config: Path, names: Path) -> None:
         discovery.DNS_STABLE_SECONDS,
         discovery.BOOTSTRAP_PROMISE_SECONDS,
     ) = 3.0, 1.0, 4.0
+    if names.with_name("keep-learners").exists():
+        service.IDLE_LEARNER_TIMEOUT_SECONDS = math.inf
     stop = threading.Event()
     with ShutdownSignalHandler(on_first=stop.set):
         etcd.run(settings, stop, lambda name: json.loads(names.read_text()).get(name, []))

@@ -247,6 +247,10 @@ class PeerDowntimeTracker:
         self._outages[peer] = since, now
         return now - since
 
+    def forget(self, peer: str) -> None:
+        """Restart a peer's downtime from zero."""
+        self._outages.pop(peer, None)
+
 
 def find_location(settings: Settings, resolver: Resolver) -> EtcdLocation | None:
     """Return the location of this node's etcd, or None if ``etcd.discover`` does not list this node yet."""

@@ -55,8 +55,11 @@ STOP_TIMEOUT_SECONDS = 8.0
 _log = logs.get_logger("etcd")
 
 
-class _ClusterSuperseded(Exception):
-    """The cluster bootstrapped here must yield to another one."""
+_REMOVED_REASON = "it was removed from the cluster"
+
+
+class _MustRejoin(Exception):
+    """This member's data are obsolete: its cluster must yield to another one, or has removed it."""
 
 
 class MemberService:
@@ -89,6 +92,7 @@ class MemberService:
         self._last_response_at = 0.0
         self._hang_timeout = 0.0
         self._failed_probes = 0
+        self._next_removal_check_at = 0.0
 
     def run(self) -> None:
         """Run until ``stop`` is set. Raises Invalid for bad settings, and Unavailable if etcd crashes."""
@@ -112,6 +116,7 @@ class MemberService:
         self._is_forcing_new_cluster = self._location.force_new_cluster_marker.exists()
         self._record_response()
         self._hang_timeout = STARTUP_TIMEOUT_SECONDS
+        self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
         proxy = self._start_proxy_if_moved()
         # Ignore proxies set in the environment: nodes connect directly.
         env = proxy.env if proxy else {"NO_PROXY": "*"}
@@ -128,7 +133,7 @@ class MemberService:
                     server,
                     RECONCILE_INTERVAL_SECONDS if poll_slowly else FAST_RECONCILE_INTERVAL_SECONDS,
                 )
-        except _ClusterSuperseded as reason:
+        except _MustRejoin as reason:
             discard_reason = str(reason)
         finally:
             code = server.stop(STOP_TIMEOUT_SECONDS)
@@ -179,12 +184,13 @@ class MemberService:
 
     def _handle_exit(self, code: int, output: EtcdLogForwarder) -> None:
         """Handle an etcd exit that was not requested."""
-        if code == 0:  # etcd exits with 0 only when it was removed from the cluster
+        # etcd exits with 0 only when it was removed from the cluster.
+        if code == 0 or self._is_removed_learner():
             if self._location.leave_marker.exists():
                 _log.info("This node has left its cluster", extra={"action": "left"})
                 self._clock.wait_event(self._stop, None)
                 return
-            self._move_data_aside("it was removed from the cluster")
+            self._move_data_aside(_REMOVED_REASON)
         elif self._location.has_data:
             raise Unavailable(
                 f"etcd ended ({_describe_exit(code)}). Its last message: {output.last_error}"
@@ -199,6 +205,31 @@ class MemberService:
             _log.warning("etcd did not start. Looking for a cluster again", extra=extra)
             self._clock.wait_event(self._stop, FAILED_START_RETRY_SECONDS)
 
+    def _is_removed_learner(self) -> bool:
+        """Return whether this node joined as a learner, and a voter confirms that it is no longer a member.
+
+        etcd does not always tell. Restarted with an empty log, it knows no member to ask, and waits forever.
+        Asked for its status just after the removal, it panics (``IsLocalMemberLearner`` in 3.4).
+        """
+        saved = self._location.load_members()
+        learner = next((m for m in saved if m.learner and self._location.peer_url in m.peers), None)
+        if learner is None:
+            return False
+        for voter in self._location.connect_each(voter_addresses(saved)):
+            with suppress(Unavailable):
+                voter.get(ESTABLISHED_KEY)  # linearizable, so the voter's list is current after it
+                return all(member.id != learner.id for member in voter.members())
+        return False
+
+    def _rejoin_if_removed(self) -> None:
+        """Raise _MustRejoin for a removed learner. Asks at most once in each reconcile interval."""
+        now = self._clock.monotonic()
+        if now < self._next_removal_check_at or self._location.leave_marker.exists():
+            return
+        if self._is_removed_learner():
+            raise _MustRejoin(_REMOVED_REASON)
+        self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
+
     def _move_data_aside(self, reason: str) -> None:
         if self._location.data_dir.exists():
             backup = move_aside(self._location.data_dir)
@@ -212,6 +243,7 @@ class MemberService:
         try:
             status = self._etcd.status()
         except Unavailable:
+            self._rejoin_if_removed()
             self._handle_no_response(server)
             return False
         self._has_served_clients = True
@@ -223,6 +255,7 @@ class MemberService:
         self._record_response()
         self._log_membership(status, output.active_peers)
         if status.learner:
+            self._rejoin_if_removed()
             self._request_promotion(status)
             return False
         try:
@@ -261,7 +294,7 @@ class MemberService:
         if isinstance(response, EtcdCluster):
             self._record_response()
             if not response.formed and self._find_rival_cluster(response.id):
-                raise _ClusterSuperseded(
+                raise _MustRejoin(
                     "its cluster never worked, and the other nodes have one that works"
                 )
             return
@@ -294,7 +327,7 @@ class MemberService:
         if rival is None or len(members) > 1:
             return self._etcd.create(ESTABLISHED_KEY, self._location.name.encode())
         if self._is_established(rival) or rival.id < own_id:
-            raise _ClusterSuperseded("another node has started the cluster")
+            raise _MustRejoin("another node has started the cluster")
         return False
 
     def _find_rival_cluster(self, own_id: str) -> EtcdCluster | None:
@@ -345,6 +378,7 @@ class MemberService:
                 _log.warning("A member that did not start was removed again", extra=extra)
                 self._etcd.remove_member(learner.id)
                 self._learner_removals[peer] += 1
+                self._downtime.forget(peer)  # its next attempt gets the whole timeout
 
 
 def tls_options(credentials: Credentials | None, version: Version) -> Sequence[str]:
