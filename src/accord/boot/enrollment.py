@@ -88,6 +88,7 @@ class NodeCertificateManager:
         self._judicators = judicators
         self._notify = notify
         self._credentials = credentials_of(settings)
+        self._last_renewal_error = ""
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._renewal_loop, name="trust", daemon=True)
 
@@ -276,10 +277,14 @@ class NodeCertificateManager:
                 "The certificate could not be renewed",
                 extra={"action": "renewal_failed", "reason": str(error)},
             )
+            if str(error) != self._last_renewal_error:
+                self._last_renewal_error = str(error)
+                self._notify(f"This node's certificate cannot be renewed: {str(error).rstrip('.')}")
             return min(
                 _MAX_RENEWAL_RETRY_SECONDS,
                 self._settings.node.certificate_days * _SECONDS_PER_DAY / 20,
             )
+        self._last_renewal_error = ""
         _log.info("The certificate was renewed", extra={"action": "renewed"})
         return 0.0
 

@@ -110,8 +110,10 @@ def redact_line(line: bytes) -> bytes:
     return line[: match.end()] if match else line
 
 
-def copy_output(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock) -> None:
-    """Copy a service's output to its log until EOF, redacted and as JSON lines."""
+def copy_output(
+    stream: IO[bytes], write: Callable[[bytes], None], service: str, clock: Clock
+) -> None:
+    """Pass a service's output to ``write`` until EOF, redacted and as JSON lines."""
     skip_rest = False
     while line := stream.readline(MAX_LINE_BYTES):
         is_complete = line.endswith(b"\n")
@@ -122,7 +124,7 @@ def copy_output(stream: IO[bytes], log: RotatingLog, service: str, clock: Clock)
         if text:
             redacted = redact_line(text)
             skip_rest = redacted != text and not is_complete
-            log.write(to_json_line(redacted, service, clock.now()))
+            write(to_json_line(redacted, service, clock.now()))
 
 
 BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
@@ -130,10 +132,14 @@ BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
 
 
 class ServiceProcess:
-    """A running service. ``on_exit`` is called once, from another thread."""
+    """A running service. Other threads call ``log`` with each line of its output, and ``on_exit`` once."""
 
     def __init__(
-        self, service: ServiceSpec, log: RotatingLog, clock: Clock, on_exit: Callable[[], None]
+        self,
+        service: ServiceSpec,
+        log: Callable[[bytes], None],
+        clock: Clock,
+        on_exit: Callable[[], None],
     ) -> None:
         self._service = service
         self._log = log
@@ -236,6 +242,8 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Called before each start."""
     depends_on: tuple[str, ...] = ()
     """Services that must be ready before its first start."""
+    failure_action: str = ""
+    """The ``action`` of the log lines whose ``reason`` the operator must see: the service runs, but in vain."""
     start_timeout: float = 60.0
     """Seconds to become ready. Infinite if the service may have to wait for other nodes."""
     stop_timeout: float = 15.0

@@ -6,6 +6,8 @@ The monitor thread must live as long as the service: the kernel sends the parent
 
 from __future__ import annotations
 
+import contextlib
+import json
 import math
 import threading
 from collections.abc import Callable
@@ -24,6 +26,8 @@ MAX_FAILED_HEALTH_CHECKS = 6
 MAINTENANCE_POLL_SECONDS = 0.5
 BACKOFF_RESET_SECONDS = 10.0
 """The restart backoff resets once a service has been ready for this long."""
+REPEAT_FAILURE_SECONDS = 300.0
+"""The operator is told of a lasting failure this often."""
 
 _log = logs.get_logger("boot")
 
@@ -53,6 +57,8 @@ class ServiceMonitor:
         self.failed_starts = 0
         """Consecutive starts that exited before becoming ready."""
         self._log = RotatingLog(layout.log_file(service.name))
+        self._told_failures: set[str] = set()
+        self._forget_failures_at = 0.0
         self._thread = threading.Thread(target=self._run, name=service.name, daemon=True)
 
     def start(self) -> None:
@@ -139,7 +145,7 @@ class ServiceMonitor:
             if self._is_stopping():
                 return None
             self.service.prepare()
-            process = ServiceProcess(self.service, self._log, self._clock, self.wake)
+            process = ServiceProcess(self.service, self._record_output, self._clock, self.wake)
             self._layout.pid_file(self.service.name).write(process.identity)
         finally:
             lock.release()
@@ -147,6 +153,24 @@ class ServiceMonitor:
             "A service was started", extra=self._log_fields("started", pid=process.identity.pid)
         )
         return process
+
+    def _record_output(self, line: bytes) -> None:
+        """Log a JSON line of the service, and tell the operator if it reports a new failure."""
+        self._log.write(line)
+        action = self.service.failure_action
+        if not action or action.encode() not in line or self._is_stopping():
+            return
+        entry, now = json.loads(line), self._clock.monotonic()
+        if entry.get("action") != action:
+            return
+        if now >= self._forget_failures_at:
+            self._told_failures.clear()
+            self._forget_failures_at = now + REPEAT_FAILURE_SECONDS
+        reason = str(entry.get("reason")).rstrip(".")
+        if reason not in self._told_failures:
+            self._told_failures.add(reason)
+            with contextlib.suppress(OSError):  # the terminal is gone, but logging must go on
+                self._notify(f"{reason}. The {self.service.name} keeps trying")
 
     def _await_readiness(self, process: ServiceProcess) -> float | None:
         """Return the monotonic time at which the service became ready, or None if it exited or must stop."""

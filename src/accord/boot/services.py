@@ -239,7 +239,9 @@ def node_services(
     """Return this node's services in start order."""
     role = settings.node.role
     if role == "executor":
-        return [_without_start_timeout(executor_service(settings, layout))]
+        # Such as a certificate that has expired or was revoked, or a server that is down.
+        executor = _replace(executor_service(settings, layout), failure_action="report_failed")
+        return [_without_start_timeout(executor)]
     if role == "gateway":
         return _gateway_services(settings, layout)
     judicator_spec = judicator_service(layout, judicator, depends_on=("mongodb",))

@@ -25,8 +25,10 @@ from accord.boot.service_monitor import (
     MIN_READY_POLL_SECONDS,
     backoff_seconds,
 )
+from accord.boot.services import node_services
 from accord.boot.supervisor import Supervisor, stop_orphans
 from accord.clock import SystemClock
+from accord.config import NodeSettings, Settings
 from tests.integration.boot.toys import pid, read_events, toy
 from tests.support.clock import FakeClock
 from tests.support.paths import ROOT
@@ -161,6 +163,26 @@ def test_child_output_is_logged_as_json_lines(boot, layout):
     assert first == {"message": "I speak JSON"}
     assert (second["service"], second["raw"]) == ("first", "I do not")
     assert "level" not in second, "severity is never guessed"
+
+
+def test_the_operator_is_told_once_why_an_executor_node_cannot_report(layout, messages):
+    settings = Settings(node=NodeSettings(role="executor"))
+    (executor,) = node_services(settings, layout, pytest.fail)
+    reasons = ["Its certificate has expired.", "Its certificate has expired.", "It was revoked."]
+    lines = [{"action": "other", "reason": "report_failed"}]
+    lines += [{"action": "report_failed", "reason": reason} for reason in reasons]
+    argv = ("/bin/sh", "-c", 'printf "%s\\n" "$@"; exec sleep 600', "sh", *map(json.dumps, lines))
+    service = msgspec.structs.replace(executor, argv=argv, ready=lambda: True)
+    boot = Supervisor([service], layout, SystemClock(), messages.append)
+    boot.start()
+    try:
+        poll_until(lambda: any("revoked" in message for message in messages))
+    finally:
+        boot.stop()
+    assert messages == [
+        "Its certificate has expired. The executor keeps trying",
+        "It was revoked. The executor keeps trying",
+    ]
 
 
 _BOOT = """

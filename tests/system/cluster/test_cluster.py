@@ -158,7 +158,8 @@ def test_the_command_line_kills_nodes_by_their_role_and_starts_them_again(
     """What such faults do under load is the subject of ``tests/system/faults/test_cluster.py``."""
     leader = own_cluster.wait_for_leader("leader")
     own_cluster.accord("kill", "leader")
-    assert own_cluster.states()[leader] == "stopped"
+    nodes = json.loads(own_cluster.accord("status", "--json"))["nodes"]
+    assert [(n["state"], n["leads"]) for n in nodes if n["name"] == leader] == [("stopped", [])]
     assert own_cluster.wait_for_leader("leader", excluding=leader) != leader
     own_cluster.start()
     primary = own_cluster.wait_for_leader("mongodb-primary")

@@ -28,6 +28,7 @@ from accord.boot.data_dir import (
 from accord.boot.process_tree import list_processes
 from accord.boot.services import SERVICES_BY_ROLE, with_node_defaults
 from accord.cli.admin.launcher import check_port_available, find_free_ports
+from accord.cli.admin.log_viewer import LogReader
 from accord.cli.errors import CliError
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, debug_service_settings, dump, load
@@ -41,6 +42,8 @@ NODE_STOP_TIMEOUT_SECONDS = 120.0
 """Generous, because each service has its own stop timeout."""
 _BWRAP_BACKENDS = ("auto", "bwrap", "bwrap-root")
 _POLL_INTERVAL_SECONDS = 0.1
+_LEADER_TITLES = {"judicator": "leader", "mongodb": "mongodb-primary", "etcd": "etcd-leader"}
+"""By service."""
 _JOIN_TOKEN_TTL_SECONDS = 3650 * 86400.0
 """Ten years, so that a node's first start can be arbitrarily late."""
 
@@ -88,11 +91,11 @@ class LocalCluster:
     def leaders(self) -> dict[str, str]:
         """Map ``leader``, ``mongodb-primary`` and ``etcd-leader`` to node names.
 
-        Uses the first judicator that responds. Empty if none does.
+        Uses the first judicator that responds. Empty if none does. A dead leader is left out, although the
+        others name it until its lease expires.
         """
-        for node in self.nodes("judicator"):
-            if node.boot_process is None:
-                continue
+        running = {node.name: node for node in self.nodes("judicator") if node.boot_process}
+        for node in running.values():
             client = connect_local(node.settings, response_timeout=5.0)
             try:
                 statuses, servers = client.judicators(), client.servers()
@@ -100,12 +103,13 @@ class LocalCluster:
                 continue
             finally:
                 client.close()
-            leaders = [("leader", status.name) for status in statuses if status.leader]
-            titles = {"mongodb": "mongodb-primary", "etcd": "etcd-leader"}
-            return dict(
-                leaders
-                + [(titles[server.kind], server.name) for server in servers if server.leader]
-            )
+            leaders = [("judicator", status.name) for status in statuses if status.leader]
+            leaders += [(server.kind, server.name) for server in servers if server.leader]
+            return {
+                _LEADER_TITLES[service]: name
+                for service, name in leaders
+                if name in running and running[name].layout.pid_file(service).read_if_alive()
+            }
         return {}
 
     @contextlib.contextmanager
@@ -265,9 +269,11 @@ class LocalCluster:
         self._install_programs(stopped)
         started: dict[str, subprocess.Popen[bytes]] = {}
         try:
-            for node in stopped:
-                started[node.name] = self._spawn(node)
-            self._wait_until_ready(stopped, started)
+            with contextlib.ExitStack() as stack:
+                logs = [stack.enter_context(_follow_boot_warnings(node)) for node in stopped]
+                for node in stopped:
+                    started[node.name] = self._spawn(node)
+                self._wait_until_ready(stopped, started, logs)
         except BaseException:
             self._terminate(list(started.values()))
             raise
@@ -294,14 +300,21 @@ class LocalCluster:
             ensure_program(PROGRAMS[name], configured, self._notify)
 
     def _wait_until_ready(
-        self, nodes: Sequence[LocalNode], started: Mapping[str, subprocess.Popen[bytes]]
+        self,
+        nodes: Sequence[LocalNode],
+        started: Mapping[str, subprocess.Popen[bytes]],
+        logs: Sequence[LogReader],
     ) -> None:
+        """Meanwhile, pass on what the nodes' Boots warn of, such as a service that they restart."""
         waiting = list(nodes)
         while waiting:
+            ready = [node for node in waiting if node.state == "ready"]
+            for entry in (entry for log in logs for entry in log.read_new()):
+                self._notify(f"{entry.source}: {entry.fields['message']}")
             for node in list(waiting):
                 if started[node.name].poll() is not None:
                     raise CliError(f"{node.name} does not start: {_failure_message(node)}")
-                if node.state == "ready":
+                if node in ready:
                     self._notify(f"{node.name} works")
                     waiting.remove(node)
             self._clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
@@ -314,7 +327,6 @@ class LocalCluster:
             process.wait()
 
     def _spawn(self, node: LocalNode) -> subprocess.Popen[bytes]:
-        node.layout.create_dirs()
         node.layout.url_file.unlink(missing_ok=True)  # stale if Boot was killed
         self._reap()
         config = str(node.data_dir / "node.json")
@@ -407,6 +419,17 @@ def _with_unique_metrics_port(settings: Settings) -> Settings:
         role_settings, metrics_port=role_settings.metrics_port + number - 1
     )
     return msgspec.structs.replace(settings, **{role: role_settings})
+
+
+@contextlib.contextmanager
+def _follow_boot_warnings(node: LocalNode) -> Iterator[LogReader]:
+    """Yield a reader of the warnings that the node's Boot logs from now on."""
+    node.layout.create_dirs()
+    path = node.layout.log_file("boot")
+    path.touch(0o600)
+    with contextlib.closing(LogReader(path, node.name, "warning")) as reader:
+        reader.read_last(0)
+        yield reader
 
 
 def _output_path(node: LocalNode) -> Path:
