@@ -21,6 +21,7 @@ STREAMS_PER_USER = 4
 
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[RunningServer]:
+    (tmp_path / "data").mkdir()
     server = RunningServer(
         tmp_path / "data",
         ["--gateway-tokens", "--slots", "1"],

@@ -156,6 +156,7 @@ def test_a_page_on_another_port_cannot_run_code_though_it_gets_the_cookie(
     browser: Browser, tmp_path: Path
 ) -> None:
     data = tmp_path / "data"
+    data.mkdir()
     argv = [sys.executable, "-m", "accord", "token", "create", "--data", str(data), "--user", "ann"]
     created = subprocess.run(
         [*argv, "--role", "submitter"], capture_output=True, text=True, check=True

@@ -89,6 +89,7 @@ def published(
     directory = tmp_path_factory.mktemp("nginx")
     data, certificate = tmp_path_factory.mktemp("server") / "data", directory / "site.pem"
     certificate.write_bytes(generate_website_certificate(["127.0.0.1"], SystemClock().now()))
+    data.mkdir()
     token = run_accord("token", "create", "--user", "ada", "--role", "admin", "--data", str(data))
     # Bound until nginx starts, so that nothing else takes the ports meanwhile.
     with socket.socket() as first, socket.socket() as second:

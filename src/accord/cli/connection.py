@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import warnings
 from collections.abc import Iterator, Mapping
@@ -129,12 +130,13 @@ def merge_settings(
 
 
 def load_server_settings(
-    config: Path | None, data: Path | None, *, create: bool = False
+    config: Path | None, data: Path | None, *, create: bool = False, new_directory: bool = False
 ) -> Settings:
     """Return the settings of the standalone server or judicator node in a data directory.
 
-    Raises CliError if there is neither, unless ``create`` is set. In a container, environment variables
-    identify the node and its role before it has started.
+    Raises CliError if there is neither, unless ``create`` is set. Even then, a directory other than the
+    default must exist, since its name may be misspelled, unless ``new_directory`` is set. In a container,
+    environment variables identify the node and its role before it has started.
     """
     from accord.stores.factory import store_path
 
@@ -147,10 +149,19 @@ def load_server_settings(
     judicator_config = layout.config_file("judicator")
     if judicator_config.exists() and (node_settings := load(judicator_config, {}, {})).node.role:
         settings = node_settings
-    elif not (create or store_path(settings).exists()):
-        raise CliError(
-            f"There is no Accord server in {settings.data}. Specify its directory with --data."
-        )
+    elif not store_path(settings).exists():
+        missing = f"There is no Accord server in {settings.data}"
+        if not create:
+            raise CliError(f"{missing}. Specify its directory with --data.")
+        if not (new_directory or layout.root.is_dir() or layout == data_dir_layout(None)):
+            raise CliError(
+                f"There is no directory {settings.data}. Check --data. For a server that has never "
+                f"started, create it first: mkdir -p {shlex.quote(settings.data)}"
+            )
+        if not settings.node.role:
+            print_progress(
+                f"{missing} yet, so its data are created. For another server, specify --data"
+            )
     layout.create_dirs()
     return settings
 

@@ -62,6 +62,7 @@ def can_run_task(client: Client) -> bool:
 
 def test_full_quota_blocks_only_its_user_and_purging_frees_it(tmp_path):
     data = tmp_path / "data"
+    data.mkdir()
     ada, bob = (accord("token", "create", "--user", u, "--data", data) for u in ("ada", "bob"))
     limits = {"ACCORD_GATEWAY_TOKENS": "true", "ACCORD_JUDICATOR_USER_STORAGE": str(8 * MIB)}
     with serving(data, **limits) as server:

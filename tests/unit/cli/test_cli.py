@@ -206,8 +206,14 @@ def usual_umask():
 
 
 @pytest.mark.usefixtures("usual_umask")
-@pytest.mark.parametrize("exists", [False, True])
-@pytest.mark.parametrize("first", [("token", "create", "--user", "ada"), ("cluster", "init")])
+@pytest.mark.parametrize(
+    ("exists", "first"),
+    [
+        (True, ("token", "create", "--user", "ada")),
+        (True, ("cluster", "init")),
+        (False, ("cluster", "init")),
+    ],
+)
 def test_the_first_command_makes_the_data_private(accord, tmp_path, exists, first):
     data = tmp_path / "above" / "data"
     if exists:
@@ -228,6 +234,7 @@ def test_any_command_makes_data_private_that_others_can_read(
 ):
     monkeypatch.chdir(tmp_path)
     data = tmp_path / "data"
+    data.mkdir()
     assert (
         accord("token", "create", "--user", "ada", "--expires", "1ms", "--data", str(data))[0] == 0
     )
@@ -394,6 +401,23 @@ def test_user_weights_are_set_without_a_server(accord):
     assert accord("user", "storage", "ada", "default")[1] == "ada can store as much as others\n"
     code, _, err = accord("user", "weight", "ada", "0")
     assert (code != 0, "between 0.001 and 1000" in err) == (True, True)
+
+
+@pytest.mark.parametrize("command", [("weight", "adda", "2"), ("storage", "adda", "1G")])
+def test_a_misspelled_user_is_not_created(accord, command):
+    accord("token", "create", "--user", "ada")
+    code, _, err = accord("user", *command)
+    assert (code, "There is no user adda. Did you mean ada?" in err) == (1, True)
+    assert [user["user"] for user in json.loads(accord("user", "list", "--json")[1])] == ["ada"]
+
+
+def test_a_token_is_never_silently_put_into_a_new_store(accord, tmp_path):
+    create = ("token", "create", "--user", "ada")
+    code, out, err = accord(*create, "--data", str(tmp_path / "typo"))
+    assert (code, out, "There is no directory" in err) == (1, "", True)
+    assert not (tmp_path / "typo").exists()
+    assert f"no Accord server in {tmp_path}/share/accord yet" in accord(*create)[2]
+    assert accord(*create)[2] == ""
 
 
 def test_revoking_an_unknown_token_suggests_token_list(accord):

@@ -127,7 +127,7 @@ def restore(
 
     header, contents = service.verify_backup(file)
     if not check:
-        settings = load_server_settings(config, data, create=True)
+        settings = load_server_settings(config, data, create=True, new_directory=True)
         with ExitStack() as stack:
             if not settings.node.role:
                 stack.enter_context(data_dir_layout(Path(settings.data)).claim())

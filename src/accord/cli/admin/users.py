@@ -6,6 +6,7 @@ directory already implies full control. In a cluster they run on a judicator nod
 
 from __future__ import annotations
 
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated
 
@@ -21,7 +22,7 @@ from accord.core.cluster.join_token import is_join_token
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.core.model import ids
 from accord.core.model.units import format_size
-from accord.core.model.user import Role, Token, User, hash_token
+from accord.core.model.user import LOCAL_USER, Role, Token, User, hash_token
 from accord.ports.store import Store
 
 tokens_app = Typer(
@@ -222,12 +223,18 @@ def storage(
 
 
 def _update_user(user: str, config: Path | None, data: Path | None, **changes: object) -> str:
-    """Update a user's record, creating it if needed. Return the validated name."""
+    """Update a user's record, and return the validated name. Raises CliError for an unknown user."""
     name = ids.UserName(ids.validate_name(user, "user"))
     with open_server_store(config, data) as store:
-        record = next((stored for stored in store.users() if stored.name == name), None)
-        record = record or User(name=name, created=store.now())
-        updated = msgspec.structs.replace(record, **changes)
+        users = {LOCAL_USER: User(name=LOCAL_USER, created=store.now())}
+        users |= {stored.name: stored for stored in store.users()}
+        if name not in users:
+            similar = "".join(f" Did you mean {n}?" for n in get_close_matches(name, users, 1))
+            raise CliError(
+                f"There is no user {name}.{similar} To list them: accord user list. To add one: "
+                "accord token create --user NAME"
+            )
+        updated = msgspec.structs.replace(users[name], **changes)
         updated.check()
         store.put_user(updated)
     return name

@@ -48,6 +48,7 @@ class School:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         data = directory / "data"
+        data.mkdir()
         token = self.accord(
             *("token", "create", "--user", "tina", "--role", "teacher", "--data", str(data)), env={}
         )
