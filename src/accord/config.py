@@ -24,6 +24,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from accord.core.model import units
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
@@ -68,6 +69,36 @@ INTERNAL_FIELDS = {
 """Struct fields that are not settings, by group. A server always uses their defaults; only code that builds
 the structs itself, such as a test, can vary them.
 """
+
+_SETTINGS_IN_BYTES = {
+    "judicator": ("upload_space", "user_storage", "disk_reserve"),
+    "executor": ("cache_bytes", "environment_bytes"),
+    "sandbox": ("max_archive_bytes", "max_output_bytes"),
+    "gateway": ("max_body_bytes",),
+    "caps": ("memory", "output", "file", "disk"),
+}
+_SETTINGS_IN_SECONDS = {
+    "judicator": ("lease", "blob_grace"),
+    "executor": ("drain", "lease"),
+    "mongodb": ("bootstrap_timeout", "replace_after", "hang_timeout"),
+    "caps": ("wall", "cpu"),
+    "policy": (
+        *("initial_retry_delay", "unsendable_after", "anti_starvation_after"),
+        *("delete_delay", "purge_after"),
+    ),
+    "trust": ("suspension",),
+    "pools": ("time_limit", "cooldown", "startup_timeout"),
+}
+SIZE_UNITS = {
+    **{(group, name): "" for group, names in _SETTINGS_IN_BYTES.items() for name in names},
+    ("mongodb", "cache"): "G",
+}
+"""The settings that are sizes, by table and name, with their unit for ``units.parse_size``."""
+DURATION_UNITS = {
+    **{(group, name): "s" for group, names in _SETTINGS_IN_SECONDS.items() for name in names},
+    ("node", "certificate_days"): "d",
+}
+"""The same for durations."""
 
 
 class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -488,7 +519,8 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     if path is not None:
         layers.insert(0, (str(path), _read_file(path)))
     values: dict[str, Any] = {}
-    for source, layer in layers:
+    for source, given in layers:
+        layer = _parse_quantities(source, given)
         _check_layer(source, layer)
         _merge(values, layer)
     if "caps" in values:  # unset caps must default to DEFAULT_MAX_LIMITS, not to those of Limits
@@ -809,6 +841,25 @@ def _read_file(path: Path) -> dict[str, Any]:
     if not isinstance(parsed, dict):
         raise config_error(f"{path} must hold a table.")
     return parsed
+
+
+def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> Any:
+    """Return a layer with its sizes and durations, such as ``256M``, as numbers. Raises Invalid."""
+    if isinstance(value, Mapping):
+        return {key: _parse_quantities(source, item, (*path, key)) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_parse_quantities(source, item, path) for item in value]
+    if not isinstance(value, str) or len(path) < 2:
+        return value
+    setting = (path[-2], path[-1])
+    try:
+        if setting in SIZE_UNITS:
+            return units.parse_size(value, SIZE_UNITS[setting])
+        if setting in DURATION_UNITS:
+            return units.parse_duration(value, DURATION_UNITS[setting])
+    except ValueError as error:
+        raise config_error(f"{'.'.join(path)} in {source}: {error}") from error
+    return value
 
 
 def _check_layer(source: str, layer: Mapping[str, Any]) -> None:

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 import pytest
 
 from accord.cli.settings import iter_settings
-from accord.config import DEFAULT_POLICY, INTERNAL_FIELDS, check_single_machine, dump, load
+from accord.config import (
+    DEFAULT_POLICY,
+    DURATION_UNITS,
+    INTERNAL_FIELDS,
+    SIZE_UNITS,
+    check_single_machine,
+    dump,
+    load,
+)
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS
 
@@ -222,3 +232,35 @@ def test_a_scaler_without_its_client_says_what_to_install(monkeypatch):
     pools = [{"name": "lab", "scaler": "kubernetes"}]
     with pytest.raises(Invalid, match=r"pip install 'accord\[kubernetes\]'"):
         load(None, {}, {"scaling": {"pools": pools}, "node": {"role": "judicator"}})
+
+
+def test_sizes_and_times_take_units_in_every_source(file):
+    path = file('[policy]\ndelete_delay = "7d"\n[[scaling.pools]]\nname = "a"\ncooldown = "2m"')
+    env = {"ACCORD_MONGODB_CACHE": "512M", "ACCORD_NODE_CERTIFICATE_DAYS": "12h"}
+    settings = load(path, env, {"caps": {"memory": "256M", "disk": "8192", "wall": "1.5h"}})
+    assert (settings.policy.delete_delay, settings.scaling.pools[0].cooldown) == (7 * 86400, 120)
+    assert (settings.mongodb.cache, settings.node.certificate_days) == (0.5, 0.5)
+    assert (settings.caps.memory, settings.caps.disk, settings.caps.wall) == (256 << 20, 8192, 5400)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "advice"),
+    [
+        ("memory", "2h", "bytes, or a number with K, M"),
+        ("wall", "1G", "seconds, or a number with ms"),
+    ],
+)
+def test_a_wrong_unit_is_refused_with_the_accepted_forms(name, value, advice):
+    with pytest.raises(Invalid, match=f"caps.{name} in the command line: '{value}'.*{advice}"):
+        load(None, {}, {"caps": {name: value}})
+
+
+def test_every_setting_that_is_a_size_or_a_time_takes_units():
+    described = {
+        (setting.group, setting.name)
+        for setting in iter_settings()
+        if setting.value_type in (int, float)
+        and re.search(r"(?i)\b(bytes|GiB|seconds|days|this (time|long))\b", setting.description)
+    }
+    declared = {key for key in SIZE_UNITS | DURATION_UNITS if key[0] != "pools"}
+    assert described == declared

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -12,33 +11,40 @@ from typing import Annotated, Any
 from typer import Argument, BadParameter, Option
 
 from accord.cli.errors import EXIT_USAGE, CliError
-
-_BYTES_PER_UNIT = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
-_SECONDS_PER_UNIT = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+from accord.core.model import units
 
 
 def parse_size(text: str) -> int:
-    """Parse a size and return it in bytes. Raises BadParameter.
-
-    >>> parse_size("256M"), parse_size("1GiB"), parse_size("4096")
-    (268435456, 1073741824, 4096)
-    """
-    match = re.fullmatch(r"(\d+)\s*([KMG]?)(i?B)?", text, re.IGNORECASE)
-    if not match:
-        raise BadParameter(f"{text!r} is not a size. Write it like 256M or 1G.")
-    return int(match[1]) * _BYTES_PER_UNIT[match[2].upper()]
+    """Return a size, such as 256M, in bytes. Raises BadParameter."""
+    try:
+        return int(units.parse_size(text))
+    except ValueError as error:
+        raise BadParameter(str(error)) from error
 
 
-def parse_duration(text: str) -> float:
-    """Parse a duration and return it in seconds. Raises BadParameter.
+def parse_duration(text: str | float, unit: str = "s") -> float:
+    """Return a duration, such as 2m, in ``unit``. Typer also passes defaults. Raises BadParameter."""
+    try:
+        return units.parse_duration(str(text), unit)
+    except ValueError as error:
+        raise BadParameter(str(error)) from error
 
-    >>> parse_duration("1.5"), parse_duration("500ms"), parse_duration("2m"), parse_duration("90d")
-    (1.5, 0.5, 120.0, 7776000.0)
-    """
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d|)", text)
-    if not match:
-        raise BadParameter(f"{text!r} is not a time. Write it like 10, 1.5 or 2m.")
-    return float(match[1]) * _SECONDS_PER_UNIT[match[2]]
+
+def parse_minutes(text: str | float) -> float:
+    """Return a duration in minutes, which is also the unit of a bare number. Raises BadParameter."""
+    return parse_duration(text, "min")
+
+
+def parse_whole_minutes(text: str) -> int:
+    """Like ``parse_minutes``, for an option that cannot hold fractions."""
+    if not (minutes := round(parse_minutes(text), 9)).is_integer():
+        raise BadParameter(f"{text!r} is not a whole number of minutes.")
+    return int(minutes)
+
+
+def parse_days(text: str) -> float:
+    """Return a duration in days, which is also the unit of a bare number. Raises BadParameter."""
+    return parse_duration(text, "d")
 
 
 def parse_labels(values: list[str] | None) -> dict[str, str]:
@@ -119,8 +125,8 @@ Reconnect = Annotated[
     float,
     Option(
         envvar="ACCORD_RECONNECT_SECONDS",
-        min=0,
-        metavar="SECONDS",
+        parser=parse_duration,
+        metavar="TIME",
         help="How long to wait for a server that has stopped responding, as during a restart.",
     ),
 ]

@@ -126,7 +126,7 @@ def _option_parameter(name: str, setting: Setting) -> inspect.Parameter:
     option = typer.Option(
         *flags,
         help=setting.description.replace("``", "") + default,
-        metavar=None if is_flag else _METAVARS.get(setting.value_type, "LIST"),
+        metavar=None if is_flag else _metavar_of(setting),
         show_default=False,
         rich_help_panel=setting.group,
     )
@@ -138,6 +138,14 @@ def _option_parameter(name: str, setting: Setting) -> inspect.Parameter:
     )
 
 
+def _metavar_of(setting: Setting) -> str:
+    if (setting.group, setting.name) in config.SIZE_UNITS:
+        return "SIZE"
+    if (setting.group, setting.name) in config.DURATION_UNITS:
+        return "TIME"
+    return _METAVARS.get(setting.value_type, "LIST")
+
+
 def sample_config() -> str:
     """Return a TOML file with every setting at its default."""
     lines = [
@@ -146,6 +154,7 @@ def sample_config() -> str:
             "# Each is also an environment variable, ACCORD_GROUP_SETTING, and an option, "
             "--group-setting."
         ),
+        '# Sizes and times may have a unit, as in "256M" or "30d".',
     ]
     group = ""
     for setting in iter_settings():

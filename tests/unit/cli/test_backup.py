@@ -8,7 +8,6 @@ import pytest
 
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import AlreadyRunning
-from accord.cli.errors import CliError
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import TaskId

@@ -17,7 +17,13 @@ from examples.run import load_examples
 from accord import __version__
 from accord.cli import connection, errors
 from accord.cli.errors import CliError
-from accord.cli.options import parse_duration, parse_size, parse_typed_object
+from accord.cli.options import (
+    parse_days,
+    parse_duration,
+    parse_size,
+    parse_typed_object,
+    parse_whole_minutes,
+)
 from accord.cli.output import print_table
 from accord.cli.task_options import TASK_OPTIONS, output_check_fields
 from accord.cli.user.tasks import format_agreement, replica_row, wait_for_task
@@ -369,7 +375,7 @@ def test_container_that_cannot_store_a_token_prints_none(
     assert message in err
 
 
-@pytest.mark.parametrize("text", ["", "-1", "1X", "1.5G", "M", "1 2"])
+@pytest.mark.parametrize("text", ["", "-1", "1X", "1.5", "1iB", "M", "1 2"])
 def test_invalid_size_is_rejected(text):
     with pytest.raises(Exception, match="not a size"):
         parse_size(text)
@@ -379,6 +385,16 @@ def test_invalid_size_is_rejected(text):
 def test_invalid_duration_is_rejected(text):
     with pytest.raises(Exception, match="not a time"):
         parse_duration(text)
+
+
+def test_options_in_minutes_and_days_take_units_too():
+    assert (parse_whole_minutes("1.5h"), parse_whole_minutes("20"), parse_days("36h")) == (
+        90,
+        20,
+        1.5,
+    )
+    with pytest.raises(Exception, match="whole number of minutes"):
+        parse_whole_minutes("90s")
 
 
 def test_table_escapes_control_codes_and_ignores_markup(capsys):

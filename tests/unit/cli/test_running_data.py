@@ -10,7 +10,7 @@ import pytest
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import AlreadyRunning
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, Peer
+from accord.core.cluster.node_identity import EXECUTOR
 from accord.entrypoints.cli import build_app
 from accord.tls.authority import CertificateAuthority
 from tests.support.tls_credentials import issue_credentials
@@ -40,7 +40,7 @@ def test_a_second_command_changes_nothing(tmp_path, monkeypatch, command):
     argv = [*command.replace("TOKEN", token).split(), "--data", str(layout.root)]
     with layout.claim():
         authority = CertificateAuthority.generate(NOW)
-        issue_credentials(authority, layout.root / "node", Peer(role=EXECUTOR, name="e1", serial=""))
+        issue_credentials(authority, layout.root, EXECUTOR, "node")
         (layout.root / "store").mkdir()
         layout.url_file.write_text("e1")
         layout.create_dirs()  # makes the above private, as each command would

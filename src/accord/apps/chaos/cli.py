@@ -18,8 +18,8 @@ import msgspec
 from typer import Exit, Option
 
 from accord.boot.signals import SHUTDOWN_SIGNALS
-from accord.cli.errors import EXIT_FAILURE, EXIT_INTERRUPTED, CliError
-from accord.cli.options import Json
+from accord.cli.errors import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, CliError
+from accord.cli.options import Json, parse_minutes
 
 if TYPE_CHECKING:
     from accord.apps.chaos.campaign import Campaign
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from accord.apps.chaos.report import CampaignReport
 
 _MAX_NODES_PER_ROLE = 20
+_MIN_MINUTES = 0.1
 _MAX_PRINTED_VIOLATIONS = 10
 _NODES_DIR, _LEDGERS_DIR, _SETTINGS_FILE = "nodes", "ledgers", "settings.json"
 _DEFAULT_NODE_COUNTS = {"judicator": 3, "executor": 2, "gateway": 1}
@@ -50,7 +51,11 @@ class _CampaignPlan(msgspec.Struct, frozen=True, kw_only=True):
 def chaos(
     minutes: Annotated[
         float,
-        Option(min=0.1, help="How long to inject faults, excluding startup and shutdown."),
+        Option(
+            parser=parse_minutes,
+            metavar="MINUTES",
+            help="How long to inject faults, excluding startup and shutdown.",
+        ),
     ] = 5.0,
     seed: Annotated[
         int | None, Option(min=0, help="Repeat the faults of an earlier run. Default: random.")
@@ -105,6 +110,8 @@ def chaos(
       accord chaos --programs 10000
     """
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
+    if minutes < _MIN_MINUTES:
+        raise CliError(f"--minutes must be at least {_MIN_MINUTES}.", EXIT_USAGE)
     _ensure_servers()
     plan = _build_plan(_parse_kinds(faults), counts, minutes, programs, seed)
     echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)

@@ -21,7 +21,7 @@ from accord.apps.problems.roster import (
 )
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Json, Token, Url, without_none
+from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 
 app = Typer(help="Courses and contests: students, their problems and scores.", no_args_is_help=True)
@@ -140,11 +140,20 @@ def contest(
         str | None, Option(metavar="icpc|points", help="How to rank. Default: icpc.")
     ] = None,
     penalty: Annotated[
-        int | None, Option(metavar="MINUTES", help="The ICPC cost of a rejection. Default: 20.")
+        int | None,
+        Option(
+            parser=parse_whole_minutes,
+            metavar="MINUTES",
+            help="The ICPC cost of a rejection. Default: 20.",
+        ),
     ] = None,
     freeze: Annotated[
         int | None,
-        Option(metavar="MINUTES", help="Hide the verdicts of the last minutes. 0 reveals them."),
+        Option(
+            parser=parse_whole_minutes,
+            metavar="MINUTES",
+            help="Hide the verdicts of the last minutes. 0 reveals them.",
+        ),
     ] = None,
     remove: Annotated[bool, Option("--remove", help="Make it an ordinary course again.")] = False,
     url: Url = None,

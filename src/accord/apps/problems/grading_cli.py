@@ -9,7 +9,7 @@ from typer import Argument, Option
 
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Token, Url, without_none
+from accord.cli.options import Token, Url, parse_days, without_none
 from accord.cli.output import print_fields, print_table
 
 ProblemName = Annotated[str, Argument(metavar="NAME", help="The name of the problem.")]
@@ -42,7 +42,8 @@ def deadline(
         str | None, Option(metavar="TIME", help="When students first see the problem.")
     ] = None,
     late_days: Annotated[
-        float | None, Option(metavar="DAYS", help="Accept late submissions for so long.")
+        float | None,
+        Option(parser=parse_days, metavar="DAYS", help="Accept late submissions for so long."),
     ] = None,
     late_penalty: Annotated[
         float | None, Option(metavar="PERCENT", help="What a late submission loses per day.")

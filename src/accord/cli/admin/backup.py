@@ -14,7 +14,6 @@ from typer import Argument, Option
 
 from accord import __version__
 from accord.cli.connection import data_dir_layout, load_server_settings
-from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json
 from accord.clock import SystemClock

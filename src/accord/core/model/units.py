@@ -1,11 +1,55 @@
-"""Format sizes and durations for the CLI, the web pages and error messages."""
+"""Parse and format sizes and durations for options, settings, the web pages and error messages."""
 
 from __future__ import annotations
 
+import re
 from itertools import pairwise
 
 _SIZE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 _TIME_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+_BYTES_PER_PREFIX = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
+_SECONDS_PER_UNIT = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
+_NUMBER_PATTERN = r"([0-9]{1,18}(?:\.[0-9]+)?|\.[0-9]+) ?"
+
+
+def parse_size(text: str, unit: str = "") -> float:
+    """Return a size in ``unit`` (K, M, G, T, or bytes if empty), which is also that of a bare number.
+
+    Units are powers of 1,024, as in Docker. A size in bytes is a whole number. Raises ValueError, which
+    lists the accepted forms.
+
+    >>> parse_size("256M"), parse_size("1.5 GiB"), parse_size("4096"), parse_size("256mb", "G")
+    (268435456, 1610612736, 4096, 0.25)
+    """
+    match = re.fullmatch(_NUMBER_PATTERN + r"(?:([KMGT])i?B?|(B))?", text, re.IGNORECASE | re.ASCII)
+    prefix = (match[2] or ("" if match[3] else unit)).upper() if match else ""
+    if not match or (not prefix and "." in match[1]):
+        raise ValueError(
+            f"{text!r} is not a size. Write a number of {unit + 'iB' if unit else 'bytes'}, or a number "
+            "with K, M, G or T, such as 256M or 1.5G."
+        )
+    size = round((float if "." in match[1] else int)(match[1]) * _BYTES_PER_PREFIX[prefix])
+    return size / _BYTES_PER_PREFIX[unit] if unit else size
+
+
+def parse_duration(text: str, unit: str = "s") -> float:
+    """Return a duration in ``unit`` (s, min or d), which is also that of a bare number.
+
+    Raises ValueError, which lists the accepted forms.
+
+    >>> [parse_duration(text) for text in ("1.5", "500ms", "2m", "90d")], parse_duration("12h", "d")
+    ([1.5, 0.5, 120.0, 7776000.0], 0.5)
+    """
+    match = re.fullmatch(_NUMBER_PATTERN + r"(ms|s|m|min|h|d|)", text)
+    if not match:
+        bare = {"s": "seconds", "min": "minutes", "d": "days"}[unit]
+        raise ValueError(
+            f"{text!r} is not a time. Write a number of {bare}, or a number with ms, s, m, h or d, such "
+            "as 90s or 1.5h."
+        )
+    if match[2] in ("", unit):
+        return float(match[1])
+    return float(match[1]) * _SECONDS_PER_UNIT[match[2]] / _SECONDS_PER_UNIT[unit]
 
 
 def format_size(size: float | None) -> str:
