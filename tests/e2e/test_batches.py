@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import re
 import signal
 
 import pytest
@@ -109,14 +110,16 @@ def test_batch_get_downloads_output_files(server, tmp_path):
 
 
 def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
-    result = accord(
-        server, "batch", "submit", "--template", "exit $(( {n} == 2 ))", "--param", "n=1..3", "-w"
-    )
+    template = "seq 30000 >&2; echo no input {n} >&2; exit $(( {n} >= 2 ))"
+    result = accord(server, "batch", "submit", "--template", template, "--param", "n=1..3", "-w")
     assert result.returncode == 1
     batch_id = result.stdout.decode().strip()
     stderr_lines = result.stderr.decode().splitlines()
-    assert "1 failed" in stderr_lines[-2]
-    assert stderr_lines[-1].startswith(f"accord: batch {batch_id}: ")
+    assert "2 failed" in stderr_lines[-3]
+    assert stderr_lines[-2].startswith(f"accord: batch {batch_id}: ")
+    cause = r"2 run failed, exit code 1 \(such as \S+\): no input 2"
+    assert re.fullmatch(f"  {cause}", stderr_lines[-1])
+    assert re.search(cause, accord(server, "batch", "status", batch_id).stdout.decode())
     again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
     assert accord(server, "batch", "wait", batch_id, "-q").returncode == 1

@@ -299,7 +299,7 @@ def run_until_stopped(
 ) -> None:
     """Run a server or node until SIGTERM or Ctrl-C. Call ``on_ready`` once it has started.
 
-    ``prepare`` may change the data directory, which is claimed by then. It returns the settings to start with.
+    ``prepare`` may change the data directory, which is claimed by then. It returns the final settings.
     """
     os.umask(0o077)  # for Boot's own log and files
     launcher = Launcher(settings, print_progress)

@@ -31,10 +31,18 @@ from accord.cli.options import (
     Wait,
     without_none,
 )
-from accord.cli.output import print_fields, print_json, print_json_lines, print_status, print_table
+from accord.cli.output import (
+    escape_unprintable,
+    print_fields,
+    print_json,
+    print_json_lines,
+    print_status,
+    print_table,
+)
 from accord.cli.progress import batch_progress, create_progress_display, format_rate
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user import batch_params
+from accord.cli.user.batch_failures import describe_failures
 from accord.client import AccordClientError, Batch, Client, Unreachable, new_idempotency_key
 from accord.client.batches import flatten_result
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
@@ -168,7 +176,7 @@ def submit(
             batch = wait_with_progress(client, batch.id, quiet)
             if json:
                 print_json(batch.raw)
-            exit_with_batch_status(batch)
+            exit_with_batch_status(client, batch)
 
 
 def _read_utf8(path: Path | None) -> str | None:
@@ -279,17 +287,19 @@ def wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
     return client.batch(batch_id)
 
 
-def exit_with_batch_status(*batches: Batch) -> None:
+def exit_with_batch_status(client: Client, *batches: Batch) -> None:
     """Exit with 0 if all tasks succeeded. Otherwise report the failed batches and exit with 1."""
     unsuccessful = [batch for batch in batches if not batch.ok]
     for batch in unsuccessful:
         print_error(f"batch {batch.id}: {batch.explanation}")
+        for cause in describe_failures(client, batch):
+            print(f"  {escape_unprintable(cause)}", file=sys.stderr)
     raise Exit(EXIT_FAILURE if unsuccessful else 0)
 
 
 @app.command()
 def status(batch_ids: BatchIds, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show the progress of batches, and the reason for their state."""
+    """Show the progress of batches, the reason for their state, and the causes of failures."""
     with connect(url, token) as client:
         for number, batch_id in enumerate(batch_ids):
             batch = client.batch(batch_id)
@@ -298,7 +308,8 @@ def status(batch_ids: BatchIds, json: Json = False, url: Url = None, token: Toke
                 continue
             if number:
                 print()
-            print_fields(_batch_fields(batch))
+            causes = [("failure", cause) for cause in describe_failures(client, batch)]
+            print_fields([*_batch_fields(batch), *causes])
 
 
 def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
@@ -382,9 +393,9 @@ def wait(
     """
     with connect(url, token) as client:
         done = [wait_with_progress(client, batch_id, quiet) for batch_id in batch_ids]
-    if json:
-        print_json_lines(batch.raw for batch in done)
-    exit_with_batch_status(*done)
+        if json:
+            print_json_lines(batch.raw for batch in done)
+        exit_with_batch_status(client, *done)
 
 
 @app.command()

@@ -102,7 +102,7 @@ def retry(
                 batch = wait_with_progress(client, batch.id, quiet)
             print_status(batch, json=json)
             if wait:
-                exit_with_batch_status(batch)
+                exit_with_batch_status(client, batch)
             return
         task = client.retry(target.id, **overrides)
         if wait:

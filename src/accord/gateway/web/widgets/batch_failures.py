@@ -6,7 +6,6 @@ grow with the batch.
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
@@ -22,6 +21,7 @@ from accord.core.lifecycle.status import (
     failure_message,
     result_of,
 )
+from accord.core.model.error_lines import find_compile_error, find_last_message, mask_variable_parts
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import batch_task_id
 from accord.core.model.result import Verdict
@@ -38,11 +38,6 @@ _MAX_SAMPLED_CALLS = 2000
 """Per status. One task can hold a thousand function calls."""
 _SAMPLE_PARTS = 4
 """The sample comes from this many parts of the batch: a sweep often fails differently at each end."""
-_VARIABLE_PARTS_PATTERN = re.compile(r"0x[0-9a-f]+|-?\d[\d.e+-]*|'[^']*'|\"[^\"]*\"")
-_TRAILER_PATTERN = re.compile(
-    r"\s|}$|Node\.js v|note: run with|Execution halted|stack traceback:|goroutine \d|main\.\S*\("
-)
-"""What runtimes print after an error message: stack frames, their version, and advice."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -114,7 +109,7 @@ def _signature_of(failure: Failure) -> str:
     """Return what failures with the same cause have in common: the message without numbers and strings."""
     if failure.ending.endswith(" limit"):  # its last line only says how far it got
         return ""
-    return _VARIABLE_PARTS_PATTERN.sub("#", failure.message)
+    return mask_variable_parts(failure.message)
 
 
 def _find_failures(summary: TaskSummary, task: Task) -> Iterator[Failure]:
@@ -141,20 +136,10 @@ def _describe_ending(summary: TaskSummary, task: Task) -> tuple[str, str]:
     lines = read_last_lines(step.stderr)
     if result.verdict is Verdict.COMPILE_ERROR:
         lines = lines or read_last_lines(step.stdout)
-        return "", next((line for line in lines if "error" in line.lower()), _last_message(lines))
-    message = _last_message(lines) or (result.feedback.message if result.feedback else "")
+        return "", find_compile_error(lines)
+    message = find_last_message(lines) or (result.feedback.message if result.feedback else "")
     if result.verdict is not Verdict.RUNTIME_ERROR:
         return humanize(result.verdict), message
     if step.signal:
         return signal_name(step.signal), message
     return f"exit code {step.exit_code}" if step.exit_code else "", message
-
-
-def _last_message(lines: Sequence[str]) -> str:
-    r"""Return the last line that is no part of a stack trace, or else the last line.
-
-    >>> _last_message(["loading", "RangeError: n", "    at f (main.js:1:7)", "Node.js v18.19.0"])
-    'RangeError: n'
-    """
-    messages = [line for line in lines if not _TRAILER_PATTERN.match(line)] or lines
-    return messages[-1] if messages else ""
