@@ -110,10 +110,10 @@ class DataLayout(msgspec.Struct, frozen=True):
         self.create_dirs()
         lock, pid_file = self.lock("boot"), self.pid_file("boot")
         if not lock.acquire():
-            owner = pid_file.read_if_alive()
+            pid = owner.pid if (owner := pid_file.read_if_alive()) else None
             raise AlreadyRunning(
-                f"Accord is already running in {self.root} (pid {owner.pid if owner else 'unknown'}). "
-                f"Stop it with: kill {owner.pid if owner else 'PID'}, or choose another directory with --data."
+                f"Accord is already running in {self.root} (pid {pid or 'unknown'}). "
+                f"Stop it with: kill {pid or 'PID'}, or choose another directory with --data."
             )
         try:
             self.url_file.unlink(missing_ok=True)  # stale if the last owner was killed

@@ -243,7 +243,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     depends_on: tuple[str, ...] = ()
     """Services that must be ready before its first start."""
     failure_action: str = ""
-    """The ``action`` of the log lines whose ``reason`` the operator must see: the service runs, but in vain."""
+    """The ``action`` of log lines that say why the service runs in vain. The operator is told the reason."""
     start_timeout: float = 60.0
     """Seconds to become ready. Infinite if the service may have to wait for other nodes."""
     stop_timeout: float = 15.0

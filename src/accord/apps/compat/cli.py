@@ -9,9 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 from accord.cli.connection import connect
 from accord.cli.options import Token, Url
-from accord.client import AccordClientError, Client
+from accord.client import AccordClientError, Client, Unauthenticated
 
 _MAX_CONCURRENT_CALLS = 16
+_TOKEN_ADVICE = (
+    "The Accord server needs a valid token. Set ACCORD_TOKEN for accord mcp, in the env section of this "
+    "MCP client's configuration."
+)
 
 
 def mcp(url: Url = None, token: Token = None) -> None:
@@ -19,7 +23,13 @@ def mcp(url: Url = None, token: Token = None) -> None:
 
     The server must enable the MCP API: accord up --compat
 
-    Example: claude mcp add accord -- accord mcp
+    If the server requires a token, put ACCORD_TOKEN and ACCORD_URL into the client's configuration. Most
+    clients do not pass on the variables of your shell.
+
+    Examples:
+      claude mcp add accord -- accord mcp
+
+      claude mcp add accord --env ACCORD_URL=URL --env ACCORD_TOKEN=TOKEN -- accord mcp
     """
     lock = threading.Lock()
 
@@ -44,6 +54,7 @@ def _error_response(line: str, error: AccordClientError) -> str:
         request_id = json.loads(line).get("id")
     except (ValueError, AttributeError):
         request_id = None
+    message = _TOKEN_ADVICE if isinstance(error, Unauthenticated) else str(error)
     return json.dumps(
-        {"jsonrpc": "2.0", "id": request_id, "error": {"code": -32000, "message": str(error)}}
+        {"jsonrpc": "2.0", "id": request_id, "error": {"code": -32000, "message": message}}
     )

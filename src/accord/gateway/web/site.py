@@ -47,6 +47,7 @@ from accord.gateway.http.auth import (
     is_token_required,
     needs_tokens,
 )
+from accord.gateway.http.errors import error_response
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
@@ -121,7 +122,9 @@ def _current_viewer() -> Viewer | None:
 
 
 @blueprint.errorhandler(Unauthenticated)
-def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:  # noqa: ARG001  # required by Flask
+def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:
+    if request.is_json:  # a program, which would take the sign-in page for a success
+        return error_response(401, error.code, error.message)
     next_url = site_path(request.full_path.rstrip("?") if request.method == "GET" else "/")
     response = redirect(url_for("web.sign_in", next=next_url), 303)
     if not needs_tokens(current_services().settings.gateway):

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from accord.apps.compat import common, mcp
+from accord.apps.compat import cli, common, mcp
 from accord.apps.compat.scalebox import suites
+from accord.client import Unauthenticated
 from accord.config import COMPAT_APIS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
@@ -238,6 +239,40 @@ def test_unsupported_or_incomplete_test_cases_are_rejected(opened: Site, tests: 
     token = opened.token("ann", Role.SUBMITTER)
     body = {"completion": "1", "config": config}
     assert opened.post("/common_evaluate_batch", json=body, token=token).status_code == 422
+
+
+@pytest.mark.parametrize(
+    ("data", "location"),
+    [
+        ({"test_cases": [{"input": "", "output": ""}, {"input": ""}]}, ["test_cases", 1, "output"]),
+        ({"test_cases": [{"input": None, "output": ""}]}, ["test_cases", 0, "input"]),
+        ({"test_cases": {"type": "assert", "test": 1}}, ["test_cases", "test"]),
+        ({"test_cases": {"fn_name": 1, "input": [1], "output": [1]}}, ["test_cases", "fn_name"]),
+        ({"test": [{"output": ""}]}, ["test", 0, "input"]),
+    ],
+)
+def test_an_invalid_test_is_located_as_by_fastapi(
+    opened: Site, data: object, location: list[object]
+) -> None:
+    body = {"completion": "1", "config": {"language": "python", "provided_data": data}}
+    response = opened.post("/common_evaluate", json=body, token=opened.token("ann", Role.SUBMITTER))
+    assert response.status_code == 422
+    (problem,) = (response.json or {})["detail"]
+    assert problem["loc"] == ["body", "config", "provided_data", *location]
+
+
+@pytest.mark.parametrize("path", ["/submit", "/get_prompts", "/run_jupyter"])
+def test_dataset_requests_get_advice_as_json(opened: Site, path: str) -> None:
+    body = {"dataset": "mbpp", "id": 1, "completion": "", "config": {}}
+    assert opened.post(path, json=body).status_code == 401
+    response = opened.post(path, json=body, token=opened.token("ann", Role.SUBMITTER))
+    assert response.status_code == 422
+    assert "/run_code" in (response.json or {})["detail"]
+
+
+def test_mcp_command_says_where_to_put_the_token() -> None:
+    error = Unauthenticated("A token is needed.")
+    assert "ACCORD_TOKEN" in cli._error_response('{"id": 1}', error)
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ import base64
 import glob
 import posixpath
 import shlex
-from collections.abc import Collection
-from typing import Any
+from collections.abc import Collection, Sequence
+from typing import Any, TypeVar
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, abort, request
 from pydantic import BaseModel, Field, ValidationError
 
 from accord.apps.compat.common import (
@@ -31,7 +31,7 @@ from accord.apps.compat.sandboxfusion.responses import (
 )
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
 from accord.core.lifecycle.status import result_of
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, NotSupported
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.gateway.api.responses import plain_json_response
@@ -40,15 +40,44 @@ API_NAME = "sandboxfusion"
 _MAX_REPORTED_ERRORS = 20
 _OUTSIDE_DIR = f"{HELPER_DIR}/outside"
 """Holds copies of the files with absolute paths, since a task's files are all in its work directory."""
+_UNSUPPORTED_PATHS = frozenset(
+    {
+        *("/list_datasets", "/list_ids", "/get_prompts", "/get_prompt_by_id", "/submit"),
+        *("/get_metrics", "/get_metrics_function", "/run_jupyter"),
+    }
+)
+
+Model = TypeVar("Model", bound=BaseModel)
 
 blueprint = Blueprint(API_NAME, __name__)
 
 
+@blueprint.before_app_request
+def _reject_unsupported_path() -> None:
+    """These are no routes, because the website has ``/submit`` for its form, which never sends JSON."""
+    if request.path in _UNSUPPORTED_PATHS and (request.is_json or request.url_rule is None):
+        raise NotSupported(
+            f"Accord does not serve SandboxFusion's {request.path}, because it has no datasets or "
+            "notebooks. Send a program to /run_code, or a completion with its tests to "
+            "/common_evaluate_batch. For Accord's own tasks, use /api/v1/tasks."
+        )
+
+
+def parse_part(model: type[Model], value: object, *location: str | int) -> Model:
+    """Validate the part of the request's body at ``location``. Aborts with status 422 if it is invalid."""
+    try:
+        return model.model_validate(value)
+    except ValidationError as error:
+        abort(_handle_validation_error(error, location))
+
+
 @blueprint.errorhandler(ValidationError)
-def _handle_validation_error(error: ValidationError) -> Response:
+def _handle_validation_error(
+    error: ValidationError, location: Sequence[str | int] = ()
+) -> Response:
     """Respond as FastAPI does."""
     problems = [
-        {"type": item["type"], "loc": ["body", *item["loc"]], "msg": item["msg"]}
+        {"type": item["type"], "loc": ["body", *location, *item["loc"]], "msg": item["msg"]}
         for item in error.errors(include_url=False, include_input=False)[:_MAX_REPORTED_ERRORS]
     ]
     return plain_json_response({"detail": problems}, 422)
@@ -56,7 +85,8 @@ def _handle_validation_error(error: ValidationError) -> Response:
 
 @blueprint.errorhandler(Invalid)
 def _handle_invalid(error: Invalid) -> Response:
-    location = ["body", *filter(None, str(error.fields.get("field", "")).split("."))]
+    parts = filter(None, str(error.fields.get("field", "")).split("."))
+    location = ["body", *(int(part) if part.isdecimal() else part for part in parts)]
     problem = {"type": "value_error", "loc": location, "msg": error.message}
     return plain_json_response({"detail": [problem]}, 422)
 

@@ -10,7 +10,7 @@ from flask import Blueprint, Response, request
 from pydantic import BaseModel, Field
 
 from accord.apps.compat.common import explain_missing_result, read_output_text, run_compat_task
-from accord.apps.compat.sandboxfusion.api import API_NAME
+from accord.apps.compat.sandboxfusion.api import API_NAME, parse_part
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
 from accord.apps.compat.scalebox import extraction
 from accord.apps.compat.scalebox.assertions import AssertTests, Isolation, assert_program
@@ -26,7 +26,6 @@ from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.parsing import parse_json_parameter
 
-_TESTS_FIELD = "config.provided_data.test_cases"
 _EXTRACTION_PROGRAM = Path(extraction.__file__).read_text(encoding="utf-8")
 _MAX_COMPLETION_CHARS = 1 << 20
 _SHORT_COMPLETION_CHARS = 64 << 10
@@ -54,6 +53,16 @@ class ProvidedData(BaseModel):
     test_cases: dict[str, Any] | list[Any] | None = None
     test: list[Any] | str | None = None
     """SandboxFusion's form: ``{"input": {"stdin": …}, "output": {"stdout": …}}`` for each test."""
+
+    def locate(self, index: int | None = None) -> list[str | int]:
+        """Return where the tests are in the request, or the one with this index if they are a list."""
+        name = "test" if self.test_cases is None and self.test is not None else "test_cases"
+        position = [] if index is None or isinstance(self.test_cases, dict) else [index]
+        return ["config", "provided_data", name, *position]
+
+    def field_of(self, index: int | None = None, *names: str) -> str:
+        """Return ``locate`` and ``names`` as the field of an error."""
+        return ".".join(map(str, (*self.locate(index), *names)))
 
 
 class Extra(BaseModel):
@@ -103,13 +112,21 @@ class EvaluateRequest(BaseModel):
 def evaluate() -> Response:
     """Judge the code in a completion against the tests in the request."""
     body = EvaluateRequest.model_validate(request.get_json(force=True))
+    try:
+        return _evaluate(body)
+    except Invalid as error:
+        if error.fields.get("field") != "language":  # a task's field, which is nested here
+            raise
+        raise Invalid(error.message, field="config.language") from error
+
+
+def _evaluate(body: EvaluateRequest) -> Response:
     config, tests = body.config, body.config.provided_data.test_cases
     language = "nodejs" if config.language in ("javascript", "js") else config.language
     check_language(language, "config.language")
     if isinstance(tests, dict) and tests.get("type") == "assert":
-        fields = _run_assertions(
-            language, body.completion, AssertTests.model_validate(tests), config
-        )
+        assertions = parse_part(AssertTests, tests, *config.provided_data.locate())
+        fields = _run_assertions(language, body.completion, assertions, config)
     else:
         code = _extract_code(body.completion, language, config)
         fields = {"extracted_code": code, "tests": run_suite(*_plan(language, code, config))}
@@ -172,7 +189,8 @@ def _extract_code(completion: str, language: str, config: Config) -> str:
 
 def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     """Return the suite for tests with inputs and outputs, with ScaleBox's default timeouts."""
-    tests, extra = _read_tests(config.provided_data), config.extra
+    data, extra = config.provided_data, config.extra
+    tests = _read_tests(data)
     kind = tests[0].type or ("function_call" if tests[0].fn_name else "stdin_stdout")
     is_in_process = language == "python" and isinstance(config.provided_data.test_cases, dict)
     total_seconds = min(extra.total_timeout or (1000 if is_in_process else 300), YEAR_SECONDS)
@@ -182,21 +200,28 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
         seconds = min(max(1, int(resources.run_seconds)), total_seconds + 0.1)
         resources = resources._replace(run_seconds=seconds)
     if kind == "function_call":
-        suite = function_suite(language, code, list(map(_function_test, tests)), resources)
+        calls = [_function_test(test, data.field_of(n, "fn_name")) for n, test in enumerate(tests)]
+        suite = function_suite(language, code, calls, resources)
     elif kind == "stdin_stdout":
         judge = None
         if extra.special_judge_program is not None:
             name = extra.special_judge_language or "python"
             check_language(name, "config.extra.special_judge_language")
             judge = build_special_judge(extra.special_judge_program, name)
-        texts = [(_read_text(t.input, "stdin"), _read_text(t.output, "stdout")) for t in tests]
+        texts = [
+            (
+                _read_text(test.input, "stdin", data.field_of(n, "input")),
+                _read_text(test.output, "stdout", data.field_of(n, "output")),
+            )
+            for n, test in enumerate(tests)
+        ]
         if is_in_process:  # its sys.stdin is a text file, which translates line endings
             texts = [(stdin.replace("\r\n", "\n").replace("\r", "\n"), out) for stdin, out in texts]
         program = build_program(language, code, resources)
         suite = stdio_suite(program, texts, judge, full_info=bool(extra.return_full_case))
     else:
         raise Invalid(
-            "type must be stdin_stdout, function_call or assert.", field=f"{_TESTS_FIELD}.type"
+            "type must be stdin_stdout, function_call or assert.", field=data.field_of(0, "type")
         )
     return suite, Schedule(bool(extra.run_all_cases), total_seconds, is_in_process)
 
@@ -211,26 +236,26 @@ def _read_tests(data: ProvidedData) -> list[Test]:
         if not (isinstance(inputs, list) and isinstance(outputs, list)) or len(inputs) > len(
             outputs
         ):
-            raise Invalid("Give a list of inputs, and an output for each.", field=_TESTS_FIELD)
+            raise Invalid("Give a list of inputs, and an output for each.", field=data.field_of())
         shared = {name: items.get(name) for name in ("type", "fn_name", "json_input")}
         pairs = zip(inputs[: MAX_CASES + 1], outputs, strict=False)
         items = [{**shared, "input": given, "output": expected} for given, expected in pairs]
     if not isinstance(items, list) or not 1 <= len(items) <= MAX_CASES:
-        raise Invalid(f"Give 1 to {MAX_CASES} tests.", field=_TESTS_FIELD)
-    return [Test.model_validate(item) for item in items]
+        raise Invalid(f"Give 1 to {MAX_CASES} tests.", field=data.field_of())
+    return [parse_part(Test, item, *data.locate(n)) for n, item in enumerate(items)]
 
 
-def _function_test(test: Test) -> FunctionTest:
+def _function_test(test: Test, name_field: str) -> FunctionTest:
     if not test.fn_name:
-        raise Invalid("Give the name of the function to call.", field=f"{_TESTS_FIELD}.fn_name")
+        raise Invalid("Give the name of the function to call.", field=name_field)
     is_json = bool(test.json_input) and isinstance(test.input, str)
     return FunctionTest(test.fn_name, test.input, test.output, is_json)
 
 
-def _read_text(value: object, stream: str) -> str:
+def _read_text(value: object, stream: str, field: str) -> str:
     """Return an input or output as text. Some data sets have it as a list of lines."""
     if isinstance(value, dict) and stream in value:
         value = value[stream]
     if value is None or isinstance(value, dict):
-        raise Invalid(f"Give the {stream} of each test as a string.", field=_TESTS_FIELD)
+        raise Invalid(f"Give the {stream} of each test as a string.", field=field)
     return "\n".join(map(str, value)) if isinstance(value, list) else str(value)
