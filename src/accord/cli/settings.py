@@ -6,7 +6,7 @@ import inspect
 import json
 import textwrap
 from collections.abc import Callable, Container, Iterator, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args, get_origin
 
 import msgspec
 import typer
@@ -67,7 +67,9 @@ def _settings_in_group(
             yield Setting(
                 group=group,
                 name=field.name,
-                value_type=field.type,
+                value_type=get_args(field.type)[0]
+                if get_origin(field.type) is Annotated
+                else field.type,
                 default=getattr(defaults, field.name),
                 description=descriptions[field.name],
             )
