@@ -65,11 +65,11 @@ class Message(msgspec.Struct, frozen=True):
 def decode(kind: str, name: str, data: bytes) -> Any:
     """Return what the current code reads from a message, as JSON."""
     if kind == "document":
-        return _to_json(_DECODERS[name](data))
+        return to_json(_DECODERS[name](data))
     if kind == "request":
-        return _to_json(dict(enumerate(METHODS[name].decode_arguments(ThriftReader(data)))))
+        return to_json(dict(enumerate(METHODS[name].decode_arguments(ThriftReader(data)))))
     try:
-        return _to_json(METHODS[name].decode_response(data, _SEQUENCE))
+        return to_json(METHODS[name].decode_response(data, _SEQUENCE))
     except RemoteError as raised:
         return [raised.error.code, raised.error.message, raised.error.fields]
 
@@ -85,15 +85,16 @@ def load(directory: Path) -> list[Message]:
     return msgspec.json.Decoder(Message).decode_lines(lines)
 
 
-def _to_json(value: Any) -> Any:
+def to_json(value: Any) -> Any:
+    """Return a value as JSON, with the defaults of its structs."""
     if isinstance(value, msgspec.Struct):
         names = zip(value.__struct_encode_fields__, value.__struct_fields__, strict=True)
-        fields = {name: _to_json(getattr(value, attribute)) for name, attribute in names}
+        fields = {name: to_json(getattr(value, attribute)) for name, attribute in names}
         return fields | ({"tag": tag} if (tag := value.__struct_config__.tag) else {})
     if isinstance(value, Mapping):
-        return {str(key): _to_json(item) for key, item in value.items()}
+        return {str(key): to_json(item) for key, item in value.items()}
     if isinstance(value, (tuple, list)):
-        return [_to_json(item) for item in value]
+        return [to_json(item) for item in value]
     if isinstance(value, enum.Enum):
         return value.value
     return value.hex() if isinstance(value, bytes) else value
