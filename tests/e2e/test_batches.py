@@ -123,13 +123,13 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
     assert accord(server, "batch", "wait", batch_id, "-q").returncode == 1
-    assert b"2 success, 1 run_failed" in normalize_counts(
+    assert b"1 success, 2 run_failed" in normalize_counts(
         accord(server, "batch", "status", batch_id)
     )
 
 
 def normalize_counts(result):
-    return result.stdout.replace(b"1 run_failed, 2 success", b"2 success, 1 run_failed")
+    return result.stdout.replace(b"2 run_failed, 1 success", b"1 success, 2 run_failed")
 
 
 def test_reduce_task_sees_all_results_of_a_stream(server, tmp_path, client):

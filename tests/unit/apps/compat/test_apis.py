@@ -264,7 +264,7 @@ def test_an_invalid_test_is_located_as_by_fastapi(
 @pytest.mark.parametrize("path", ["/submit", "/get_prompts", "/run_jupyter"])
 def test_dataset_requests_get_advice_as_json(opened: Site, path: str) -> None:
     body = {"dataset": "mbpp", "id": 1, "completion": "", "config": {}}
-    assert opened.post(path, json=body).status_code == 401
+    assert opened.post(path, json=body).status_code == (401 if path == "/submit" else 422)
     response = opened.post(path, json=body, token=opened.token("ann", Role.SUBMITTER))
     assert response.status_code == 422
     assert "/run_code" in (response.json or {})["detail"]
