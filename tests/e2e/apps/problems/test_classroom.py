@@ -251,6 +251,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
     setup, up = blocks[0].strip().rsplit("\n", 1)
     data = tmp_path / "data"
     path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
+    data.mkdir()
     env = clean_env(ACCORD_DATA=str(data), PATH=path)
     directory = tmp_path / "home"
     directory.mkdir()
