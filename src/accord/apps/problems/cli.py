@@ -9,6 +9,7 @@ from typing import Annotated
 from typer import Argument, Exit, Option, Typer
 
 from accord.apps.problems import grading_cli
+from accord.apps.problems.grading_cli import format_time
 from accord.apps.problems.push import push_package
 from accord.apps.problems.trials import Trial
 from accord.cli.connection import connect, print_progress
@@ -96,7 +97,8 @@ def push(
     if not json:
         case_count = sum(group["case_count"] for group in stored.groups)
         points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
-        print(f"{name} version {stored.version}: {case_count} tests, {points}")
+        closes = f", closes {format_time(stored.closes)}" if stored.closes else ""
+        print(f"{name} version {stored.version}: {case_count} tests, {points}{closes}")
     if has_submissions:
         print_progress(
             f"To judge earlier submissions by this version: accord problem rejudge {name}"
@@ -127,7 +129,9 @@ def list_problems(
     """List the problems that you can see."""
     with connect(url, token) as client:
         problems = list(client.problems(search=text))
-    rows = [(p.name, p.title, p.version, f"{p.max_score:g}", p.closes) for p in problems]
+    rows = [
+        (p.name, p.title, p.version, f"{p.max_score:g}", format_time(p.closes)) for p in problems
+    ]
     columns = ("name", "title", "version", "points", "closes")
     print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")
 
@@ -147,7 +151,7 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
         ("tests", sum(group["case_count"] for group in problem.groups)),
         ("languages", ", ".join(problem.languages) or "all"),
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
-        ("closes", problem.closes),
+        ("closes", format_time(problem.closes)),
         ("attachments", ", ".join(problem.attachments)),
     ]
     print_fields(facts)

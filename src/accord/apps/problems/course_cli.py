@@ -12,7 +12,7 @@ from typing import Annotated
 
 from typer import Argument, Option, Typer
 
-from accord.apps.problems.grading_cli import parse_time
+from accord.apps.problems.grading_cli import format_time, parse_time
 from accord.apps.problems.roster import (
     decode_roster,
     escape_formulas,
@@ -179,7 +179,11 @@ def contest(
         if changes or remove:
             rules = None if remove else current | changes
             current = client.update_course(name, contest=rules)["contest"]
-    print_fields(current.items() if current else [(name, "is no longer a contest")])
+    if current:
+        times = {field: format_time(current[field]) for field in ("starts", "ends")}
+        print_fields((current | times).items())
+    else:
+        print(f"{name} is no longer a contest")
 
 
 @app.command()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import re
 from typing import Annotated
 
 from typer import Argument, Option
@@ -22,17 +23,30 @@ def parse_time(text: str) -> float | None:
 
     A date alone is refused: people disagree on whether it means the start or the end of the day.
 
-    >>> parse_time("1970-01-01 01:00Z"), parse_time("none")
-    (3600.0, None)
+    >>> parse_time("1970-01-01 01:00Z"), parse_time("1970-01-01 03:00 UTC+01:00"), parse_time("none")
+    (3600.0, 7200.0, None)
     """
     if text == "none":
         return None
     try:
         if ":" in text:
-            return datetime.datetime.fromisoformat(text).timestamp()
+            iso_text = re.sub(" UTC$", "Z", text).replace(" UTC", "")
+            return datetime.datetime.fromisoformat(iso_text).timestamp()
     except (ValueError, OverflowError) as error:
         raise CliError(f"{text} is not a time such as '2026-12-24 18:00'.", EXIT_USAGE) from error
     raise CliError(f"{text} has no time of day. Write it as '2026-12-24 18:00'.", EXIT_USAGE)
+
+
+def format_time(timestamp: str | None) -> str:
+    """Format an ISO 8601 time as local time with its zone, such as "2026-12-24 18:00 UTC+01:00".
+
+    ``parse_time`` accepts the result. None becomes an empty string.
+    """
+    if not timestamp:
+        return ""
+    local = datetime.datetime.fromisoformat(timestamp).astimezone()
+    zone = datetime.timezone(local.utcoffset() or datetime.timedelta())
+    return f"{local:%Y-%m-%d %H:%M}{f':{local:%S}' if local.second else ''} {zone}"
 
 
 def deadline(
@@ -62,13 +76,15 @@ def deadline(
     with connect(url, token) as client:
         problem = client.change_schedule(name, **changes) if changes else client.problem(name)
         extensions = [
-            (a["user"], a["extension"]) for a in client.adjustments(name) if a["extension"]
+            (a["user"], format_time(a["extension"]))
+            for a in client.adjustments(name)
+            if a["extension"]
         ]
     late = f"for {problem.late_days:g} days, losing {problem.late_penalty:g}% per day"
     print_fields(
         [
-            ("opens", problem.opens),
-            ("closes", problem.closes or "never"),
+            ("opens", format_time(problem.opens)),
+            ("closes", format_time(problem.closes) or "never"),
             ("late", late if problem.late_days else "not accepted"),
         ]
     )
@@ -87,7 +103,7 @@ def extend(
     extension = parse_time(until)
     with connect(url, token) as client:
         stored = client.adjust(name, user, extension=extension)["extension"]
-    print(f"{user} has until {stored}" if stored else f"{user} has no extension")
+    print(f"{user} has until {format_time(stored)}" if stored else f"{user} has no extension")
 
 
 def grade(

@@ -78,8 +78,10 @@ def format_rate(per_second: float) -> str:
     return f"{digits} tasks/{'min' if per_minute else 's'}"
 
 
-def time_element(timestamp: str | float | None) -> str:
+def time_element(timestamp: str | float | None, *, zone: bool = False) -> str:
     """Render an ISO 8601 string or Unix time as a ``<time>`` element in UTC. JavaScript localizes it.
+
+    With ``zone``, the localized text always has the date and the time zone, as a deadline needs.
 
     >>> time_element("2023-11-14T22:13:20.250000Z")
     Markup('<time datetime="2023-11-14T22:13:20Z">2023-11-14 22:13:20 UTC</time>')
@@ -89,7 +91,8 @@ def time_element(timestamp: str | float | None) -> str:
     if not timestamp:
         return _PLACEHOLDER
     day, time = timestamp[:10], timestamp[11:19]
-    return Markup('<time datetime="{0}T{1}Z">{0} {1} UTC</time>').format(day, time)
+    element = Markup('<time datetime="{0}T{1}Z"{2}>{0} {1} UTC</time>')
+    return element.format(day, time, " data-zone" if zone else "")
 
 
 def signal_name(number: int) -> str:

@@ -20,6 +20,7 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from accord.apps.problems.grading_cli import format_time
 from accord.cli.admin.launcher import find_free_ports
 from tests.support.browser import TIMEOUT_MILLISECONDS
 from tests.support.command_line import accord
@@ -78,9 +79,11 @@ def school(tmp_path_factory: pytest.TempPathFactory) -> Iterator[School]:
     instance.platform.stop()
 
 
-def sign_in(browser: Browser, link: str) -> Page:
+def sign_in(browser: Browser, link: str, zone: str = "UTC") -> Page:
     """Open a sign-in link, ignoring the site's self-signed certificate."""
-    context = browser.new_context(ignore_https_errors=True, base_url=link.split("/sign-in")[0])
+    context = browser.new_context(
+        ignore_https_errors=True, base_url=link.split("/sign-in")[0], timezone_id=zone
+    )
     context.set_default_timeout(TIMEOUT_MILLISECONDS)
     page = context.new_page()
     page.goto(link)
@@ -172,12 +175,14 @@ def zip_files(files: Mapping[str, str]) -> bytes:
 
 
 def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browser: Browser) -> None:
-    teacher = sign_in(browser, f"{school.site}/sign-in#{school.teacher['ACCORD_TOKEN']}")
+    token = school.teacher["ACCORD_TOKEN"]
+    teacher = sign_in(browser, f"{school.site}/sign-in#{token}", "Asia/Tokyo")
     teacher.goto("/courses")
     teacher.get_by_label("Name").fill("finals")
     teacher.get_by_role("button", name="Create").click()
     teacher.get_by_label("Starts").fill("2020-01-01T12:00")
     teacher.get_by_label("Ends").fill("2999-01-01T12:00")
+    expect(teacher.get_by_label("Ends")).to_have_accessible_description("Time zone: Asia/Tokyo")
     teacher.get_by_role("button", name="Make this a contest").click()
     teacher.get_by_label("Or a class list").set_input_files(
         {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
@@ -209,7 +214,10 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
     assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
 
-    team = sign_in(browser, link)
+    assert f"{format_time('2999-01-01T03:00Z')}\n" in school.accord("course", "contest", "finals")
+
+    team = sign_in(browser, link, "America/Bogota")
+    expect(team.locator("main time").first).to_have_text(re.compile("31 Dec 2998.* 22:00 GMT-5"))
     team.get_by_role("link", name="Add").click()
     expect(team.locator(".statement math")).to_be_visible()
     picture = team.get_by_role("img", name="Plus")

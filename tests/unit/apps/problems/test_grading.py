@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import time
 import zipfile
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 
 from accord.apps.problems.deadlines import DAY_SECONDS, Adjustment, Adjustments
 from accord.apps.problems.exports import zip_submissions
+from accord.apps.problems.grading_cli import format_time, parse_time
 from accord.apps.problems.scores import ExportedSubmission, compute_scores
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import TaskId
@@ -143,6 +145,41 @@ def test_only_teachers_adjust_and_what_has_no_effect_is_refused(course: Course) 
         {"opens": 9, "closes": 8},
     ):
         course.patch("schedule", 422, "", **fields)
+
+
+@pytest.mark.parametrize(
+    ("zone", "timestamp", "shown"),
+    [
+        ("UTC0", "2036-12-24T17:00:00.000000Z", "2036-12-24 17:00 UTC"),
+        ("CET-1CEST,M3.5.0,M10.5.0", "2036-12-24T17:00:00Z", "2036-12-24 18:00 UTC+01:00"),
+        ("CET-1CEST,M3.5.0,M10.5.0", "2036-07-01T21:59:59Z", "2036-07-01 23:59:59 UTC+02:00"),
+        ("NST3:30", "2036-12-24T01:00:00Z", "2036-12-23 21:30 UTC-03:30"),
+    ],
+)
+def test_commands_print_local_times_with_their_zone_and_accept_them(
+    zone: str, timestamp: str, shown: str
+) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", zone)
+            time.tzset()
+            assert format_time(timestamp) == shown
+    finally:
+        time.tzset()
+    assert parse_time(shown) == parse_time(timestamp)
+
+
+def test_pages_mark_deadlines_to_be_shown_with_their_zone(course: Course) -> None:
+    course.patch("schedule", closes="2999-01-01T12:00Z", late_days=1)
+    course.patch("adjustments/zoe", extension="2999-02-01T12:00Z")
+    for path, token, count in (
+        ("/problems", course.sam, 1),
+        ("/problems/sum", course.sam, 2),
+        ("/problems/sum", course.tina, 3),
+        ("/courses/algo/scores?problem=sum", course.tina, 1),
+    ):
+        page = course.site.get(path, token=token).text
+        assert page.count("<time ") == page.count(" data-zone>") == count, path
 
 
 def test_csv_has_the_class_list_and_submission_times(course: Course) -> None:

@@ -6,9 +6,11 @@ const today = new Date().toDateString();
 function localizeTimes(root) {
   for (const time of root.querySelectorAll("time[datetime]")) {
     const moment = new Date(time.dateTime);
-    const day = moment.toDateString() === today ? {} : { day: "numeric", month: "short", year: "numeric" };
+    const hasZone = "zone" in time.dataset;
+    const day = moment.toDateString() === today && !hasZone ? {} : { day: "numeric", month: "short", year: "numeric" };
+    const end = hasZone ? { second: moment.getSeconds() ? "2-digit" : undefined, timeZoneName: "short" } : { second: "2-digit" };
     time.title ||= time.textContent;
-    time.textContent = moment.toLocaleString("en-GB", { ...day, hour: "2-digit", minute: "2-digit", second: "2-digit" });
+    time.textContent = moment.toLocaleString("en-GB", { ...day, hour: "2-digit", minute: "2-digit", ...end });
   }
 }
 
@@ -65,6 +67,7 @@ async function poll() {
 }
 
 // The server reads and writes UTC, but the user edits local time.
+for (const name of document.querySelectorAll("[data-zone-name]")) name.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone.replaceAll("_", " ");
 for (const field of document.querySelectorAll("input[type=datetime-local]")) {
   if (field.defaultValue) {
     const moment = new Date(`${field.defaultValue}Z`);
