@@ -33,7 +33,7 @@ from accord.apps.problems.statement import RenderedStatement, render_statement
 from accord.apps.problems.submitted_source import adapt_source, check_source_size
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
-from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.ids import BatchId, ProblemName, UserName
 from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS
@@ -310,11 +310,16 @@ def caller_teaches(version: ProblemVersion) -> bool:
     return teaches_problem(current_caller(), version.name, version.owner)
 
 
+def caller_owns(version: ProblemVersion) -> bool:
+    """Return whether the caller is the problem's owner or an administrator."""
+    return current_caller().admin or version.owner == current_caller().user
+
+
 def get_editable_problem(name: str) -> ProblemVersion:
     """Return a problem that the caller may change. Raises NotFound, Forbidden."""
-    version, who = get_visible_problem(name), current_caller()
-    who.require_role(Role.TEACHER)
-    if not (who.admin or version.owner == who.user):
+    version = get_visible_problem(name)
+    current_caller().require_role(Role.TEACHER)
+    if not caller_owns(version):
         raise Forbidden(f"Only {version.owner} can do this: the problem is theirs.")
     return version
 
@@ -642,11 +647,18 @@ def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # 
 
     The new tasks form a batch. The old tasks and their scores are kept.
     """
-    version = get_editable_problem(path.problem)
-    user = body.user or ""
+    return batch_created_response(start_rejudge(path.problem, body.user or ""))
+
+
+def start_rejudge(name: str, user: str) -> BatchId:
+    """Rejudge the submissions of ``user`` ("": all users) as the caller, and return the batch.
+
+    Raises NotFound, Forbidden, or AlreadyDone if there is nothing to rejudge.
+    """
+    version = get_editable_problem(name)
     progress = problem_client().rejudge(version.name, user, "", "")
     if (batch := progress.batch) is None:
         raise AlreadyDone(f"Version {version.number} has judged everything that was submitted.")
     while progress.next:
         progress = problem_client().rejudge(version.name, user, batch, progress.next)
-    return batch_created_response(batch)
+    return batch

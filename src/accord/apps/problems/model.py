@@ -290,7 +290,7 @@ def summarize_entry(entry: ProblemEntry) -> ProblemEntry:
     return replace(entry, audience=Audience(), blobs=())
 
 
-def courses_with(entry: ProblemEntry, courses: Iterable[Course]) -> list[Course]:
+def courses_with(entry: ProblemEntry | ProblemVersion, courses: Iterable[Course]) -> list[Course]:
     """Return the courses that give access to a problem. One of their teachers must own it."""
     return [
         course

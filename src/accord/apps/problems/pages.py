@@ -14,7 +14,7 @@ from accord.apps.problems.client import problem_client
 from accord.apps.problems.course_model import Course
 from accord.apps.problems.deadlines import DAY_SECONDS, Adjustment
 from accord.apps.problems.forms import read_number
-from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion
+from accord.apps.problems.model import ProblemEntry, ProblemQuery, ProblemVersion, courses_with
 from accord.apps.problems.score_pages import problem_label
 from accord.apps.problems.scores import Score
 from accord.core.lifecycle.status import TaskQuery, TaskSummary
@@ -23,7 +23,9 @@ from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role
+from accord.gateway.api.batches import get_batch
 from accord.gateway.api.cluster import languages_out
+from accord.gateway.api.responses import batch_out
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
@@ -159,6 +161,17 @@ def adjust(name: str) -> Response | tuple[str, int]:
     return redirect(url_for(".show", name=name, _anchor="adjustment"), 303)
 
 
+@blueprint.post("/<name>/rejudge")
+def rejudge(name: str) -> Response | tuple[str, int]:
+    """Rejudge the submissions that the active version has not judged yet."""
+    api.get_editable_problem(name)
+    try:
+        count = batch_out(get_batch(api.start_rejudge(name, ""))).total
+    except AccordError as error:
+        return _render_error(name, "rejudge", error)
+    return redirect(url_for(".show", name=name, rejudged=count, _anchor="rejudge"), 303)
+
+
 def _render_error(name: str, form: str, error: AccordError) -> tuple[str, int]:
     return _render_problem(name, {form: error.message}), STATUS_BY_CODE.get(error.code, 500)
 
@@ -188,6 +201,10 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
         problem=problem,
         statement=api.render_problem_statement(version, problem.statement).html,
         teaches=teaches,
+        can_rejudge=api.caller_owns(version),
+        rejudged=request.args.get("rejudged", type=int),
+        students=_list_students(version) if teaches else (),
+        is_for_everyone=version.audience.everyone,
         attempts=attempts,
         own=next(iter(own.items), None),
         student=student,
@@ -210,6 +227,13 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
         closed=cutoff is not None and now >= cutoff,
         errors=errors or {},
     )
+
+
+def _list_students(version: ProblemVersion) -> list[UserName]:
+    """Return the problem's students, except those of courses that the caller does not teach."""
+    taught = filter(course_api.caller_teaches, course_api.visible_courses())
+    members = (user for course in courses_with(version, taught) for user in course.students)
+    return sorted({*members, *version.audience.users})
 
 
 def _recent_submissions(version: ProblemVersion, user: str | None) -> RecentSubmissions:

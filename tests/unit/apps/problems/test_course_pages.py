@@ -99,6 +99,45 @@ def test_submission_pages_show_no_infrastructure_details(course: Classroom) -> N
     assert (rejected.status_code, "x = 1" in rejected.text) == (422, True)
 
 
+def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
+    put_problem(course.site, course.tina, audience={"courses": ["algo"]})
+    (sam,), tom = course.add("sam"), course.site.token("tom", Role.TEACHER)
+    course.post("/courses/algo", problems="sum", teachers="tom")
+    course.post("/courses/algo/accept", tom)
+    submit(course.site, sam)
+    finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
+    unchanged = course.post("/problems/sum/rejudge")
+    assert (unchanged.status_code, "has judged everything" in unchanged.text) == (409, True)
+    put_problem(course.site, course.tina, audience={"courses": ["algo"]}, limits={"cpu": 3})
+    assert "/problems/sum/rejudge" in course.page("/problems/sum")
+    assert "Only tina" in course.page("/problems/sum", tom)
+    for token in (sam, tom):
+        assert "/problems/sum/rejudge" not in course.page("/problems/sum", token)
+        assert course.post("/problems/sum/rejudge", token).status_code == 403
+    started = course.post("/problems/sum/rejudge")
+    assert "Rejudging of 1 submission has started" in course.page(started.location)
+    finish_with_points(course.site, 100)
+    assert "100 of 100" in course.page("/problems/sum", sam)
+
+
+def test_the_extension_form_lists_the_students_of_the_teacher(course: Classroom) -> None:
+    def listed(token: str) -> list[str]:
+        return re.findall("<option>(.*?)<", course.page("/problems/sum", token))
+
+    put_problem(course.site, course.tina, audience={"courses": ["algo"]})
+    assert "no students yet" in course.page("/problems/sum")
+    _, sam = course.add("zoe\r\nsam")
+    tom = course.site.token("tom", Role.TEACHER)
+    for name, student in (("shared", "ann"), ("unrelated", "bob")):
+        course.post("/courses", name=name)
+        course.post(f"/courses/{name}/students", students=student)
+    course.post("/courses/shared", problems="sum", teachers="tom")
+    course.post("/courses/shared/accept", tom)
+    assert (listed(course.tina), listed(tom), listed(sam)) == (["ann", "sam", "zoe"], ["ann"], [])
+    put_problem(course.site, course.tina, audience={"everyone": True})
+    assert '<input class="form-control" id="user"' in course.page("/problems/sum")
+
+
 def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Classroom) -> None:
     put_problem(course.site, course.tina, audience={"courses": ["algo"]})
     sam, _ = course.add("sam\r\nzoe")
