@@ -10,9 +10,12 @@ from typing import Any
 
 import pytest
 
+from accord.core.lifecycle.status import Reason, Status
 from accord.core.model.result import Feedback, Result, StepResult, Verdict, inline_content
 from accord.core.model.user import Role
+from accord.gateway.api.responses import SummaryOut
 from accord.gateway.web.widgets import batch_failures, batch_tasks
+from accord.gateway.web.widgets.verdict import label_status
 from tests.support.builders import make_result
 from tests.support.site import Site
 from tests.unit.gateway.api.test_batches import submit
@@ -83,6 +86,21 @@ def test_failures_are_grouped_by_ending_and_last_line(site: Site) -> None:
     ):
         assert expected in text
     assert "sample" not in text
+
+
+def test_lists_say_each_verdict_once_and_as_the_task_page_does(site: Site) -> None:
+    results = [ended(""), ended("", Verdict.TIME_LIMIT, signal=9, limit="wall")]
+    batch = run_sweep(site, 2, results.__getitem__)
+    for path, name in ((batch["links"]["page"], "tasks"), ("/tasks", "list"), ("/", "latest")):
+        page = site.get(path).text
+        text = text_of(page.partition(f'id="{name}"')[2])
+        assert ("ended with an error" in text, "took too long" in text) == (True, True), path
+        assert not re.search("run failed|runtime error|time limit", text), path
+
+
+def test_every_reason_for_a_missing_result_has_its_own_label() -> None:
+    tasks = [SummaryOut.model_construct(status=Status.FAILED, reason=reason) for reason in Reason]
+    assert len(set(map(label_status, tasks))) == len(Reason)
 
 
 def test_many_failures_are_sampled_from_the_whole_batch(site: Site, monkeypatch) -> None:

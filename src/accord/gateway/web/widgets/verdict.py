@@ -9,11 +9,11 @@ import msgspec
 from accord.core.grading.cases import count_cases, deciding_case_index, format_points, spec_index_of
 from accord.core.grading.diff import excerpt
 from accord.core.lifecycle.explain import result_notes, sandbox_note
-from accord.core.lifecycle.status import Status, displayed_step, result_of
+from accord.core.lifecycle.status import Reason, Status, TaskSummary, displayed_step, result_of
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task
 from accord.core.model.units import format_seconds, format_size
-from accord.gateway.api.responses import TaskOut
+from accord.gateway.api.responses import SummaryOut, TaskOut
 from accord.gateway.web.filters import humanize, pluralize, signal_name
 from accord.gateway.web.widgets.error_locations import Location, find_exception
 
@@ -27,6 +27,16 @@ _HEADLINE_BY_VERDICT = {
     Verdict.MEMORY_LIMIT: "Ran out of memory",
     Verdict.OUTPUT_LIMIT: "Printed too much",
     Verdict.DISK_LIMIT: "Wrote too much to disk",
+}
+_LABEL_BY_REASON = {
+    Reason.TOO_MANY_ERRORS: "could not be run",
+    Reason.TOO_MANY_LOST: "lost too often",
+    Reason.TOO_MANY_REPLICAS: "tried too often",
+    Reason.NO_CONSENSUS: "results disagree",
+    Reason.UNSENDABLE: "nowhere to run",
+    Reason.DEADLINE: "missed its deadline",
+    Reason.BAD_INPUT: "unusable input",
+    Reason.DEPENDENCY_FAILED: "a dependency failed",
 }
 _LIMIT_FORMATTERS: Mapping[str, Callable[[float], str]] = {
     "wall": format_seconds,
@@ -54,6 +64,16 @@ class VerdictText(msgspec.Struct, frozen=True):
 
     headline: str
     detail: str
+
+
+def label_status(task: TaskSummary | SummaryOut | TaskOut) -> str:
+    """Return the few words that stand for a task's status, verdict and reason in a list."""
+    status = Status(task.status)
+    if status is Status.FAILED:
+        return _LABEL_BY_REASON[Reason(task.reason)] if task.reason else "no result"
+    if task.verdict and status.done and status is not Status.CANCELLED:
+        return _HEADLINE_BY_VERDICT[Verdict(task.verdict)].lower()
+    return humanize(status)
 
 
 def describe_status(status: Status, explanation: str) -> VerdictText:
