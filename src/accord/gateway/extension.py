@@ -26,6 +26,8 @@ class MenuItem(msgspec.Struct, frozen=True):
     endpoint: str
     label: str
     is_visible_to: Callable[[Caller], bool]
+    related_paths: Sequence[str] = ()
+    """The section is also highlighted at and below these paths, unless the menu has a page for them."""
 
 
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):

@@ -81,6 +81,12 @@ def test_the_menu_has_one_section_per_job(auth_site):
         (Role.SUBMITTER, "/storage", "Tasks", "Tasks, Dead letters, Storage"),
         (Role.TEACHER, "/courses", "Problems", "Problems, Courses, Scores"),
         (Role.SUBMITTER, "/problems", "Problems", ""),
+        (Role.ADMIN, "/upload-problem", "Problems", ""),
+        (Role.TEACHER, "/upload-problem", "Problems", ""),
+        (Role.SUBMITTER, "/courses/scores", "Problems", ""),
+        (Role.SUBMITTER, "/batches", "Batches", ""),
+        (Role.TEACHER, "/batches", "Tasks", ""),
+        (Role.TEACHER, "/api/swagger", "Docs", ""),
     ],
 )
 def test_the_pages_of_a_section_are_tabs(auth_site, role, path, section, tabs):

@@ -18,6 +18,8 @@ from accord.core.model.user import Role
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
 
+_RELATED_PATHS = ("/upload-problem", "/courses")
+
 
 def _can_teach(caller: Caller) -> bool:
     return caller.role.includes(Role.TEACHER)
@@ -33,9 +35,21 @@ PROBLEMS = GatewayExtension(
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
         MenuItem(
-            1, "Problems", "web.problems.index", "Problems", lambda who: not who.sees_machines
+            1,
+            "Problems",
+            "web.problems.index",
+            "Problems",
+            lambda who: not who.sees_machines,
+            _RELATED_PATHS,
         ),
-        MenuItem(51, "Problems", "web.problems.index", "Problems", lambda who: who.sees_machines),
+        MenuItem(
+            51,
+            "Problems",
+            "web.problems.index",
+            "Problems",
+            lambda who: who.sees_machines,
+            _RELATED_PATHS,
+        ),
         MenuItem(52, "Problems", "web.courses.index", "Courses", _can_teach),
         MenuItem(53, "Problems", "web.scores.index", "Scores", _can_teach),
     ],

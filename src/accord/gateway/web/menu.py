@@ -10,10 +10,18 @@ from flask import request, url_for
 from accord.core.model.user import Role
 from accord.gateway.extension import MenuItem, current_extensions
 from accord.gateway.http.auth import Caller
+from accord.gateway.http.urls import site_path
 
 _KERNEL_ITEMS = (
     MenuItem(10, "Run", "web.submit", "Run", lambda who: who.role.includes(Role.SUBMITTER)),
-    MenuItem(20, "Tasks", "web.tasks.index", "Tasks", lambda _: True),
+    MenuItem(
+        20,
+        "Tasks",
+        "web.tasks.index",
+        "Tasks",
+        lambda _: True,
+        ("/batches", "/dead-letters", "/storage"),
+    ),
     MenuItem(30, "Tasks", "web.dead_letter_groups", "Dead letters", lambda who: who.sees_machines),
     MenuItem(
         40, "Tasks", "web.storage", "Storage", lambda who: who.sees_machines and not who.admin
@@ -23,7 +31,7 @@ _KERNEL_ITEMS = (
     MenuItem(70, "Admin", "web.judicators", "Judicators", lambda who: who.manages_cluster),
     MenuItem(80, "Admin", "web.users.index", "Users", lambda who: who.manages_cluster),
     MenuItem(90, "Admin", "web.storage", "Storage", lambda who: who.manages_cluster),
-    MenuItem(100, "Docs", "docs.page", "Guides", lambda _: True),
+    MenuItem(100, "Docs", "docs.page", "Guides", lambda _: True, ("/api",)),
     MenuItem(110, "Docs", "web.api_start", "API", lambda who: who.sees_machines),
 )
 
@@ -33,19 +41,32 @@ class MenuSection(msgspec.Struct, frozen=True):
 
     label: str
     pages: Sequence[MenuItem]
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the request is for one of its pages, or for a page below one."""
-        path = f"{request.script_root}{request.path}/"
-        return any(path.startswith(url_for(page.endpoint).rstrip("/") + "/") for page in self.pages)
+    is_current: bool
 
 
 def build_menu(caller: Caller) -> list[MenuSection]:
     """Return the sections with the kernel's and the apps' pages that the caller may see, in order."""
     items = [*_KERNEL_ITEMS, *(item for app in current_extensions() for item in app.menu)]
+    visible = [item for item in items if item.is_visible_to(caller)]
     pages_by_section: dict[str, list[MenuItem]] = {}
-    for item in sorted(items, key=lambda item: item.position):
-        if item.is_visible_to(caller):
-            pages_by_section.setdefault(item.section, []).append(item)
-    return [MenuSection(label, pages) for label, pages in pages_by_section.items()]
+    for item in sorted(visible, key=lambda item: item.position):
+        pages_by_section.setdefault(item.section, []).append(item)
+    current = _find_current_section(visible)
+    return [
+        MenuSection(label, pages, label == current) for label, pages in pages_by_section.items()
+    ]
+
+
+def _find_current_section(items: Sequence[MenuItem]) -> str | None:
+    """Return the section that has the requested page or a page above it."""
+    own = [(url_for(item.endpoint), item.section) for item in items]
+    related = [(site_path(path), item.section) for item in items for path in item.related_paths]
+    requested = f"{request.script_root}{request.path}/"
+    return next(
+        (
+            section
+            for path, section in own + related
+            if requested.startswith(f"{path.rstrip('/')}/")
+        ),
+        None,
+    )
