@@ -131,7 +131,8 @@ export function edit(area, language) {
         keymap.of([{ key: "Mod-Enter", run: () => true }, ...closeBracketsKeymap, ...defaultKeymap, ...historyKeymap, indentWithTab]),
         languageCompartment.of(languageExtensions(language)),
         EditorState.tabSize.of(4),
-        EditorView.contentAttributes.of({ "aria-label": label?.textContent.trim() ?? "Program" }),
+        // Accessibility checkers do not count contenteditable alone as a way to scroll by keyboard.
+        EditorView.contentAttributes.of({ "aria-label": label?.textContent.trim() ?? "Program", tabindex: "0" }),
         EditorView.domEventHandlers({ beforeinput: replaceLines }),
         EditorView.updateListener.of((update) => {
           if (!update.docChanged) return;

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
@@ -20,6 +20,9 @@ from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer
 
 stuck = test_website.stuck
+
+SCHEMES_AND_WIDTHS: list[tuple[Literal["light", "dark"], int]] = [("light", 1280), ("dark", 375)]
+"""A desktop and a phone, in pixels."""
 
 
 @pytest.fixture(scope="module")
@@ -58,9 +61,10 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
     )
     tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
     failures = []
-    for scheme in ("light", "dark"):
+    for scheme, width in SCHEMES_AND_WIDTHS:
         with browser.new_context(base_url=server.url, color_scheme=scheme) as context:
             page = context.new_page()
+            page.set_viewport_size({"width": width, "height": 740})
             # Live parts must stand still while they are checked.
             page.add_init_script("window.fetch = () => new Promise(() => {})")
             for path in (
