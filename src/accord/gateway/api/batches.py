@@ -468,8 +468,9 @@ def tasks(path: BatchPath, query: TasksQuery) -> Response:
 
 @api.delete("/<batch_id>", responses={200: BatchOut, 202: BatchOut}, operation_id="cancel_batch")
 def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Cancel a batch and all of its tasks. Returns 202 while that is in progress, 200 once it is
-    confirmed.
+    """Cancel a batch and all of its tasks.
+
+    Returns 202 while that is in progress, 200 once it is confirmed.
     """
     view = current_services().judicator.cancel_batch(
         get_batch_for_update(path.batch_id).batch.id, current_caller().user

@@ -69,8 +69,9 @@ _PUT_OPENAPI: dict[str, Any] = {
 
 @api.get("/<sha256>", responses=BINARY_RESPONSES, operation_id="get_blob")
 def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Download a blob that you have access to. HEAD returns its size, or the offset of an unfinished
-    upload.
+    """Download a blob that you have access to.
+
+    HEAD returns its size, or the offset of an unfinished upload.
     """
     digest, caller, judicator = Digest(path.sha256), current_caller(), current_services().judicator
     size = judicator.blob_size(digest, "" if caller.admin else caller.user)

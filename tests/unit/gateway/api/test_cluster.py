@@ -331,3 +331,9 @@ def test_openapi_examples_are_accepted_unchanged(site: Site) -> None:
     ):
         response = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])
         assert response.status_code in {200, 201}, response.text
+
+
+def test_summaries_in_the_api_reference_are_whole_sentences(shared_site: Site) -> None:
+    paths = (shared_site.get("/api/openapi.json").json or {})["paths"]
+    summaries = [operation["summary"] for path in paths.values() for operation in path.values()]
+    assert [summary for summary in summaries if not summary.endswith(".")] == []
