@@ -390,7 +390,7 @@ def _explain_done(view: BatchView) -> str:
     if view.batch.interrupted:
         text += " The submission was interrupted, so the tasks after these never arrived."
     if view.reduce_status is not None and view.reduce_status is not Status.SUCCESS:
-        text += f" The reduce task ended as {view.reduce_status}."
+        text += f" The reduce task ended as {view.reduce_status.replace('_', ' ')}."
     if view.batch.omitted:
         text += f" {view.batch.omitted:,} results or files were too large for the data of the reduce task."
     return text

@@ -137,6 +137,22 @@ def test_reduce_task_result_is_shown_with_its_images(site: Site) -> None:
     assert response.content_type == "image/png"
 
 
+def test_a_failed_reduce_task_marks_the_batch_and_is_named_once(site: Site) -> None:
+    batch = submit_sweep(site, 1, reduce=REDUCE)
+    finish_all(site, batch, verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(exit_code=1))
+    page = page_of(site, batch)
+    assert ("with failed tasks" in page, "ended as run failed" in page) == (True, True)
+    assert "ended with an error" in section(page, "result")
+    assert "exit code" not in section(page, "result")
+
+
+def test_a_batch_says_why_none_of_its_tasks_runs(site: Site) -> None:
+    batch = submit_sweep(site, 2)
+    assert "There is no executor" in page_of(site, batch)
+    site.executor.take()
+    assert "No task is running" not in page_of(site, batch)
+
+
 def test_no_result_is_shown_without_a_reduce_task(site: Site) -> None:
     batch = submit_sweep(site, 1)
     finish_all(site, batch)

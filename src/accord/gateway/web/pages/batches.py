@@ -23,6 +23,7 @@ from accord.gateway.api.batches import (
     to_batch_query,
 )
 from accord.gateway.api.responses import TaskOut, batch_out, batch_page_out, task_out
+from accord.gateway.api.tasks import explain_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively
 from accord.gateway.web.widgets.batch_failures import group_failures
@@ -33,6 +34,7 @@ from accord.gateway.web.widgets.progress_bar import (
     FAILED_STATUS_FILTER,
 )
 from accord.gateway.web.widgets.throughput_chart import build_throughput_chart
+from accord.gateway.web.widgets.verdict import describe_status
 from accord.ports.judicator import TaskView
 
 _SLOWEST_TASK_COUNT = 5
@@ -56,6 +58,7 @@ class ReduceTaskSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskOut
     explanation: str
+    """Why it has no result, or empty."""
     images: list[OutputImage]
 
 
@@ -87,6 +90,7 @@ def show(batch_id: str) -> str:
         "batch.html",
         batch=batch_out(view),
         duration=batch.done - batch.created if batch.done else None,
+        waiting=_explain_wait(view),
         axes=[_summarize_axis(axis) for axis in batch.axes],
         chart=build_throughput_chart(counters, view.now, live=not view.status.done),
         slowest=current_services().judicator.search(slowest).items if counters.done else (),
@@ -99,6 +103,16 @@ def show(batch_id: str) -> str:
         actions=_available_actions(view),
         statuses=list(Status),
     )
+
+
+def _explain_wait(view: BatchView) -> str:
+    """Return why the first pending task has not started, if all unfinished tasks are pending."""
+    if not 0 < view.counters.counts.get(Status.PENDING, 0) == view.counters.open:
+        return ""
+    judicator = current_services().judicator
+    query = TaskQuery(batch=view.batch.id, status=(Status.PENDING,), oldest_first=True, limit=1)
+    first = next((judicator.get(task.id) for task in judicator.search(query).items), None)
+    return explain_task(first) if first and first.status is Status.PENDING else ""
 
 
 def _summarize_axis(axis: Axis) -> ParameterValues:
@@ -133,9 +147,10 @@ def _reduce_task_summary(batch: Batch) -> ReduceTaskSummary | None:
     if view is None:
         return None
     judicator = current_services().judicator
+    task = task_out(view, judicator)
     return ReduceTaskSummary(
-        task=task_out(view, judicator),
-        explanation=judicator.explain(view.task.id),
+        task=task,
+        explanation="" if task.verdict else describe_status(view.status, explain_task(view)).detail,
         images=list_images(view.task),
     )
 

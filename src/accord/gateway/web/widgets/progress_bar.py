@@ -95,11 +95,10 @@ def segment_kind(status: str) -> str:
 
 def batch_color(batch: BatchOut) -> str:
     """Return the color for a batch's status. A finished batch with failed tasks gets the failure color."""
-    return (
-        "danger"
-        if batch.done and any(batch.counts.get(status) for status in FAILED_STATUSES)
-        else status_color(batch.status)
+    has_failures = batch.reduce_status in FAILED_STATUSES or any(
+        batch.counts.get(status) for status in FAILED_STATUSES
     )
+    return "danger" if batch.done and has_failures else status_color(batch.status)
 
 
 def count_done(batch: BatchOut) -> int:
