@@ -124,7 +124,10 @@ def test_function_calls_are_listed_and_their_errors_grouped(site: Site, crashed:
         execute=StepResult(signal=11) if crashed else StepResult(exit_code=1),
         output_files={"calls.jsonl": inline_content(lines.encode())},
     )
-    site.executor.finish(site.executor.take(), result)
+    job = site.executor.take()
+    site.executor.finish(job, result)
+    own_page = site.get(f"/tasks/{job.task.id}").text
+    assert f"f(1) KeyError: 1 f(2) {HOSTILE}" in text_of(section(own_page, "calls"))
     page = page_of(site, batch)
     assert f"f(1) KeyError: 1 f(2) {HOSTILE} f(9) pending" in text_of(section(page, "tasks"))
     failures = text_of(section(page, "failing"))

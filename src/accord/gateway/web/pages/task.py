@@ -37,6 +37,7 @@ from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.widgets import diff
+from accord.gateway.web.widgets.calls import read_calls
 from accord.gateway.web.widgets.dependency_graph import build_graph
 from accord.gateway.web.widgets.diff import SideBySideDiff
 from accord.gateway.web.widgets.error_locations import Location, find_locations, split_at_locations
@@ -68,6 +69,7 @@ def template_context(view: TaskView) -> dict[str, Any]:
             for name, found in locations.items()
         },
         "live_output": _live_output(view) if task.spec.live_input else "",
+        "calls": read_calls(task),
         "images": list_images(task),
         "attestation": _attestation_summary(task),
         "sources": _source_files(task, errors),
