@@ -173,7 +173,7 @@ def test_pages_mark_deadlines_to_be_shown_with_their_zone(course: Course) -> Non
     course.patch("schedule", closes="2999-01-01T12:00Z", late_days=1)
     course.patch("adjustments/zoe", extension="2999-02-01T12:00Z")
     for path, token, count in (
-        ("/problems", course.sam, 1),
+        ("/problems", course.sam, 2),  # for phones and for wider screens
         ("/problems/sum", course.sam, 2),
         ("/problems/sum", course.tina, 3),
         ("/courses/algo/scores?problem=sum", course.tina, 1),
