@@ -278,7 +278,7 @@ def _check_problems(
     for name in names:
         if name not in owners:
             raise Invalid(
-                f"There is no problem {name[:100]}. Store it first: accord problem push FOLDER",
+                f"There is no problem {name[:100]}. Check its name, or upload it first.",
                 field="problems",
             )
         may_add = who.admin or name in current_problems or owners[name] == who.user

@@ -164,5 +164,5 @@ def _render_course(
         contest=course_api.course_out(course).contest,
         added=added,
         error=error and error.message,
-        given=request.form,
+        given=request.form if error else {},
     )
