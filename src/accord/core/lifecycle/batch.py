@@ -404,7 +404,7 @@ def _explain_cancelled(view: BatchView) -> str:
 
 def _describe_progress(view: BatchView) -> str:
     counts = view.counters
-    return f"{counts.done:,} of {view.batch.total:,} tasks are done, {_running_count(counts):,} are running."
+    return f"{counts.done:,} of {view.batch.total:,} tasks are done, {_running_count(counts):,} running."
 
 
 def _describe_failures(counters: BatchCounters) -> str:

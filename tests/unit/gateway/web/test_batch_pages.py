@@ -147,7 +147,7 @@ def test_a_failed_reduce_task_marks_the_batch_and_is_named_once(site: Site) -> N
 
 
 def test_a_batch_says_why_none_of_its_tasks_runs(site: Site) -> None:
-    batch = submit_sweep(site, 2)
+    batch = submit(site, tasks=[TEMPLATE, TEMPLATE])
     assert "There is no executor" in page_of(site, batch)
     site.executor.take()
     assert "No task is running" not in page_of(site, batch)
