@@ -38,6 +38,18 @@ LINK = re.compile(
 )
 CODE_BLOCK_OR_LINK = re.compile(rf"```.*?```|{LINK.pattern}", re.DOTALL)
 SECTION_TITLE = re.compile(r"^(?:## |\*\*)([^*\n]+)\**$", re.MULTILINE)
+ACCESSIBILITY_FIXES = {
+    '<p class="caption" role="heading">': '<p class="caption" role="heading" aria-level="2">',
+    '<aside class="sidebar-drawer"': '<aside aria-label="Pages" class="sidebar-drawer"',
+    '<aside class="toc-drawer': '<aside aria-label="On this page" class="toc-drawer',
+    '<div id="search-results">': '<h1 class="visually-hidden">Search</h1><div id="search-results">',
+    # What scrolls sideways must be reachable by keyboard.
+    "<pre>": '<pre tabindex="0">',
+    '<div class="table-wrapper': '<div tabindex="0" class="table-wrapper',
+    # Sphinx lays out a signature's parameters as definitions without terms.
+    "<dl>\n<dd>": '<dl role="presentation">\n<dd>',
+}
+"""Replacements for the markup of Sphinx and its theme that axe reports."""
 INLINE_SCRIPT = re.compile(r"<script>(.*?)</script>", re.DOTALL)
 
 
@@ -92,6 +104,14 @@ def extract_inline_scripts(site_dir: Path) -> None:
         page.write_text(html, encoding="utf-8")
 
 
+def fix_accessibility(site_dir: Path) -> None:
+    for page in site_dir.rglob("*.html"):
+        html = page.read_text(encoding="utf-8")
+        for markup, replacement in ACCESSIBILITY_FIXES.items():
+            html = html.replace(markup, replacement)
+        page.write_text(html, encoding="utf-8")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("output", type=Path, help="a new directory, or an earlier site to replace")
@@ -107,6 +127,7 @@ def main() -> None:
         if exit_code := build_main(arguments):
             sys.exit(exit_code)
         extract_inline_scripts(site_dir)
+        fix_accessibility(site_dir)
         if options.mermaid:
             shutil.copyfile(options.mermaid, site_dir / "_static" / "mermaid.js")
         if options.output.exists():

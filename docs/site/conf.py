@@ -1,5 +1,7 @@
 """Sphinx's settings for the documentation site. ``build.py`` runs it."""
 
+import dataclasses
+
 from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
@@ -31,5 +33,13 @@ html_copy_source = False
 html_show_copyright = False
 
 
+def hide_dataclass_signature(
+    _app: Sphinx, _kind: str, _name: str, member: object, *_: object
+) -> tuple[str, None] | None:
+    """Leave out the constructors of responses: users never call them, and their fields follow."""
+    return ("", None) if dataclasses.is_dataclass(member) else None
+
+
 def setup(app: Sphinx) -> None:
     app.add_lexer("mermaid", TextLexer)  # diagrams.js draws these blocks
+    app.connect("autodoc-process-signature", hide_dataclass_signature)

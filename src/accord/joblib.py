@@ -1,5 +1,7 @@
 """A joblib backend that runs the parallel jobs of scikit-learn and other libraries on a cluster.
 
+Example::
+
     import accord.joblib
     from joblib import parallel_config
 

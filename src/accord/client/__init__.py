@@ -1,5 +1,7 @@
 """The Python SDK. It uses only the HTTP API and imports nothing else from Accord.
 
+Example::
+
     from accord.client import Client
 
     task = Client().run("print(6 * 7)", language="python")

@@ -9,6 +9,7 @@ import tarfile
 import zipfile
 
 import pytest
+from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from accord import __version__
@@ -144,3 +145,10 @@ def test_the_documentation_has_search_the_python_api_and_diagrams_without_the_in
     expect(page.locator(".diagram > svg").first).to_be_visible()
     expect(page.locator(".highlight-mermaid")).to_have_count(0)
     assert [url for url in requested if not url.startswith((server.url, "data:"))] == []
+
+
+def test_the_documentation_passes_accessibility_checks_on_a_phone(page):
+    page.set_viewport_size({"width": 375, "height": 740})
+    for path in ("search.html", "architecture.html", "howto/teaching/contests.html"):
+        page.goto(f"/docs/{path}")
+        assert [violation["id"] for violation in Axe().run(page).response["violations"]] == [], path
