@@ -675,7 +675,7 @@ class BatchOut(ApiDocument):
         description="The task to run on the results once all tasks are done."
     )
     reduce_task: str | None = Field(description="The ID of the reduce task, once it is submitted.")
-    reduce_status: str | None = Field(description="The status of the reduce task. Null in lists.")
+    reduce_status: str | None = Field(description="The status of the reduce task, if there is one.")
     omitted: int = Field(
         description="The number of results and files that did not fit in the reduce task's input."
     )
@@ -949,8 +949,10 @@ def _spec_value_json(value: object) -> object:
 
 
 def batch_out(view: BatchView, path_prefix: str | None = None) -> BatchOut:
-    """Convert a batch. A stream, which outlives its request, must give the links' ``path_prefix``."""
-    """Build the response for a batch. ``rate`` is in tasks per second, ``eta`` in seconds."""
+    """Build the response for a batch. ``rate`` is in tasks per second, ``eta`` in seconds.
+
+    A stream, which outlives its request, must give the links' ``path_prefix``.
+    """
     batch = view.batch
     rate = view.counters.throughput(view.now)
     return BatchOut.from_sources(
