@@ -11,16 +11,18 @@ GROUP := $(VENV)/.group-
 DEV := $(addprefix $(GROUP),unit integration e2e lint)
 # Built from npm packages if npm is installed. Without it, the website falls back to a plain text area.
 EDITOR := src/accord/gateway/web/static/editor.js
+# An existing bundle is rebuilt when its sources change.
+FRESH_EDITOR := $(if $(shell command -v npm 2>/dev/null),$(wildcard $(EDITOR)))
 # The gateway serves the documentation site from here, and the wheel includes it.
 DOCS_SITE := src/accord/gateway/web/static/docs
 # Draws the site's diagrams. Without npm, they are shown as text.
 MERMAID_VERSION := 11.17.2
 MERMAID := $(if $(shell command -v npm 2>/dev/null),$(VENV)/mermaid-$(MERMAID_VERSION).js)
 MINUTES ?= 60
-# Number of parallel test workers. Integration and e2e tests often wait, so the default is one more than
+# Number of parallel test workers. Tests often wait, so the default is one more than
 # two cores. 0 runs the tests serially.
 WORKERS ?= 3
-test-unit test-system coverage: WORKERS = 2
+test-system coverage: WORKERS = 2
 # Each file or group of tests stays on one worker; tests/conftest.py sets their order.
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -ra --durations 15
 
@@ -69,16 +71,16 @@ bwrap: $(RUN)
 programs: $(RUN)
 	@$(PY) -m accord install || echo 'Tests that need the missing program will be skipped.'
 
-run: $(RUN) bwrap ## Start a server on this machine and run the examples on it
+run: $(RUN) bwrap $(FRESH_EDITOR) ## Start a server on this machine and run the examples on it
 	@$(PY) examples/run.py
 
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
 	$(PYTEST) tests/unit
 
-test: lint programs ## Run lint and the unit, integration and e2e tests
+test: lint programs $(FRESH_EDITOR) ## Run lint and the unit, integration and e2e tests
 	$(PYTEST) tests/unit tests/integration tests/e2e
 
-test-system: $(DEV) $(VENV)/.clients $(GROUP)release $(MERMAID) programs ## Run the cluster, fault, container and third-party client tests
+test-system: $(DEV) $(VENV)/.clients $(GROUP)release $(MERMAID) programs $(FRESH_EDITOR) ## Run the cluster, fault, container and third-party client tests
 	$(PYTEST) tests/system
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Generator
@@ -46,6 +47,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item not in grouped:
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
     items.sort(key=lambda item: (_rank_tier(item), item not in grouped))
+
+
+def pytest_collection_finish() -> None:
+    """Configure the garbage collector as the services do. Scanning the collected tests takes a second."""
+    gc.freeze()
+    gc.set_threshold(50_000, 10, 10)
 
 
 def _rank_tier(item: pytest.Item) -> int:

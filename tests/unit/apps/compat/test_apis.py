@@ -118,6 +118,7 @@ def test_internal_failure_is_retried(opened: Site) -> None:
         while len(failed) < 3:
             failed.append(opened.executor.take())
             opened.executor.finish(failed[-1], FAULT)
+            opened.pass_time(4)  # the longest of the three retry delays
         opened.executor.finish(opened.executor.take(), make_result(b"42\n"))
 
     failed: list[Assignment] = []
