@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
 import subprocess
+import tempfile
 import threading
+import zipfile
 from pathlib import Path
 
 import msgspec
@@ -14,6 +17,7 @@ import pytest
 from accord.clock import SystemClock
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
+from accord.executor.run.step import open_anonymous_file
 from accord.executor.toolchains import sandbox_env
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
@@ -47,10 +51,11 @@ def provider():
     provider.close()
 
 
-def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", **extra):
+def run_main(sandbox, *arguments, env=DEFAULT_ENV, stdin=b"4\n5\n", piped=False, **extra):
     """Run ``python3 main.py``; return its result, stdout and stderr, with memory addresses masked."""
     out, err = bytearray(), bytearray()
-    with _readable(stdin) as fd:
+    temp_dir = Path(tempfile.gettempdir())
+    with _readable(stdin) if piped else open_anonymous_file(len(stdin), [stdin], temp_dir) as fd:
         command = Command(
             argv=("python3", "main.py", *arguments),
             env=sandbox_env(env),
@@ -94,6 +99,48 @@ def test_forked_program_behaves_the_same(scenario, provider):
     assert forked[1:] == fresh[1:]
     assert (forked[0].exit_code, forked[0].signal) == (fresh[0].exit_code, fresh[0].signal)
     assert fresh[1] or fresh[2] or fresh[0].exit_code, "it shows nothing"
+
+
+@pytest.mark.parametrize("scenario", ["streams", "input", "finalizers", "what is not flushed"])
+def test_forked_program_behaves_the_same_on_a_pipe(scenario, provider):
+    fresh, forked = run_fresh_and_forked(provider, PROGRAMS[scenario], piped=True)
+    assert forked[1:] == fresh[1:]
+
+
+@pytest.mark.parametrize("piped", [False, True])
+def test_stdin_is_seekable_unless_it_is_a_pipe(piped, provider):
+    program = "import sys; print(sys.stdin.seekable(), sys.stdout.seekable(), sys.stdin.read(1))"
+    for outcome in run_fresh_and_forked(provider, program, piped=piped):
+        assert outcome[1:] == (f"{not piped} False 4\n", "")
+
+
+@pytest.mark.parametrize("kind", ["zip file", "directory", "missing"])
+def test_main_need_not_be_source_code(kind, provider):
+    archive = io.BytesIO()
+    with zipfile.ZipFile(archive, "w") as file:
+        file.writestr("__main__.py", "print(__file__)")
+        file.comment = bytes(60_000)
+    files = {
+        "zip file": {"main.py": b"#" * 100_000 + archive.getvalue()},
+        "directory": {"main.py/__main__.py": b"print(__file__)"},
+        "missing": {},
+    }
+    outcomes = []
+    for own in (True, False):
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
+        for path, content in files[kind].items():
+            sandbox.write(path, [content])
+        outcomes.append(run_main(sandbox, fresh_interpreter=own)[1:])
+        sandbox.close()
+    assert outcomes[1] == outcomes[0]
+    assert outcomes[1][0].endswith("main.py/__main__.py\n") == (kind != "missing")
+
+
+def test_preloaded_random_is_reseeded(provider):
+    sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="random")
+    sandbox.write("main.py", [b"import random; print(random.random())"])
+    assert run_main(sandbox)[1] != run_main(sandbox)[1]
+    sandbox.close()
 
 
 @pytest.mark.parametrize("scenario", [scenario for scenario in PROGRAMS if scenario != "modules"])

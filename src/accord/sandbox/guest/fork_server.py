@@ -1,8 +1,11 @@
 """The init as a fork server: each ``python3 main.py`` is a fork of an interpreter that is already running.
 
-The sandbox starts ``python3 main.py``, which blocks in the import of ``runtime/usercustomize.py`` and
-serves the executor from there. Each fork returns from that import, so Python itself goes on to run
-main.py. A new interpreter takes three times as long to start.
+The sandbox starts ``python3 main.py``. Just before it would open that file, Python asks its path hooks
+whether it is a zip file, and a hook of ``runtime/usercustomize.py`` serves the executor from there. Each fork
+returns from that hook, so Python itself goes on to run main.py. A new interpreter takes four times as long.
+
+Most of a fork's time goes into copying the pages of the objects that it touches. So whatever can be done
+before the fork, or in native_init.c, is.
 
 No task data stays in the forked memory: only forks read the executor's requests.
 """
@@ -11,22 +14,17 @@ from __future__ import annotations
 
 import _ctypes
 import _signal  # type: ignore[import-not-found]  # built in; signal itself costs 5 ms
+import _thread
 import atexit
 import gc
 import io
 import os
-import resource
+import posix
 import sys
 import time
 
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.guest.init import (
-    WRITABLE_DIRS,
-    RunRequest,
-    main,
-    redirect_std_fds,
-    serve,
-)
+from accord.sandbox.guest.init import WRITABLE_DIRS, main, serve
 from accord.sandbox.guest.privileges import Confinement
 
 TYPE_CHECKING = False
@@ -34,96 +32,93 @@ if TYPE_CHECKING:
     from collections.abc import Collection
     from typing import Any
 
-    from accord.sandbox.guest.frames import FrameSocket
-
 __all__ = ["main", "run_fork_server"]  # main is for sandboxes without a fork server
 
-_PR_SET_DUMPABLE = 4
-_SYS_CLOSE_RANGE = 436
+_MAX_FRAME_BYTES = 65600
+_HAS_OTHER_STREAMS, _MAY_BE_ARCHIVE = 1, 2
+"""These three must match native_init.c."""
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
 _FIRST_UNTESTED_PYTHON = (3, 14)
 """``_main_ran_to_end`` relies on interpreter internals, and has not been verified from this version on."""
 
 
+class _Char(_ctypes._SimpleCData):  # type: ignore[type-arg]  # not generic before Python 3.9
+    _type_ = "c"
+
+
 def run_fork_server(
     startup_modules: Collection[str], socket_fd: int, library_fd: int, preloaded_bytes: int
-) -> None:
-    """Serve until the executor disconnects. Returns only in a fork that is to run main.py.
+) -> bool:
+    """Serve until the executor disconnects. Returns only in a fork that is to run main.py: True if that
+    may be a zip file or a directory.
 
     ``startup_modules`` stay imported for every program. ``preloaded_bytes`` is the extra memory that
     preloading took.
     """
-    libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
-    prctl, syscall = (_ctypes.dlsym(libc, name) for name in ("prctl", "syscall"))
 
-    def freeze_heap() -> None:
-        """Hide accord's modules and freeze the heap, so that forks do not copy pages just to collect
-        garbage.
-        """
-        for name in [name for name in sys.modules if name not in startup_modules]:
-            del sys.modules[name]
-        gc.collect()
-        fast_exit = _FastExit(
-            [name for name in startup_modules if name not in _MODULES_TO_FINALIZE],
-            _ctypes.dlsym(libc, "exit"),
-        )
-        os.register_at_fork(after_in_child=fast_exit)
-        unpinned_ids = {id(obj) for obj in gc.get_referrers(fast_exit)} | {id(fast_exit)}
-        pinned = [obj for obj in gc.get_objects() if id(obj) not in unpinned_ids]
-        pinned.append(pinned)
-        gc.freeze()
-        atexit.register(fast_exit.prepare)
+    def prepare_forks() -> bool:
+        has_fork_hooks = _freeze_heap(startup_modules, _ctypes.dlsym(library, "exit_program"))
         _replace_main_module()
+        _open_usual_streams()
+        os.environb.clear()
+        return not has_fork_hooks and not _thread._count()
 
     try:
-        connection = serve(
-            socket_fd, WRITABLE_DIRS, library_fd, Confinement(), freeze_heap, preloaded_bytes
+        library = _ctypes.dlopen(f"/proc/self/fd/{library_fd}", 0)
+        become_program = _ctypes.dlsym(library, "become_program")
+        words: Any = (_Char * _MAX_FRAME_BYTES).from_address(
+            _ctypes.dlsym(library, "program_words")
         )
-        _become_program(connection, syscall)
+        work_fd = serve(
+            socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, preloaded_bytes
+        )
+        length = _ctypes.call_function(become_program, (socket_fd, work_fd))
+        return _update_interpreter(words[:length].split(b"\0"))
     except ConnectionBroken:
         os._exit(1)  # also in a fork that handles a request
     except BaseException as error:  # noqa: BLE001 - otherwise the init would run main.py
         os.write(2, f"accord: the init has failed: {error!r}\n".encode())
         os._exit(1)
-    # The init is not dumpable. There is no exec to reset that for the program.
-    _ctypes.call_function(prctl, (_PR_SET_DUMPABLE, 1, 0, 0, 0))
 
 
-def _become_program(connection: FrameSocket, syscall: int) -> None:
-    """Set this fork up as the requested program. There is no exec, so descriptors must be closed
-    explicitly.
+def _freeze_heap(startup_modules: Collection[str], c_exit: int) -> bool:
+    """Hide accord's modules and freeze the heap, so that forks do not copy pages just to collect garbage.
+
+    Returns whether a module has registered a hook for the child of ``os.fork``, as ``random`` does.
     """
-    request = RunRequest(connection.recv())
-    os.setsid()
-    redirect_std_fds(request)
-    if request.recorded:
-        os.dup2(request.fds[-1], 3)
-    first_fd = 3 + request.recorded
-    if _ctypes.call_function(syscall, (_SYS_CLOSE_RANGE, first_fd, 1 << 30, 0)):  # before Linux 5.9
-        os.closerange(first_fd, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-    os.umask(0o022)
+    for name in [name for name in sys.modules if name not in startup_modules]:
+        del sys.modules[name]
+    gc.collect()
+    fast_exit = _FastExit(
+        [name for name in startup_modules if name not in _MODULES_TO_FINALIZE], c_exit
+    )
+    os.register_at_fork(after_in_child=fast_exit)
+    referrers = gc.get_referrers(fast_exit)
+    unpinned_ids = {id(obj) for obj in (fast_exit, referrers, *referrers)}
+    pinned = [obj for obj in gc.get_objects() if id(obj) not in unpinned_ids]
+    pinned.append(pinned)
+    gc.freeze()
+    atexit.register(fast_exit.prepare)
+    return [len(obj) for obj in referrers if isinstance(obj, list)] != [1]
+
+
+def _update_interpreter(words: list[bytes]) -> bool:
+    """Apply ``program_words`` of native_init.c. Return whether main.py may be a zip file or a directory."""
+    flags, env_start = int(words[0]), 2 + int(words[1])
     _signal.signal(_signal.SIGINT, _signal.default_int_handler)
-    for number, soft, hard in request.rlimits:
-        current_hard = resource.getrlimit(number)[1]
-        if current_hard != resource.RLIM_INFINITY:
-            soft, hard = min(soft, current_hard), min(hard, current_hard)
-        resource.setrlimit(number, (soft, hard))
-    _replace_environment(request.env)
-    args = [os.fsdecode(arg) for arg in request.argv[1:]]
-    sys.argv[:] = args
-    if hasattr(sys, "orig_argv"):  # since Python 3.10
-        sys.orig_argv[1:] = args
-    _reopen_std_streams()
-    _reinit_preloaded_modules()
-
-
-def _replace_environment(env: dict[bytes, bytes]) -> None:
-    for name in [*os.environb]:
-        del os.environb[name]
-    for name, value in env.items():
-        os.environb[name] = value
-    if b"TZ" in env:
+    for variable in words[env_start:]:
+        name, _, value = variable.partition(b"=")
+        posix.environ[name] = value  # the dict behind os.environ
+    if b"TZ" in posix.environ:
         time.tzset()
+    if words[3:env_start] != [b"main.py"]:
+        sys.argv[:] = [os.fsdecode(word) for word in words[3:env_start]]
+        if hasattr(sys, "orig_argv"):  # since Python 3.10
+            sys.orig_argv[1:] = sys.argv
+    if flags & _HAS_OTHER_STREAMS:
+        _reopen_std_streams()
+    _reinit_preloaded_modules()
+    return bool(flags & _MAY_BE_ARCHIVE)
 
 
 def _replace_main_module() -> None:
@@ -144,8 +139,17 @@ def _reinit_preloaded_modules() -> None:
         sys.modules["numpy.random"].seed()
 
 
+def _open_usual_streams() -> None:
+    """Open the streams that most programs can keep: stdin at the start of a file, and two pipes.
+
+    They must not be frozen, or the output of a finalizer would never be flushed.
+    """
+    os.dup2(2, 1)  # stdin is /dev/null, and stderr a pipe
+    _reopen_std_streams()
+
+
 def _reopen_std_streams() -> None:
-    """Open the standard streams as Python does at startup, now that their descriptors are final."""
+    """Open the standard streams as Python does at startup. They remember the kind of their descriptor."""
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
         old_stream = getattr(sys, name)
         mode = "w" if fd else "r"
@@ -174,10 +178,11 @@ class _FastExit:
     def __init__(self, modules: Collection[str], c_exit: int) -> None:
         self._modules = modules
         self._c_exit = c_exit
-        self._exits_with_zero = False
+        self._exits_with_zero = self._has_called_c = False
 
     def prepare(self) -> None:
         """Hide the startup modules from finalization, and check whether the exit code will be 0."""
+        self._has_called_c = "_ctypes" in sys.modules
         for name in self._modules:
             sys.modules.pop(name, None)
         self._exits_with_zero = _main_ran_to_end() and _try_flush_streams()
@@ -186,7 +191,7 @@ class _FastExit:
         if self._exits_with_zero:
             gc.callbacks.clear()
             gc.collect()
-            _ctypes.call_function(self._c_exit, (0,))
+            _ctypes.call_function(self._c_exit, (self._has_called_c,))
 
 
 def _main_ran_to_end() -> bool:

@@ -61,6 +61,8 @@ WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
 _SYS_RT_SIGACTION = {"x86_64": 13, "aarch64": 134}
 """By architecture. On all of them, a zeroed struct sigaction means the default action."""
 _NSIG = 65
+_NEEDS_INTERPRETER, _NEEDS_FORK, _IS_FORK = range(3)
+"""Why the native library's ``serve`` has returned."""
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT)
 """Python or the init changes their disposition, but programs expect the default."""
 
@@ -70,16 +72,17 @@ def serve(
     writable_dirs: Sequence[bytes],
     library_fd: int,
     confinement: Confinement,
-    prepare_fork_server: Callable[[], None] | None = None,
+    prepare_fork_server: Callable[[], bool] | None = None,
     preloaded_bytes: int = 0,
     overlay_fds: Sequence[int] = (),
-) -> FrameSocket:
+) -> int:
     """Serve the executor until it disconnects. ``writable_dirs`` are the work directory, /tmp and
     /dev/shm.
 
     If ``prepare_fork_server`` is given, it is called before the first request, and programs can be forks
-    of this process (see fork_server.py). In such a fork, this returns the connection with the request
-    still unread. ``preloaded_bytes`` is the memory that those forks inherit from preloading.
+    of this process (see fork_server.py). It returns whether they may be forked without ``os.fork``. In such
+    a fork, this returns the work directory's descriptor, with the request still unread.
+    ``preloaded_bytes`` is the memory that those forks inherit from preloading.
 
     ``overlay_fds`` are the upper and the work directory of an image's overlay, if there is one.
     """
@@ -104,18 +107,17 @@ def serve(
         b"save": _handle_save,
         b"restore": _handle_restore,
     }
-    if prepare_fork_server:
-        prepare_fork_server()
+    may_fork_natively = bool(prepare_fork_server and prepare_fork_server())
     forked_pid = 0
     while True:
-        # The native library serves requests until one needs Python, or a fork.
-        if native_serve and _ctypes.call_function(native_serve, (socket_fd, *root_fds, forked_pid)):
-            forked_pid = os.fork()
-            if not forked_pid:
-                return connection
-            continue
+        arguments = (socket_fd, *root_fds, forked_pid, may_fork_natively)
+        reason = (
+            _ctypes.call_function(native_serve, arguments) if native_serve else _NEEDS_INTERPRETER
+        )
         forked_pid = 0
-        if prepare_fork_server and _delegate_to_fork():
+        if reason == _IS_FORK or (reason == _NEEDS_FORK and not (forked_pid := os.fork())):
+            return root_fds[0]
+        if forked_pid or (prepare_fork_server and _delegate_to_fork()):
             continue
         frame = connection.recv()
         handler = handlers.get(frame.verb)
@@ -286,7 +288,7 @@ def _handle_open(connection: FrameSocket, work_dir: SafeDirectory, frame: Sandbo
 # -- running ---------------------------------------------------------------------------------
 
 
-class RunRequest:
+class _RunRequest:
     """A parsed ``run`` or ``fork`` frame."""
 
     def __init__(self, frame: SandboxFrame) -> None:
@@ -309,7 +311,7 @@ class _ProgramRunner:
         self._syscall = _ctypes.dlsym(libc, "syscall")
 
     def run(self, frame: SandboxFrame) -> None:
-        request = RunRequest(frame)
+        request = _RunRequest(frame)
         start_time_read, start_time_write = os.pipe()
         own_wait = _read_schedstat("self")[1]
         pid = os.fork()
@@ -423,7 +425,7 @@ def _largest_file_size(root_fds: Sequence[int]) -> int:
 
 
 def _exec_child(
-    request: RunRequest,
+    request: _RunRequest,
     work_dir: SafeDirectory,
     confinement: Confinement,
     start_time_fd: int,
@@ -434,7 +436,7 @@ def _exec_child(
     code = 126
     try:
         os.setsid()
-        redirect_std_fds(request)
+        _redirect_std_fds(request)
         _reset_process_state()
         rlimits = confinement.adjust_rlimits(request.rlimits)
         env = confinement.adjust_env(request.env)
@@ -455,7 +457,7 @@ def _exec_child(
         os._exit(code)
 
 
-def redirect_std_fds(request: RunRequest) -> None:
+def _redirect_std_fds(request: _RunRequest) -> None:
     """Install the request's descriptors as stdin, stdout and stderr. The exec closes all others."""
     # The init keeps 0-2 open, so the received descriptors are higher and dup2 cannot clobber them.
     fds = request.fds[:-1] if request.recorded else list(request.fds)
@@ -472,7 +474,7 @@ def _reset_process_state() -> None:
     _signal.pthread_sigmask(_signal.SIG_SETMASK, [])
 
 
-def _exec_program(request: RunRequest, env: dict[bytes, bytes]) -> int:
+def _exec_program(request: _RunRequest, env: dict[bytes, bytes]) -> int:
     """Exec the program. Returns only on failure, with the shell's exit code: 127 if not found, otherwise
     126.
     """

@@ -10,12 +10,15 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <link.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -35,6 +38,9 @@
 #define EMPTY_WIPE_BYTES 16 /* size of a wipe frame that preserves no files */
 #define TABLE_COUNT 5
 #define MAX_TABLE_BYTES 4096
+#define ZIP_TRAILER_BYTES (22 + 65535) /* the end of central directory record, with the longest comment */
+#define CLOSE_RANGE_SYSCALL 436
+#define MAX_INIT_FDS 1024 /* the init has a few dozen descriptors */
 
 /* -- frames -------------------------------------------------------------------------------- */
 
@@ -195,6 +201,7 @@ static void start_timing(void)
 struct request {
     int last, has_record, fds[3], record;
     char **argv, **env, **limits;
+    size_t argc;
 };
 
 static void parse_request_header(struct request *request, char *word, size_t *argc, size_t *envc)
@@ -210,7 +217,7 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
 static struct request parse_request(size_t size)
 {
     struct request request = {.argv = words};
-    size_t at = 4 + 4 + 3, seen = 0, argc = 0, envc = 0;
+    size_t at = 4 + 4 + read_u32(frame + 4), seen = 0, argc = 0, envc = 0;
     char **next = words;
     frame[size] = 0;
     while (at + 4 <= size) {
@@ -236,6 +243,21 @@ static struct request parse_request(size_t size)
     *next = NULL;
     if (!argc || !request.limits)
         _exit(1);
+    request.argc = argc;
+    return request;
+}
+
+/* Reads a "run" or "fork" frame of this size. All descriptors of the request are the caller's to close. */
+static struct request receive_request(int connection, size_t size)
+{
+    int fds[MAX_FDS], count = receive_frame(connection, size, fds);
+    struct request request = parse_request(size);
+    if (request.has_record && count)
+        request.record = fds[--count];
+    if (count < 2)
+        _exit(1);
+    request.fds[0] = count == 2 ? open("/dev/null", O_RDONLY | O_CLOEXEC) : fds[0];
+    memcpy(request.fds + 1, fds + count - 2, 2 * sizeof(int));
     return request;
 }
 
@@ -324,10 +346,9 @@ static void reset_signals(void)
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, none, NULL, 8);
 }
 
-/* Runs in the vfork child, so it must not modify the init's state. Returns an exit code on failure. */
-static int exec_program(int directory, const struct request *request)
+/* Gives this process the request's descriptors and limits. Returns an exit code on failure, else 0. */
+static int set_up_program(int directory, const struct request *request)
 {
-    int error;
     for (int number = 0; number < 3; number++)
         if (dup2(request->fds[number], number) < 0)
             return report_start_error("descriptors");
@@ -337,10 +358,19 @@ static int exec_program(int directory, const struct request *request)
         return report_start_error("limits");
     if (fchdir(directory) != 0)
         return report_start_error("work directory");
-    reset_signals();
     /* Last, because fd 3 may be one of ours. If it is 3 already, dup2 does not clear FD_CLOEXEC. */
     if (request->has_record && (dup2(request->record, 3) < 0 || fcntl(3, F_SETFD, 0) < 0))
         return report_start_error("descriptors");
+    return 0;
+}
+
+/* Runs in the vfork child, so it must not modify the init's state. Returns an exit code on failure. */
+static int exec_program(int directory, const struct request *request)
+{
+    int error = set_up_program(directory, request);
+    if (error)
+        return error;
+    reset_signals();
     start_micros = now(); /* shared with the init */
     error = exec_in_path(request->argv, request->env);
     dprintf(2, "accord: cannot run '%s': %s\n", request->argv[0], strerror(error));
@@ -358,6 +388,74 @@ static pid_t spawn_program(int directory, const struct request *request)
         _exit(exec_program(directory, request));
     syscall(SYS_rt_sigprocmask, SIG_SETMASK, &before, NULL, 8);
     return pid;
+}
+
+/* -- turning a fork of the interpreter into a program (see fork_server.py) ------------------ */
+
+/* The flags, argc, argv and the environment of this program. Each but the last is followed by a NUL. */
+char program_words[MAX_FRAME_BYTES];
+
+enum { HAS_OTHER_STREAMS = 1, MAY_BE_ARCHIVE = 2 };
+
+static int inherited_libraries;
+
+static int read_library_count(struct dl_phdr_info *first, size_t size, void *unused)
+{
+    return (int)first->dlpi_adds; /* of the whole process; any but 0 ends the iteration */
+}
+
+static int is_pipe(int fd)
+{
+    struct stat file;
+    return fstat(fd, &file) == 0 && S_ISFIFO(file.st_mode);
+}
+
+/* Whether Python might run main.py as a zip file or a directory, and not as source code. */
+static int may_be_archive(void)
+{
+    static char trailer[ZIP_TRAILER_BYTES];
+    struct stat file;
+    ssize_t length = -1;
+    int fd = open("main.py", O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    if (fstat(fd, &file) == 0 && S_ISREG(file.st_mode))
+        length = pread(fd, trailer, sizeof trailer, MAX(0, file.st_size - ZIP_TRAILER_BYTES));
+    close(fd);
+    return length < 0 || memmem(trailer, length, "PK\5\6", 4);
+}
+
+/* Reads the "fork" frame, and applies all of it that an exec would not leave to Python. Returns the length
+   of ``program_words``. In Python, this would copy a hundred more pages of the init. */
+int become_program(int connection, int directory)
+{
+    struct request request = receive_request(connection, peek_frame(connection, "fork"));
+    int first_fd = 3 + request.has_record, flags = 0, error = set_up_program(directory, &request);
+    char *at = program_words;
+    if (error)
+        _exit(error);
+    if (syscall(CLOSE_RANGE_SYSCALL, first_fd, ~0U, 0) != 0) /* before Linux 5.9 */
+        for (int fd = first_fd; fd < MAX_INIT_FDS; fd++)
+            close(fd);
+    prctl(PR_SET_DUMPABLE, 1, 0, 0, 0); /* unlike the init */
+    environ = request.env;
+    inherited_libraries = dl_iterate_phdr(read_library_count, NULL);
+    if (lseek(0, 0, SEEK_CUR) != 0 || !is_pipe(1) || !is_pipe(2))
+        flags |= HAS_OTHER_STREAMS;
+    if (may_be_archive())
+        flags |= MAY_BE_ARCHIVE;
+    at += sprintf(at, "%d%c%zu", flags, 0, request.argc);
+    for (char **word = request.argv; word < request.limits; word++)
+        if (*word)
+            at = stpcpy(at + 1, *word);
+    return at - program_words;
+}
+
+/* Exits with 0. The exit handlers of the init's own libraries do nothing but copy their pages. */
+void exit_program(int has_called_c)
+{
+    if (has_called_c || dl_iterate_phdr(read_library_count, NULL) != inherited_libraries)
+        exit(0);
+    fflush(NULL);
+    _exit(0);
 }
 
 /* -- waiting for a program ------------------------------------------------------------------ */
@@ -531,27 +629,16 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
 
 static void run_program(int connection, const int *roots, size_t size)
 {
-    int fds[MAX_FDS], count = receive_frame(connection, size, fds), null = -1;
-    struct request request = parse_request(size);
+    struct request request = receive_request(connection, size);
     pid_t pid;
-    if (request.has_record && count)
-        request.record = fds[--count];
-    if (count < 2)
-        _exit(1);
-    if (count == 2)
-        null = open("/dev/null", O_RDONLY | O_CLOEXEC);
-    request.fds[0] = count == 2 ? null : fds[0];
-    memcpy(request.fds + 1, fds + count - 2, 2 * sizeof(int));
     start_timing();
     pid = spawn_program(roots[0], &request);
     if (pid < 0)
-        dprintf(fds[count - 1], "accord: the program could not be started: %s\n", strerror(errno));
-    if (null >= 0)
-        close(null);
+        dprintf(request.fds[2], "accord: the program could not be started: %s\n", strerror(errno));
     if (request.has_record)
         close(request.record);
-    while (count)
-        close(fds[--count]);
+    for (int number = 0; number < 3; number++)
+        close(request.fds[number]);
     wait_and_report(connection, roots, pid, &request);
 }
 
@@ -616,10 +703,12 @@ static int peek_fork_request(int connection, struct request *request)
     return 1;
 }
 
-/* Returns 1 if the interpreter must fork, and 0 if it must handle the next frame. ``work``, ``tmp`` and
-   ``shm`` are the working directory, /tmp and /dev/shm. ``fork`` is the pid of a newly forked child to
-   wait for, if positive. */
-int serve(int connection, int work, int tmp, int shm, int fork)
+enum { NEEDS_INTERPRETER, NEEDS_FORK, IS_FORK };
+
+/* Serves until the interpreter must handle the next frame or fork. With ``may_fork``, it forks by itself,
+   and returns in the child. ``work``, ``tmp`` and ``shm`` are the working directory, /tmp and /dev/shm.
+   ``child`` is the pid of the interpreter's new fork to wait for, if positive. */
+int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
 {
     static struct request fork_request;
     const int roots[ROOT_COUNT] = {work, tmp, shm};
@@ -629,12 +718,16 @@ int serve(int connection, int work, int tmp, int shm, int fork)
         own_schedstat_fd = open("/proc/self/schedstat", O_RDONLY | O_CLOEXEC);
     if (mqueue_fd < 0)
         record_clean_state();
-    if (fork > 0)
-        wait_and_report(connection, roots, fork, &fork_request);
+    if (child > 0)
+        wait_and_report(connection, roots, child, &fork_request);
     for (;;) {
-        if (peek_fork_request(connection, &fork_request))
-            return 1;
-        if ((size = peek_frame(connection, "run")))
+        if (peek_fork_request(connection, &fork_request)) {
+            if (!may_fork || (child = fork()) < 0) /* the interpreter also reports a failure */
+                return NEEDS_FORK;
+            if (!child)
+                return IS_FORK;
+            wait_and_report(connection, roots, child, &fork_request);
+        } else if ((size = peek_frame(connection, "run")))
             run_program(connection, roots, size);
         else if ((size = peek_frame(connection, "write")) && write_file(connection, work, size))
             continue;
@@ -642,6 +735,6 @@ int serve(int connection, int work, int tmp, int shm, int fork)
             receive_frame(connection, size, none);
             send_frame(connection, -1, "clean", NULL, 0);
         } else
-            return 0;
+            return NEEDS_INTERPRETER;
     }
 }

@@ -135,7 +135,7 @@ def reopen_readonly(fd: int) -> int:
 
 
 _CC_TIMEOUT_SECONDS = 60.0
-_CC_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-x", "c", "-")
+_CC_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-Wl,-z,now", "-x", "c", "-")
 
 _log = logs.get_logger("sandbox.native_init")
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]  # built in; signal itself costs 5 ms
 import marshal
 import os
+import posix
 import stat
 import sys
 
@@ -101,8 +102,15 @@ def _preload(name: str) -> int:
     return max(0, private_bytes() - before)
 
 
-def _start_fork_server() -> None:
-    """Run as the sandbox's init. Returns only in a fork that is to run main.py."""
+def _run_as_init(path: str) -> None:
+    """A path hook that serves as the sandbox's init once Python is about to run main.py.
+
+    It returns only in a fork that is to run main.py. None tells Python that the file is source code, and
+    after an ImportError it asks the other hooks.
+    """
+    if not path.endswith("main.py"):
+        raise ImportError
+    sys.path_hooks = _PATH_HOOKS[1:]  # a copy, because Python is iterating over the list
     preloaded_bytes = _preload(os.environ["ACCORD_PRELOADS"])
     startup_modules = frozenset(sys.modules)
     with open(int(os.environ["ACCORD_CODE"]), "rb") as file:  # noqa: PTH123 - pathlib is slow to import
@@ -112,17 +120,22 @@ def _start_fork_server() -> None:
         sys.modules[name] = module
         exec(code, vars(module))  # noqa: S102 - the executor compiled it
     socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
-    module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
+    may_be_archive = module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
     if sys.argv[0] != "main.py":  # a script of this directory, whose main never returns
         script = __import__(sys.argv[0][len(_RUNTIME_DIR) + 1 : -len(".py")])
         _install_hooks()
         script.main()
-    if os.environ.get("PYTHONPATH") != _RUNTIME_DIR:
+    if b"PYTHONPATH" in posix.environ:
+        _install_hooks()
+    else:
         sys.path.remove(_RUNTIME_DIR)
-        del sys.path_importer_cache[_RUNTIME_DIR], sys.modules["__future__"]
-        raise ImportError(name="usercustomize")  # site.py treats this as "no such module"
+        del sys.path_importer_cache[_RUNTIME_DIR], sys.modules["__future__"], sys.modules[__name__]
+    if may_be_archive:
+        raise ImportError
 
 
 if "ACCORD_CODE" in os.environ:
-    _start_fork_server()
-_install_hooks()
+    _PATH_HOOKS: list[Any] = sys.path_hooks
+    _PATH_HOOKS.insert(0, _run_as_init)
+else:
+    _install_hooks()
