@@ -169,7 +169,10 @@ class LinuxSandboxProvider:
         return provider
 
     def select_slot(self, slot: int) -> None:
-        """Share the CPUs with the forks of the other slots; see ``from_setup``."""
+        """Share the CPUs with the forks of the other slots; see ``from_setup``. Call it before starting a
+        thread. Raises OSError.
+        """
+        self._spawner.start_as_fork()
         self._cpu_allocator.select_process(slot)
 
     def remove_stale(self) -> None:

@@ -28,7 +28,7 @@ from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.image_init import OVERLAY_INODES
-from accord.sandbox.launch import code_bundle, mounts, seccomp
+from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner
 from accord.sandbox.launch.code_bundle import open_native_library
 
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -46,6 +46,36 @@ class SpawnedProcess(msgspec.Struct, frozen=True, kw_only=True):
     """Readable once the process has exited. The caller closes it."""
 
 
+class _ForkedSpawner:
+    """The spawner as a fork of this process, with the methods of ``subprocess.Popen`` that are needed."""
+
+    def __init__(self, socket_fd: int) -> None:
+        self._status: int | None = None
+        self._pid = os.fork()
+        if self._pid == 0:
+            try:
+                spawner.detach_from_parent(socket_fd)
+                spawner.main(socket_fd)
+            finally:
+                os._exit(1)
+
+    def poll(self) -> int | None:
+        return self._reap(os.WNOHANG)
+
+    def wait(self) -> None:
+        self._reap(0)
+
+    def kill(self) -> None:
+        if self._status is None:
+            os.kill(self._pid, signal.SIGKILL)
+
+    def _reap(self, options: int) -> int | None:
+        if self._status is None:
+            pid, status = os.waitpid(self._pid, options)
+            self._status = status if pid else None
+        return self._status
+
+
 class Spawner:
     """The client of the helper process in spawner.py, which it restarts as needed. Thread-safe."""
 
@@ -56,12 +86,23 @@ class Spawner:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
         self._lock = threading.Lock()
         self._connection: FrameSocket | None = None
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: subprocess.Popen[bytes] | _ForkedSpawner | None = None
         self._bundle_fd = code_bundle.compile_bundle(
             sys.executable, "accord.sandbox.launch.spawner"
         )
         self._staging_count = 0
         self._staged: dict[tuple[str, tuple[int, ...]], tuple[tuple[int, int], str]] = {}
+
+    def start_as_fork(self) -> None:
+        """Start the helper without a new interpreter, which takes 15 ms and 3 MiB. Raises OSError.
+
+        This process must have no threads, and no secrets in its memory.
+        """
+        host_socket, child_socket = socket.socketpair()
+        with child_socket:
+            self._process = _ForkedSpawner(child_socket.fileno())
+        host_socket.settimeout(_HELLO_TIMEOUT_SECONDS)
+        self._connection = FrameSocket(host_socket)
 
     def spawn(self, uid: int, gid: int, argv: Sequence[str], fds: Sequence[int]) -> SpawnedProcess:
         """Start a program as that user. ``fds[0]`` becomes its stderr; ``@N`` in argv is replaced by

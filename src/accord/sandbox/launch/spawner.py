@@ -22,6 +22,8 @@ import resource
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.syscalls import bind_with_owner, pidfd_open
 
+_PROCESS_NAME = b"accord-spawner"
+_PR_SET_NAME = 15
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x1000_0000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
@@ -38,6 +40,7 @@ class _SpawnServer:
     def __init__(self, connection: FrameSocket) -> None:
         self.connection = connection
         self.libc = ctypes.CDLL(None, use_errno=True)
+        self.libc.prctl(_PR_SET_NAME, _PROCESS_NAME, 0, 0, 0)
         self.staging_dir: bytes | None = None
 
     def serve(self) -> None:
@@ -190,6 +193,14 @@ def _set_up_child_fds(fds: list[int]) -> list[int]:
     for fd in fds[1:]:
         os.set_inheritable(fd, True)
     return fds
+
+
+def detach_from_parent(fd: int) -> None:
+    """In a fork that is to call ``main``, leave the parent's session and close all its other descriptors."""
+    os.setsid()
+    os.chdir("/")
+    os.closerange(3, fd)
+    os.closerange(fd + 1, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 def main(fd: int) -> None:
