@@ -249,6 +249,20 @@ def test_a_file_is_written_without_a_fork(provider):
     sandbox.close()
 
 
+@pytest.mark.parametrize(("path", "forks"), [("other", 0), ("folder/other", 1)])
+def test_plain_files_are_restored_without_a_fork(path, forks, provider):
+    with tempfile.TemporaryFile() as file:
+        with open_sandbox(provider) as sandbox:
+            sandbox.write(path, [b"x" * 200_000])
+            file.writelines(sandbox.save(10, MIB))
+        file.seek(0)
+        with open_sandbox(provider) as sandbox:
+            sandbox.write("main.py", [b"import os; print(os.getpid())"])
+            before = int(run_main(sandbox)[1])
+            sandbox.restore(file.fileno())
+            assert int(run_main(sandbox)[1]) == before + 1 + forks
+
+
 def test_arguments_can_be_long(provider):
     fresh, forked = run_fresh_and_forked(
         provider, "import sys; print(len(sys.argv[1]))", "x" * 70_000

@@ -1129,6 +1129,11 @@ ln -s /etc/passwd link; ln -s a/b folder; ln -s nowhere "$(printf 'new\\nline')"
 head -c 200000 /dev/urandom > large; truncate -s 5000 holes; touch -d 2001-02-03 .hidden a
 mkdir shut; echo 3 > shut/file; chmod 444 shut/file; chmod 500 shut; chmod 700 .
 """
+_CREATE_PLAIN_FILES = """
+head -c 200000 /dev/urandom > main; chmod 750 main; echo 2 > .hidden; touch "$(printf 'a\\377')"
+truncate -s 5000 holes; touch "$(printf 'n%.0s' {1..255})"; touch -d 2001-02-03 .hidden .; chmod 700 .
+"""
+"""Like most compiled programs, which the native init restores by itself."""
 _CREATE_UNREADABLE_FILES = """
 mkdir -p a/b; echo 1 > a/b/file; echo 2 > a/c; chmod 200 a/c; chmod 0 a/b a
 """
@@ -1154,6 +1159,11 @@ see(".")
 @promise
 def work_directory_is_restored_exactly_in_another_sandbox(provider: SandboxProvider) -> None:
     _assert_restored_exactly(provider, _CREATE_VARIED_FILES, 15)
+
+
+@promise
+def a_directory_of_plain_files_is_restored_exactly(provider: SandboxProvider) -> None:
+    _assert_restored_exactly(provider, _CREATE_PLAIN_FILES, 6)
 
 
 @promise

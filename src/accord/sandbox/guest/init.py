@@ -21,8 +21,8 @@ Requests and responses (see frames.py):
 - ``open path`` → ``ok size`` with a descriptor, or ``bad``
 - ``wipe inodes_to_keep`` → ``clean``, or ``dirty reason``
 
-If the compiled native_init.c is available, it handles ``run`` and most ``write`` and ``wipe`` requests by
-itself. The privileges of the init and of programs are set in privileges.py.
+If the compiled native_init.c is available, it handles ``run`` and most ``write``, ``restore`` and
+``wipe`` requests by itself. The privileges of the init and of programs are set in privileges.py.
 """
 
 from __future__ import annotations

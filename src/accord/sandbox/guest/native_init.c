@@ -1,4 +1,4 @@
-/* The fast path of the sandbox's init process: runs programs, writes files, and checks whether the
+/* The fast path of the sandbox's init process: runs programs, writes and restores files, and checks whether the
    sandbox is still clean.
 
    The init is a Python interpreter (init.py), which does all of this itself if there is no compiler.
@@ -20,6 +20,7 @@
 #include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/sendfile.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
@@ -39,6 +40,8 @@
 #define TABLE_COUNT 5
 #define MAX_TABLE_BYTES 4096
 #define ZIP_TRAILER_BYTES (22 + 65535) /* the end of central directory record, with the longest comment */
+#define MAX_RESTORED_FILES 64 /* beyond this, the interpreter restores a snapshot */
+#define NANOS 1000000000
 #define CLOSE_RANGE_SYSCALL 436
 #define MAX_INIT_FDS 1024 /* the init has a few dozen descriptors */
 
@@ -107,6 +110,24 @@ static int receive_frame(int connection, size_t size, int *fds)
     return count;
 }
 
+/* Returns a copy of the first descriptor of the next frame, or -1. */
+static int peek_descriptor(int connection)
+{
+    union {
+        struct cmsghdr head;
+        char buffer[CMSG_LEN(sizeof(int))];
+    } control;
+    char first;
+    int fd = -1;
+    struct iovec part = {&first, 1};
+    struct msghdr message = {
+        .msg_iov = &part, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control.buffer};
+    if (recvmsg(connection, &message, MSG_PEEK | MSG_CMSG_CLOEXEC) > 0 && CMSG_FIRSTHDR(&message) &&
+        control.head.cmsg_level == SOL_SOCKET && control.head.cmsg_type == SCM_RIGHTS)
+        memcpy(&fd, CMSG_DATA(&control.head), sizeof fd);
+    return fd;
+}
+
 /* Sends a verb and numbers, and passes ``fd`` unless it is -1. */
 static void send_frame(int connection, int fd, const char *verb, const unsigned long *numbers, int count)
 {
@@ -133,6 +154,12 @@ static void send_frame(int connection, int fd, const char *verb, const unsigned 
     }
     if (sendmsg(connection, &message, MSG_NOSIGNAL) < 0)
         _exit(0);
+}
+
+/* Responds to a request that wrote files. ``error`` is an errno, or 0. */
+static void send_outcome(int connection, int error)
+{
+    send_frame(connection, -1, !error ? "ok" : error == ENOSPC ? "full" : "fail", NULL, 0);
 }
 
 /* -- timing a program ---------------------------------------------------------------------- */
@@ -677,7 +704,95 @@ static int write_file(int connection, int directory, size_t size)
         _exit(1);
     receive_frame(connection, size, none);
     close(file);
-    send_frame(connection, -1, !error ? "ok" : error == ENOSPC ? "full" : "fail", NULL, 0);
+    send_outcome(connection, error);
+    return 1;
+}
+
+/* The header of an entry of a snapshot (see snapshot.py). Its name and content follow. */
+struct __attribute__((packed)) entry {
+    uint16_t mode, name_length;
+    uint64_t size;
+    int64_t mtime_nanos;
+};
+
+/* Reads the entry at ``*at``, and advances to its content. Returns 0 unless it has a plain name. */
+static int read_entry(int snapshot, off_t *at, struct entry *entry, char name[NAME_MAX + 1])
+{
+    if (pread(snapshot, entry, sizeof *entry, *at) != sizeof *entry || entry->name_length > NAME_MAX)
+        return 0;
+    *at += sizeof *entry;
+    if (pread(snapshot, name, entry->name_length, *at) != entry->name_length)
+        return 0;
+    *at += entry->name_length;
+    name[entry->name_length] = 0;
+    return strlen(name) == entry->name_length && !strchr(name, '/') && entry->mtime_nanos >= 0;
+}
+
+/* Whether the snapshot is complete, and is a directory with nothing but a few regular files. */
+static int is_flat_snapshot(int snapshot, off_t at)
+{
+    struct entry entry;
+    struct stat file;
+    char name[NAME_MAX + 1];
+    if (fstat(snapshot, &file) != 0 || !read_entry(snapshot, &at, &entry, name) || !S_ISDIR(entry.mode))
+        return 0;
+    for (int count = 0; count <= MAX_RESTORED_FILES && read_entry(snapshot, &at, &entry, name); count++) {
+        if (!entry.mode)
+            return at == file.st_size;
+        if (!S_ISREG(entry.mode) || entry.size > (uint64_t)(file.st_size - at))
+            return 0;
+        at += entry.size;
+    }
+    return 0;
+}
+
+/* Like ``set_times`` of snapshot.py. Returns 0 on failure. */
+static int set_mode_and_times(int fd, mode_t mode, int64_t mtime_nanos)
+{
+    const struct timespec times[2] = {{INT64_MAX / NANOS, INT64_MAX % NANOS},
+                                      {mtime_nanos / NANOS, mtime_nanos % NANOS}};
+    return fchmod(fd, mode) == 0 && futimens(fd, times) == 0;
+}
+
+/* Creates a file with the content at ``*at``, and advances past that. Returns an errno. */
+static int restore_file(int snapshot, off_t *at, int directory, const struct entry *entry, const char *name)
+{
+    const off_t end = *at + entry->size;
+    int error = 0;
+    int file = openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
+    if (file < 0)
+        return errno;
+    while (*at < end && !error) {
+        ssize_t sent = sendfile(file, snapshot, at, end - *at);
+        error = sent > 0 ? 0 : sent < 0 ? errno : EIO;
+    }
+    if (!error && !set_mode_and_times(file, entry->mode & 0777, entry->mtime_nanos))
+        error = errno;
+    close(file);
+    return error;
+}
+
+/* Restores the snapshot of a typical compiled program. Returns 0 without consuming the frame for any
+   other. The interpreter would have to fork, which takes longer than running the program. */
+static int restore_snapshot(int connection, int directory, size_t size)
+{
+    struct entry root, entry;
+    char name[NAME_MAX + 1];
+    int fds[MAX_FDS], snapshot = peek_descriptor(connection), error = 0;
+    off_t at = lseek(snapshot, 0, SEEK_CUR);
+    if (at < 0 || !is_flat_snapshot(snapshot, at)) {
+        close(snapshot);
+        return 0;
+    }
+    for (int count = receive_frame(connection, size, fds); count;)
+        close(fds[--count]);
+    read_entry(snapshot, &at, &root, name);
+    while (!error && read_entry(snapshot, &at, &entry, name) && entry.mode)
+        error = restore_file(snapshot, &at, directory, &entry, name);
+    if (!error && !set_mode_and_times(directory, root.mode & 07777, root.mtime_nanos))
+        error = errno;
+    close(snapshot);
+    send_outcome(connection, error);
     return 1;
 }
 
@@ -730,6 +845,8 @@ int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
         } else if ((size = peek_frame(connection, "run")))
             run_program(connection, roots, size);
         else if ((size = peek_frame(connection, "write")) && write_file(connection, work, size))
+            continue;
+        else if ((size = peek_frame(connection, "restore")) && restore_snapshot(connection, work, size))
             continue;
         else if ((size = peek_frame(connection, "wipe")) == EMPTY_WIPE_BYTES && try_clean(roots, 0)) {
             receive_frame(connection, size, none);
