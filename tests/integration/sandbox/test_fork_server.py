@@ -80,6 +80,13 @@ def run_fresh_and_forked(provider, program, *arguments, **extra):
     return outcomes
 
 
+def skip_before_python_3_10(provider):
+    """The init runs on the system's Python, which may be older than Accord's."""
+    argv = [provider.python, "-c", "import sys; sys.exit(sys.version_info < (3, 10))"]
+    if subprocess.run(argv, check=False).returncode:
+        pytest.skip("Before Python 3.10, a fork shuts down completely, with its at-fork hooks.")
+
+
 def test_fork_is_used_when_requested(provider):
     """Otherwise the other tests here would compare two fresh interpreters."""
     program = "print(open('/proc/self/environ').read().count('ACCORD_LINE'))"
@@ -94,6 +101,8 @@ def test_numpy_startup_variables_force_a_fresh_interpreter(provider):
 
 @pytest.mark.parametrize("scenario", PROGRAMS)
 def test_forked_program_behaves_the_same(scenario, provider):
+    if scenario == "what only a hook holds":
+        skip_before_python_3_10(provider)
     arguments = ("a", "ü b") if scenario != "command line" else ()
     fresh, forked = run_fresh_and_forked(provider, PROGRAMS[scenario], *arguments)
     assert forked[1:] == fresh[1:]
@@ -146,6 +155,8 @@ def test_preloaded_random_is_reseeded(provider):
 @pytest.mark.parametrize("scenario", [scenario for scenario in PROGRAMS if scenario != "modules"])
 def test_forked_program_behaves_the_same_with_a_preloaded_module(scenario, provider):
     """The module imports threading and random, like numpy, which may not be installed."""
+    if scenario == "what only a hook holds":
+        skip_before_python_3_10(provider)
     outcomes = []
     for own in (True, False):
         sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
@@ -227,6 +238,8 @@ for fd in range(3, 50):
 
 
 def test_normal_exit_skips_copy_on_write_teardown(provider):
+    skip_before_python_3_10(provider)
+
     def faults(program):
         sandbox = provider.open(0, DISK_BYTES, user="ann")
         sandbox.write("main.py", [program])

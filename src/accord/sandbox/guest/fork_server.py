@@ -29,7 +29,8 @@ from accord.sandbox.guest.privileges import Confinement
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
+    from types import FrameType
     from typing import Any
 
 __all__ = ["main", "run_fork_server"]  # main is for sandboxes without a fork server
@@ -38,8 +39,10 @@ _MAX_FRAME_BYTES = 65600
 _HAS_OTHER_STREAMS, _MAY_BE_ARCHIVE = 1, 2
 """These three must match native_init.c."""
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
-_FIRST_UNTESTED_PYTHON = (3, 14)
-"""``_main_ran_to_end`` relies on interpreter internals, and has not been verified from this version on."""
+_CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 15)
+"""``_FastExit`` relies on the order of interpreter shutdown, which was verified for these versions."""
+_RETURN_OPCODE = compile("", "", "exec").co_code[-2]
+"""The instruction with which a module ends."""
 
 
 class _Char(_ctypes._SimpleCData):  # type: ignore[type-arg]  # not generic before Python 3.9
@@ -47,17 +50,28 @@ class _Char(_ctypes._SimpleCData):  # type: ignore[type-arg]  # not generic befo
 
 
 def run_fork_server(
-    startup_modules: Collection[str], socket_fd: int, library_fd: int, preloaded_bytes: int
+    startup_modules: Collection[str],
+    socket_fd: int,
+    library_fd: int,
+    preloaded_bytes: int,
+    on_fork: Callable[[], None],
 ) -> bool:
     """Serve until the executor disconnects. Returns only in a fork that is to run main.py: True if that
     may be a zip file or a directory.
 
     ``startup_modules`` stay imported for every program. ``preloaded_bytes`` is the extra memory that
-    preloading took.
+    preloading took. Each fork calls ``on_fork`` once it has its arguments and environment.
     """
+    watch_main: Any = None
 
     def prepare_forks() -> bool:
-        has_fork_hooks = _freeze_heap(startup_modules, _ctypes.dlsym(library, "exit_program"))
+        nonlocal watch_main
+        fast_exit = _FastExit(
+            [name for name in startup_modules if name not in _MODULES_TO_FINALIZE],
+            _ctypes.dlsym(library, "exit_program"),
+        )
+        has_fork_hooks = _freeze_heap(startup_modules, fast_exit)
+        watch_main = fast_exit.watch_main
         _replace_main_module()
         _open_usual_streams()
         os.environb.clear()
@@ -73,15 +87,20 @@ def run_fork_server(
             socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, preloaded_bytes
         )
         length = _ctypes.call_function(become_program, (socket_fd, work_fd))
-        return _update_interpreter(words[:length].split(b"\0"))
+        may_be_archive = _update_interpreter(words[:length].split(b"\0"))
+        on_fork()
     except ConnectionBroken:
         os._exit(1)  # also in a fork that handles a request
     except BaseException as error:  # noqa: BLE001 - otherwise the init would run main.py
         os.write(2, f"accord: the init has failed: {error!r}\n".encode())
         os._exit(1)
+    if _CAN_EXIT_FAST:
+        sys.settrace(watch_main)
+    watch_main = None  # this frame is pinned, and must not keep ``fast_exit`` alive
+    return may_be_archive
 
 
-def _freeze_heap(startup_modules: Collection[str], c_exit: int) -> bool:
+def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool:
     """Hide accord's modules and freeze the heap, so that forks do not copy pages just to collect garbage.
 
     Returns whether a module has registered a hook for the child of ``os.fork``, as ``random`` does.
@@ -89,9 +108,6 @@ def _freeze_heap(startup_modules: Collection[str], c_exit: int) -> bool:
     for name in [name for name in sys.modules if name not in startup_modules]:
         del sys.modules[name]
     gc.collect()
-    fast_exit = _FastExit(
-        [name for name in startup_modules if name not in _MODULES_TO_FINALIZE], c_exit
-    )
     os.register_at_fork(after_in_child=fast_exit)
     referrers = gc.get_referrers(fast_exit)
     unpinned_ids = {id(obj) for obj in (fast_exit, referrers, *referrers)}
@@ -128,7 +144,8 @@ def _replace_main_module() -> None:
     frozen = sys.modules["__main__"]
     program = sys.modules["__main__"] = type(sys)("__main__")
     vars(program).update(vars(frozen))
-    vars(program)["__annotations__"] = {}
+    if "__annotations__" in vars(frozen):  # before Python 3.14
+        vars(program)["__annotations__"] = {}
 
 
 def _reinit_preloaded_modules() -> None:
@@ -156,7 +173,7 @@ def _reopen_std_streams() -> None:
         buffer: Any = open(fd, f"{mode}b", -1, closefd=False)  # noqa: SIM115 - it stays open
         raw = getattr(buffer, "raw", buffer)
         raw.name = f"<{name}>"
-        line_buffering = fd == 2 or raw.isatty()
+        line_buffering = (fd == 2 and sys.version_info >= (3, 9)) or raw.isatty()
         stream = io.TextIOWrapper(
             buffer, old_stream.encoding, old_stream.errors, "\n", line_buffering
         )
@@ -179,34 +196,29 @@ class _FastExit:
         self._modules = modules
         self._c_exit = c_exit
         self._exits_with_zero = self._has_called_c = False
+        self._main_frame: FrameType | None = None
+
+    def watch_main(self, frame: FrameType, _event: str, _argument: object) -> None:
+        """A trace function that keeps the frame of main.py, and removes itself before its first line."""
+        if frame.f_globals.get("__name__") == "__main__":
+            self._main_frame = frame
+            sys.settrace(None)
 
     def prepare(self) -> None:
         """Hide the startup modules from finalization, and check whether the exit code will be 0."""
+        frame, self._main_frame = self._main_frame, None
+        # Nothing reveals the exit code, but it is 0 if main.py has ended without an exception.
+        has_returned = frame is not None and frame.f_code.co_code[frame.f_lasti] == _RETURN_OPCODE
         self._has_called_c = "_ctypes" in sys.modules
         for name in self._modules:
             sys.modules.pop(name, None)
-        self._exits_with_zero = _main_ran_to_end() and _try_flush_streams()
+        self._exits_with_zero = has_returned and _try_flush_streams()
 
     def __del__(self) -> None:
         if self._exits_with_zero:
             gc.callbacks.clear()
             gc.collect()
             _ctypes.call_function(self._c_exit, (self._has_called_c,))
-
-
-def _main_ran_to_end() -> bool:
-    """Return whether main.py ran to its last line.
-
-    Python then deletes ``__file__`` and ``__cached__``, but not after ``sys.exit``. Nothing else reveals
-    the exit code.
-    """
-    main_globals = getattr(sys.modules.get("__main__"), "__dict__", {})
-    return (
-        sys.version_info < _FIRST_UNTESTED_PYTHON
-        and type(main_globals.get("__loader__")).__name__ == "SourceFileLoader"
-        and not main_globals.keys() & {"__file__", "__cached__"}
-        and not hasattr(sys, "last_type")
-    )
 
 
 def _try_flush_streams() -> bool:

@@ -120,7 +120,14 @@ def _run_as_init(path: str) -> None:
         sys.modules[name] = module
         exec(code, vars(module))  # noqa: S102 - the executor compiled it
     socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
-    may_be_archive = module.run_fork_server(startup_modules, socket_fd, library_fd, preloaded_bytes)
+    if module.run_fork_server(
+        startup_modules, socket_fd, library_fd, preloaded_bytes, _set_up_fork
+    ):
+        raise ImportError
+
+
+def _set_up_fork() -> None:
+    """Do what importing this module would have done, or leave no trace if the program does not ask for it."""
     if sys.argv[0] != "main.py":  # a script of this directory, whose main never returns
         script = __import__(sys.argv[0][len(_RUNTIME_DIR) + 1 : -len(".py")])
         _install_hooks()
@@ -130,8 +137,6 @@ def _run_as_init(path: str) -> None:
     else:
         sys.path.remove(_RUNTIME_DIR)
         del sys.path_importer_cache[_RUNTIME_DIR], sys.modules["__future__"], sys.modules[__name__]
-    if may_be_archive:
-        raise ImportError
 
 
 if "ACCORD_CODE" in os.environ:
