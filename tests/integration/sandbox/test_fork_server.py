@@ -292,6 +292,16 @@ def test_no_task_data_remains_in_the_next_tasks_memory(provider):
         for env in ({"SECRET": secret}, {"SECRET": secret, "LANG": "C"}):
             assert secret in run_main(sandbox, env=env, fresh_interpreter=own)[1]
         sandbox.close()
+    with tempfile.TemporaryFile() as file:
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
+        sandbox.write("main.py", [b"#" * 30_000 + program.encode()])
+        file.writelines(sandbox.save(10, MIB))
+        run_main(sandbox)  # which erases what writing the file has left
+        sandbox.close()
+        file.seek(0)
+        sandbox = provider.open(0, DISK_BYTES, user="ann")
+        sandbox.restore(file.fileno())
+        sandbox.close()
     scanner = """
 import re
 found = reading = 0

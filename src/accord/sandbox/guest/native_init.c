@@ -20,7 +20,6 @@
 #include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
-#include <sys/sendfile.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
@@ -669,6 +668,18 @@ static void run_program(int connection, const int *roots, size_t size)
     wait_and_report(connection, roots, pid, &request);
 }
 
+/* Returns an errno, or 0. */
+static int write_all(int file, const unsigned char *data, size_t size)
+{
+    for (size_t at = 0; at < size;) {
+        ssize_t done = write(file, data + at, size - at);
+        if (done < 0)
+            return errno;
+        at += done;
+    }
+    return 0;
+}
+
 /* Writes a new file in the working directory. Returns 0 without consuming the frame if the file
    exists or is in a subdirectory. */
 static int write_file(int connection, int directory, size_t size)
@@ -694,11 +705,8 @@ static int write_file(int connection, int directory, size_t size)
     receive_frame(connection, size, none);
     while ((size = peek_frame(connection, "data"))) {
         receive_frame(connection, size, none);
-        for (size_t at = 16; at < size && !error;) {
-            ssize_t done = write(file, frame + at, size - at);
-            error = done < 0 ? errno : 0;
-            at += done;
-        }
+        if (!error && size > 16)
+            error = write_all(file, frame + 16, size - 16);
     }
     if (!(size = peek_frame(connection, "end")))
         _exit(1);
@@ -762,9 +770,15 @@ static int restore_file(int snapshot, off_t *at, int directory, const struct ent
     int file = openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (file < 0)
         return errno;
-    while (*at < end && !error) {
-        ssize_t sent = sendfile(file, snapshot, at, end - *at);
-        error = sent > 0 ? 0 : sent < 0 ? errno : EIO;
+    while (*at < end && !error) { /* not sendfile, which some file systems lack */
+        ssize_t length = pread(snapshot, frame, MIN(end - *at, MAX_FRAME_BYTES), *at);
+        if (length <= 0) {
+            error = EIO;
+            break;
+        }
+        dirty_bytes = MAX(dirty_bytes, (size_t)length);
+        error = write_all(file, frame, length);
+        *at += length;
     }
     if (!error && !set_mode_and_times(file, entry->mode & 0777, entry->mtime_nanos))
         error = errno;
