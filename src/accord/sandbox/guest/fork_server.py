@@ -207,8 +207,7 @@ class _FastExit:
     def prepare(self) -> None:
         """Hide the startup modules from finalization, and check whether the exit code will be 0."""
         frame, self._main_frame = self._main_frame, None
-        # Nothing reveals the exit code, but it is 0 if main.py has ended without an exception.
-        has_returned = frame is not None and frame.f_code.co_code[frame.f_lasti] == _RETURN_OPCODE
+        has_returned = frame is not None and _has_returned(frame)
         self._has_called_c = "_ctypes" in sys.modules
         for name in self._modules:
             sys.modules.pop(name, None)
@@ -219,6 +218,19 @@ class _FastExit:
             gc.callbacks.clear()
             gc.collect()
             _ctypes.call_function(self._c_exit, (self._has_called_c,))
+
+
+def _has_returned(main: FrameType) -> bool:
+    """Return whether main.py has ended without an exception. Nothing else reveals that the exit code is 0.
+
+    A debugger can raise one at the last instruction. Python then sets ``sys.last_type``, or, for SystemExit
+    and before 3.13, keeps ``__file__``.
+    """
+    return (
+        main.f_code.co_code[main.f_lasti] == _RETURN_OPCODE
+        and not hasattr(sys, "last_type")
+        and "__file__" not in main.f_globals
+    )
 
 
 def _try_flush_streams() -> bool:

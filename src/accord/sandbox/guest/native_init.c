@@ -24,6 +24,7 @@
 #include <sys/stat.h>
 #include <sys/statfs.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <sys/wait.h>
 #include <sys/xattr.h>
 #include <time.h>
@@ -158,7 +159,7 @@ static void send_frame(int connection, int fd, const char *verb, const unsigned 
 /* Responds to a request that wrote files. ``error`` is an errno, or 0. */
 static void send_outcome(int connection, int error)
 {
-    send_frame(connection, -1, !error ? "ok" : error == ENOSPC ? "full" : "fail", NULL, 0);
+    send_frame(connection, -1, !error ? "ok" : error == ENOSPC || error == EDQUOT ? "full" : "fail", NULL, 0);
 }
 
 /* -- timing a program ---------------------------------------------------------------------- */
@@ -293,6 +294,16 @@ static int report_start_error(const char *what)
     return 126;
 }
 
+/* Without dprintf, whose buffer would leave the name in the heap that later forks inherit. */
+static void report_exec_error(const char *name, int error)
+{
+    const char *parts[] = {"accord: cannot run '", name, "': ", strerror(error), "\n"};
+    struct iovec message[5];
+    for (int index = 0; index < 5; index++)
+        message[index] = (struct iovec){(char *)parts[index], strlen(parts[index])};
+    writev(2, message, 5);
+}
+
 /* Applies the rlimits, capped at the current hard limits. Returns 0 on failure. */
 static int apply_rlimits(char **limits)
 {
@@ -399,7 +410,7 @@ static int exec_program(int directory, const struct request *request)
     reset_signals();
     start_micros = now(); /* shared with the init */
     error = exec_in_path(request->argv, request->env);
-    dprintf(2, "accord: cannot run '%s': %s\n", request->argv[0], strerror(error));
+    report_exec_error(request->argv[0], error);
     return error == ENOENT ? 127 : 126;
 }
 
@@ -733,7 +744,8 @@ static int read_entry(int snapshot, off_t *at, struct entry *entry, char name[NA
         return 0;
     *at += entry->name_length;
     name[entry->name_length] = 0;
-    return strlen(name) == entry->name_length && !strchr(name, '/') && entry->mtime_nanos >= 0;
+    return strlen(name) == entry->name_length && !strchr(name, '/') && strcmp(name, ".") &&
+           strcmp(name, "..") && entry->mtime_nanos >= 0;
 }
 
 /* Whether the snapshot is complete, and is a directory with nothing but a few regular files. */
