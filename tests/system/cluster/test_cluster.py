@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import httpx
@@ -228,21 +228,23 @@ def back_up(cluster: RunningCluster, client: Client, load: LedgerWorkload, file:
     cluster only.
     """
     poll_until(lambda: len(load.history.acknowledged) > 20, 60.0, "tasks are under way")
-    control_executors(client, "drain")
-    poll_until(lambda: not [*client.list(status="running")], 60.0, "nothing runs")
-    poll_until(lambda: load.count_in_flight() >= PENDING_TASKS, 60.0, "tasks wait")
-    load.stop()
-    accord("backup", str(file), "--data", str(cluster.directory / "judicator-2"))
-    for task in client.list(label="scene:backup", status="pending"):
-        client.cancel(task.id)
-    control_executors(client, "release")
+    with drain_executors(cluster, client):
+        poll_until(lambda: not [*client.list(status="running")], 60.0, "nothing runs")
+        poll_until(lambda: load.count_in_flight() >= PENDING_TASKS, 60.0, "tasks wait")
+        load.stop()
+        accord("backup", str(file), "--data", str(cluster.directory / "judicator-2"))
+        for task in client.list(label="scene:backup", status="pending"):
+            client.cancel(task.id)
 
 
-def control_executors(client: Client, verb: str) -> None:
-    """Apply ``verb`` to all executors, except those that another test has revoked."""
-    for executor in client.executors():
-        if executor.state != "lost":
-            client.control_executor(executor.name, verb)
+@contextmanager
+def drain_executors(cluster: RunningCluster, client: Client) -> Iterator[None]:
+    """Drain the cluster's own executors. One that another test has revoked may be lost at any moment."""
+    with ExitStack() as stack:
+        for node in LocalCluster(cluster.directory).nodes("executor"):
+            client.control_executor(node.name, "drain")
+            stack.callback(client.control_executor, node.name, "release")
+        yield
 
 
 def accord(*arguments: str) -> str:
