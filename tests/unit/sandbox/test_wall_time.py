@@ -160,6 +160,30 @@ def test_no_timing_of_the_samples_gives_a_wrong_verdict(measure, name, interval)
     assert judge(1.0) == {"time_limit"}
 
 
+def sample_without_a_program(monkeypatch, sample_times):
+    """Return what each sample charges while the init sleeps and has no child."""
+    machine = Machine([])
+    for name in ("read_thread", "read_idle_seconds", "read_clock"):
+        monkeypatch.setattr(threads, name, getattr(machine, name))
+    monkeypatch.setattr(threads, "read_tree", lambda _: {})
+    monkeypatch.setattr(threads, "can_list_children", lambda _: True)
+    meter, charged = wall_time.WallMeter(INIT_PID, [0], LIMIT_SECONDS), []
+    for now in sample_times:
+        machine.now = now
+        meter.request_sample()
+        charged.append(meter.sample_if_due(0.0))
+    return charged
+
+
+def test_a_program_that_starts_and_exits_between_two_late_samples_is_not_charged(monkeypatch):
+    assert sample_without_a_program(monkeypatch, [0.03, 1.75, 1.76]) == [None] * 3
+
+
+def test_an_init_that_never_starts_the_program_is_charged(monkeypatch):
+    charged = sample_without_a_program(monkeypatch, sample_every(0.02, 1.1))
+    assert charged[-1] >= LIMIT_SECONDS
+
+
 def test_a_sleep_is_not_charged_for_the_wait_for_a_thread_before_it(measure):
     main = (wait(0.3), run(0.002), block(0.2), run(0.002), sleep(0.4), wait())
     program = make_jvm(main, (b"Thread-0", block(0.3), wait(0.2), run(0.002)))

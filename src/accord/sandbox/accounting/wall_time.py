@@ -29,7 +29,7 @@ _SAMPLES_PER_REMAINING_TIME = 20
 """Samples get more frequent as the limit nears, so that runs far from it cost almost nothing."""
 _LATE_SAMPLE_SECONDS = 0.05
 _MISSING_PROGRAM_SECONDS = 1.0
-"""If the init has no child and is asleep for this long, it hangs, and time is charged again."""
+"""If the init is seen asleep and without a child for this long, it hangs, and time is charged again."""
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
 """A command is starved if it is charged less than this fraction of a whole window."""
@@ -71,7 +71,9 @@ class WallMeter:
         self._pidfd = -1
         self._leader = 0
         """The program's pid, once a sample has seen it."""
-        self._missing_since: float | None = None
+        self._missing_at: float | None = None
+        """When a sample last found no program."""
+        self._missing_seconds = 0.0
         self._is_single_threaded = True
         self._charged = self._cpu = self._partner_cpu = 0.0
         self._proven_wait = 0.0
@@ -157,13 +159,16 @@ class WallMeter:
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # It has not started or has exited. In both cases the init knows when.
             is_alive = any(thread.state not in b"ZX" for thread in samples.values())
-            if is_alive or init.is_active or self._missing_since is None:
-                self._missing_since = now
-            if now - self._missing_since < _MISSING_PROGRAM_SECONDS:
+            if is_alive or init.is_active or self._missing_at is None:
+                self._missing_seconds = 0.0
+            else:  # during a longer gap, the program may have run and the init responded
+                self._missing_seconds += min(now - self._missing_at, _MAX_INTERVAL_SECONDS)
+            self._missing_at = now
+            if self._missing_seconds < _MISSING_PROGRAM_SECONDS:
                 self._check_progress(now)
                 return None
         elif not self._leader:
-            self._leader, self._missing_since = leader, None
+            self._leader, self._missing_at = leader, None
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(
                 now, max(self._sampled_at, threads.read_clock() - age)
