@@ -66,6 +66,6 @@ class BlobStore(Protocol):
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
         """Remove unmarked blobs last written more than ``grace`` seconds ago, and return their number.
 
-        ``marked`` is consumed completely before anything is removed. A blob whose ``put`` is in progress,
-        or finishes during the sweep, is never removed.
+        ``marked`` is consumed completely before anything is removed, and otherwise only as far as needed.
+        A blob whose ``put`` is in progress, or finishes during the sweep, is never removed.
         """

@@ -59,6 +59,17 @@ def copy_blob(chunks: Iterable[bytes], write: Callable[[bytes], None]) -> tuple[
     return Digest(hasher.hexdigest()), size
 
 
+def select_unmarked(candidates: Iterable[str], marked: Iterable[Digest]) -> set[str]:
+    """Return the digests that are not marked. Stops reading ``marked`` once none is left.
+
+    The marks come from a scan of all tasks, oldest first, and recent tasks rarely decide anything.
+    """
+    unmarked, marks = set(candidates), iter(marked)
+    while unmarked and (digest := next(marks, None)) is not None:
+        unmarked.discard(digest)
+    return unmarked
+
+
 def chunk_by_size(
     items: Iterable[T], size: Callable[[T], int], target_size: int
 ) -> Iterator[list[T]]:

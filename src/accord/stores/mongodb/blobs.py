@@ -23,7 +23,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS, BlobStore
 from accord.ports.clock import Clock
-from accord.stores.common import chunk_by_size, copy_blob
+from accord.stores.common import chunk_by_size, copy_blob, select_unmarked
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import (
     DATABASE_NAME,
@@ -199,13 +199,11 @@ class GridFsBlobStore(BlobStore):
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
         """Delete unmarked blobs and abandoned uploads older than ``grace`` seconds."""
-        referenced = frozenset(marked)
         expired = {"touched_at": {"$lt": now - grace}}
         for upload in self._scan(self._uploads, expired):
             self._remove_abandoned_upload({"_id": upload["_id"], **expired})
-        unmarked = (
-            file for file in self._scan(self._files, expired) if file["_id"] not in referenced
-        )
+        candidates = {file["_id"]: file for file in self._scan(self._files, expired)}
+        unmarked = (candidates[digest] for digest in sorted(select_unmarked(candidates, marked)))
         groups = chunk_by_size(
             unmarked, lambda file: int(file["length"]) + CHUNK_BYTES, SWEEP_BYTES_PER_TRANSACTION
         )

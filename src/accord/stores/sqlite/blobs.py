@@ -23,7 +23,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS, BlobStore
 from accord.ports.clock import Clock
-from accord.stores.common import copy_blob
+from accord.stores.common import copy_blob, select_unmarked
 
 CHUNK_BYTES = 1 << 20
 
@@ -147,15 +147,12 @@ class FileBlobStore(BlobStore):
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
         """Delete unmarked blobs and abandoned temporary files older than ``grace`` seconds."""
-        referenced = frozenset(marked)
         cutoff_ns = _nanoseconds(now - grace)
         for path in list(self._temp_dir.iterdir()):
             _remove_abandoned_temp_file(path, cutoff_ns)
-        return sum(
-            self._remove_if_older(path, cutoff_ns)
-            for path in self._blob_paths()
-            if path.name not in referenced
-        )
+        expired = {path.name: path for path in self._blob_paths() if _is_older(path, cutoff_ns)}
+        unmarked = select_unmarked(expired, marked)
+        return sum(self._remove_if_older(expired[name], cutoff_ns) for name in unmarked)
 
     def _blob_paths(self) -> Iterator[Path]:
         for directory in self._leaf_directories():
@@ -167,8 +164,6 @@ class FileBlobStore(BlobStore):
                 yield from sorted(top_level.iterdir())
 
     def _remove_if_older(self, path: Path, cutoff_ns: int) -> bool:
-        if not _is_older(path, cutoff_ns):
-            return False
         with self._lock():
             if not _is_older(path, cutoff_ns):  # renewed, or removed, in the meantime
                 return False
