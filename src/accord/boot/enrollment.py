@@ -171,6 +171,7 @@ class NodeCertificateManager:
             self._join(peer, credentials)
         except (Forbidden, NameTaken) as refusal:
             _log_rejoin_skipped(refusal)
+            self._notify(f"{refusal.message} This node continues with its old certificate")
             credentials.install({last_token_file: token_id.encode()})
 
     def _join(self, peer: Peer, credentials: Credentials) -> None:

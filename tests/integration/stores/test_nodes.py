@@ -5,6 +5,7 @@ and on a single machine.
 from __future__ import annotations
 
 import json
+import shutil
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from accord.boot.enrollment import NodeCertificateManager
+from accord.cli.connection import data_dir_layout
 from accord.clock import SystemIds
 from accord.config import NodeSettings, Settings
 from accord.core.cluster import join_token
@@ -57,6 +59,7 @@ from accord.tls.authority import (
 )
 from accord.tls.credentials import Credentials
 from tests.support.apps import judicator_apps
+from tests.support.command_line import accord
 from tests.support.etcd_server import EtcdServer
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -272,6 +275,19 @@ def test_node_detects_another_cluster_at_the_same_address(cluster: JudicatorServ
     )
     with pytest.raises(Forbidden, match="join token is for another cluster"):
         cluster.start("misled", token)
+
+
+def test_join_keeps_the_old_certificate_if_another_cluster_refuses_the_token(
+    cluster: JudicatorServer, tmp_path: Path
+) -> None:
+    data = tmp_path / "joined"
+    data_dir_layout(data).create_dirs()
+    old_cluster = CertificateAuthority.generate(cluster.clock.now())
+    issued = issue_credentials(old_cluster, tmp_path / "issued", "executor", "old")
+    shutil.copytree(issued.directory, data / "node", dirs_exist_ok=True)
+    result = accord(None, "join", cluster.token(lasting=-60.0), "--data", str(data))
+    assert (bool(result.returncode), b"expired" in result.stderr) == (True, True), result.stderr
+    assert Credentials(data / "node").node_pem.read_bytes() == issued.node_pem.read_bytes()
 
 
 def test_volunteer_node_is_named_after_its_owner_and_keeps_that_owner(

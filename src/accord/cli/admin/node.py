@@ -190,7 +190,7 @@ def _refuse_server_data(settings: Settings) -> None:
 def _with_node_name(settings: Settings) -> Settings:
     """Fill in the node name: the one in the existing certificate, or a new unique one.
 
-    Deletes the existing certificate if the join token is for another cluster or owner.
+    A join token for another cluster or owner gets a new name. The certificate stays until that has joined.
     """
     from accord.boot.enrollment import read_join_token
     from accord.tls import authority
@@ -208,7 +208,6 @@ def _with_node_name(settings: Settings) -> Settings:
             authority.ca_fingerprint(credentials.ca_pem.read_bytes()) == token.authority
         )
         if not same_authority or holder.owner != token.owner:
-            credentials.node_pem.unlink()
             holder = None
     if settings.node.name or settings.executor.name:
         return settings
