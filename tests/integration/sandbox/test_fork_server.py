@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from accord.clock import SystemClock
-from accord.core.model.errors import SandboxError
+from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import MIB
 from accord.executor.run.step import open_anonymous_file
 from accord.executor.toolchains import sandbox_env
@@ -25,7 +25,7 @@ from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.selftest import SelfTest
 from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.support.missing_dependency import skip_missing_dependency
-from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS, _readable, open_sandbox
+from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS, _readable, execute, open_sandbox
 from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
@@ -276,6 +276,26 @@ def test_plain_files_are_restored_without_a_fork(path, forks, provider):
             assert int(run_main(sandbox)[1]) == before + 1 + forks
 
 
+def test_a_failed_restore_gives_the_reason(provider):
+    with tempfile.TemporaryFile() as file, open_sandbox(provider) as sandbox:
+        sandbox.write("taken", [b"x"])
+        file.writelines(sandbox.save(10, MIB))
+        file.seek(0)
+        with pytest.raises(SandboxError, match="File exists"):
+            sandbox.restore(file.fileno())
+
+
+@pytest.mark.parametrize("name", [b"..", b"a/"])
+def test_a_snapshot_cannot_name_another_directory(name, provider):
+    with tempfile.TemporaryFile() as file:
+        with open_sandbox(provider) as sandbox:
+            sandbox.write("ZZ", [b"x"])
+            file.write(b"".join(sandbox.save(10, MIB)).replace(b"ZZx", name + b"x"))
+        file.seek(0)
+        with open_sandbox(provider) as sandbox, pytest.raises(Invalid, match="leaves the dir"):
+            sandbox.restore(file.fileno())
+
+
 def test_arguments_can_be_long(provider):
     fresh, forked = run_fresh_and_forked(
         provider, "import sys; print(len(sys.argv[1]))", "x" * 70_000
@@ -317,6 +337,7 @@ print(found, reading > 0)
 """
     sandbox = provider.open(0, DISK_BYTES, user="ann")
     sandbox.write("main.py", [scanner.encode()])
+    assert execute(sandbox, secret * 60).ran.exit_code == 126  # the init prints the name
     _, out, err = run_main(sandbox)
     sandbox.close()
     assert provider._pool.reuse_count

@@ -128,17 +128,24 @@ static int peek_descriptor(int connection)
     return fd;
 }
 
-/* Sends a verb and numbers, and passes ``fd`` unless it is -1. */
-static void send_frame(int connection, int fd, const char *verb, const unsigned long *numbers, int count)
+static unsigned char *write_field(unsigned char *at, const char *text)
+{
+    return (unsigned char *)stpcpy((char *)write_u32(at, strlen(text)), text);
+}
+
+/* Sends a verb, then a short ``reason`` unless it is NULL, then numbers. Passes ``fd`` unless it is -1. */
+static void send_frame(int connection, int fd, const char *verb, const char *reason,
+                       const unsigned long *numbers, int count)
 {
     union {
         struct cmsghdr head;
         char buffer[CMSG_SPACE(sizeof(int))];
     } control = {0};
-    unsigned char text[256], *at = write_u32(text + 4, strlen(verb));
+    unsigned char text[256], *at = write_field(text + 4, verb);
     struct iovec part = {text, 0};
     struct msghdr message = {.msg_iov = &part, .msg_iovlen = 1};
-    at = (unsigned char *)stpcpy((char *)at, verb);
+    if (reason)
+        at = write_field(at, reason);
     for (int index = 0; index < count; index++) {
         int length = sprintf((char *)at + 4, "%lu", numbers[index]);
         at = write_u32(at, length) + length;
@@ -159,7 +166,10 @@ static void send_frame(int connection, int fd, const char *verb, const unsigned 
 /* Responds to a request that wrote files. ``error`` is an errno, or 0. */
 static void send_outcome(int connection, int error)
 {
-    send_frame(connection, -1, !error ? "ok" : error == ENOSPC || error == EDQUOT ? "full" : "fail", NULL, 0);
+    if (!error || error == ENOSPC || error == EDQUOT)
+        send_frame(connection, -1, error ? "full" : "ok", NULL, NULL, 0);
+    else
+        send_frame(connection, -1, "fail", strerror(error), NULL, 0);
 }
 
 /* -- timing a program ---------------------------------------------------------------------- */
@@ -557,7 +567,7 @@ static void wait_for_exit(int connection, pid_t pid, struct exit_info *used)
     int status = 0;
     struct pollfd end = {.fd = (int)syscall(SYS_pidfd_open, pid, 0), .events = POLLIN};
     if (poll(&end, 1, quick_exit_millis) <= 0) /* also if a signal interrupts the poll */
-        send_frame(connection, end.fd, "ready", NULL, 0);
+        send_frame(connection, end.fd, "ready", NULL, NULL, 0);
     close(end.fd);
     used->ended = reap_orphans_until_exit(pid, used);
     if (now() - start_micros >= MIN_SCHEDSTAT_MICROS)
@@ -661,7 +671,7 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
     numbers[4] = start_micros;
     numbers[5] = used.ended;
     numbers[6] = used.active;
-    send_frame(connection, -1, "done", numbers, 7);
+    send_frame(connection, -1, "done", NULL, numbers, 7);
 }
 
 static void run_program(int connection, const int *roots, size_t size)
@@ -876,7 +886,7 @@ int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
             continue;
         else if ((size = peek_frame(connection, "wipe")) == EMPTY_WIPE_BYTES && try_clean(roots, 0)) {
             receive_frame(connection, size, none);
-            send_frame(connection, -1, "clean", NULL, 0);
+            send_frame(connection, -1, "clean", NULL, NULL, 0);
         } else
             return NEEDS_INTERPRETER;
     }
