@@ -31,8 +31,8 @@ CLIENTS = 16
 LARGE_MACHINE_CORES = 64
 MANY_SLOTS = 128
 SLEEP_SECONDS = 0.2
-SLEEP_ROUNDS = 4
-"""Tasks per slot."""
+SLEEP_ROUNDS = 12
+"""Tasks per slot. Submitting the batch and its uneven end leave slots idle for about 1.5 s in all."""
 SLEEP_SOURCE = (
     f"#include <unistd.h>\nint main(void) {{ return usleep({SLEEP_SECONDS * 1e6:.0f}); }}\n"
 )
