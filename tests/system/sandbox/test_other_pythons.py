@@ -41,9 +41,9 @@ def test_the_fork_server_works_with_another_system_python(version, tmp_path):
         pytest.skip("The tests themselves run on the Python that would be replaced.")
     prefix = install_for_tests(f"python-{version}", f"python {version}.*", "numpy").parent
     # As in a distribution. Compiling would add to the memory of a fresh interpreter only.
-    compile_all = [prefix / "bin/python3", "-m", "compileall", "-q", "-x", "site-packages|test"]
+    compile_all = [f"{prefix}/bin/python3", "-m", "compileall", "-q", "-x", "site-packages|test"]
     subprocess.run([*compile_all, prefix / f"lib/python{version}"], check=True)
-    argv = ["unshare", "--mount", "sh", "-ec", _OVERLAY_SCRIPT, prefix, tmp_path]
+    argv = ["unshare", "--mount", "sh", "-ec", _OVERLAY_SCRIPT, str(prefix), str(tmp_path)]
     argv += [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *TEST_FILES]
     process = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert process.returncode == 0, process.stdout[-8000:] + process.stderr
