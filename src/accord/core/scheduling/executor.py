@@ -349,6 +349,9 @@ judicator as much as several tasks, and an executor with few slots would otherwi
 MAX_BULK_PREFETCH_SECONDS = 1.0
 """The most work per slot to prefetch for this reason. A newly submitted task may wait behind it, once."""
 
+MIN_NEXT_TASK_SECONDS, MAX_NEXT_TASK_SECONDS = 0.1, 2.0
+"""The bounds of ``next_task_seconds``."""
+
 
 class PrefetchController:
     """Decides how many tasks to prefetch beyond the free slots. Not thread-safe: the caller holds a lock."""
@@ -373,6 +376,16 @@ class PrefetchController:
             if self._mean_round_trip is not None
             else 0.0
         )
+
+    @property
+    def next_task_seconds(self) -> float:
+        """How long free slots wait for the next task before they help with another task's test cases.
+
+        A task that arrives later preempts the helper, which loses its test case and its sandbox. The poll
+        that is in flight may have to return first, and round trips vary.
+        """
+        seconds = 4 * (self._mean_round_trip or 0.0)
+        return min(MAX_NEXT_TASK_SECONDS, max(MIN_NEXT_TASK_SECONDS, seconds))
 
     @property
     def prefetch_per_slot(self) -> int:

@@ -23,10 +23,6 @@ from accord.ports.reports import FinishedReplica
 
 RESULT_DELAY_SECONDS = 0.03
 """While more jobs are queued, a result waits this long to share a push with theirs."""
-NEXT_TASK_GRACE_SECONDS = 0.1
-"""After a task ends, free slots wait this long for the next one before they help with another task's test
-cases. Preempting a test case would cost more than the help gains.
-"""
 
 
 class Dispatcher:
@@ -54,7 +50,7 @@ class Dispatcher:
                     return self._start_next()
                 now, wake_at = self._clock.monotonic(), deadline
                 if self._offers:
-                    help_at = self._last_finished_at + NEXT_TASK_GRACE_SECONDS
+                    help_at = self._last_finished_at + self._jobs.demand.prefetch.next_task_seconds
                     if help_at > now:
                         wake_at = min(wake_at, help_at)
                     elif (helper := self._start_helper()) is not None:

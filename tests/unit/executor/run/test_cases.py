@@ -22,7 +22,7 @@ from accord.core.model.spec import Case, ExpectedLines, Source
 from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
 from accord.executor.run.case import module_to_preload
-from accord.executor.slots.dispatcher import NEXT_TASK_GRACE_SECONDS, Dispatcher
+from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -182,7 +182,11 @@ def test_new_task_preempts_a_case_which_is_rerun(slots: Slots) -> None:
     assert slots.provider.runs.count(("cat",)) == 4
 
 
-def test_a_slot_that_has_just_ended_a_task_waits_a_moment_for_the_next(slots: Slots) -> None:
+@pytest.mark.parametrize(("round_trip", "wait"), [(0.001, 0.1), (0.25, 1.0), (30.0, 2.0)])
+def test_a_slot_that_has_just_ended_a_task_waits_a_few_round_trips_for_the_next(
+    slots: Slots, round_trip: float, wait: float
+) -> None:
+    slots.jobs.demand.prefetch.record_round_trip(round_trip)
     ready = threading.Event()
     slots.assign(2)
     slots.end(2)
@@ -190,9 +194,9 @@ def test_a_slot_that_has_just_ended_a_task_waits_a_moment_for_the_next(slots: Sl
         {name: ScriptedProgram(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")}
     )
     slots.running("cat")
-    slots.bench.clock.wait_for_wait(NEXT_TASK_GRACE_SECONDS)
+    slots.bench.clock.wait_for_wait(wait)
     slots.running("cat")
-    slots.bench.clock.advance(NEXT_TASK_GRACE_SECONDS)
+    slots.bench.clock.advance(wait)
     slots.running("cat", "cat", "cat")
     ready.set()
     slots.end()
