@@ -19,7 +19,6 @@ from accord.ports.store import ChangeNotice
 from accord.stores.mongodb.store import MongoStore
 from tests.support import mongodb_server
 from tests.support.concurrency import in_background
-from tests.support.feeds import read_feed_until
 from tests.support.mongodb_server import ReplicaSet
 from tests.support.samples import running, task, task_id
 from tests.support.waiting import poll_until
@@ -87,8 +86,13 @@ def test_failover_loses_and_duplicates_nothing(stores, replica_set, fault):
         assert names in ([], [stored[id_].replicas[0].executor])
         assert stored[id_].version == 1 + bool(stored[id_].replicas[0].executor)
     assert sum(stores[1].counts().values()) == len(set(added))
-    notices = read_feed_until(feed, set())
-    assert ChangeNotice() in notices or {n.task for n in notices} >= set(added)
+    notices: list[ChangeNotice] = []
+
+    def is_feed_complete() -> bool:
+        notices.extend(feed.next(1.0))
+        return ChangeNotice() in notices or {n.task for n in notices} >= set(added)
+
+    poll_until(is_feed_complete, 60, "a notice for every added task, or one to rescan")
     feed.close()
 
 
