@@ -14,6 +14,7 @@ import psutil
 from accord import logs
 from accord.config import Settings, config_error, is_loopback
 from accord.core.cluster import join_token, node_identity
+from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer
 from accord.core.model.errors import AccordError, Forbidden, Invalid, NameTaken, Unavailable
 from accord.ports.clock import Clock
@@ -158,21 +159,29 @@ class NodeCertificateManager:
         return matches_node and self._clock.now() < validity_period(current)[1]
 
     def _rejoin(self, peer: Peer, credentials: Credentials) -> None:
-        """Join again if the token is new to this node, whose certificate may have been revoked."""
+        """Join again if the token is new to this node, whose certificate may have been revoked.
+
+        If the token is refused, the node continues with its certificate. Raises the refusal instead if the
+        token is for another cluster or owner, because the node would not do what it was started for.
+        """
         last_token_file = credentials.directory / _USED_TOKEN_FILE
         try:
-            token_id = join_token.decode_unverified(read_join_token(self._settings)).name
+            token = join_token.decode_unverified(read_join_token(self._settings))
         except Invalid as error:  # the file may have been deleted after use
             _log_rejoin_skipped(error)
             return
-        if last_token_file.exists() and last_token_file.read_text(encoding="ascii") == token_id:
+        if last_token_file.exists() and last_token_file.read_text(encoding="ascii") == token.name:
             return
         try:
             self._join(peer, credentials)
         except (Forbidden, NameTaken) as refusal:
+            # A judicator whose CA was replaced by hand may still have its first token in its settings.
+            if peer.role != JUDICATOR and is_token_foreign(token, credentials):
+                raise
             _log_rejoin_skipped(refusal)
-            self._notify(f"{refusal.message} This node continues with its old certificate")
-            credentials.install({last_token_file: token_id.encode()})
+            reason = refusal.message.rstrip(".")
+            self._notify(f"This node continues with its old certificate. {reason}")
+            credentials.install({last_token_file: token.name.encode()})
 
     def _join(self, peer: Peer, credentials: Credentials) -> None:
         """Request the first certificate, retrying until it succeeds or a stop is requested."""
@@ -358,6 +367,16 @@ def read_join_token(settings: Settings) -> str:
             "node.join must be a join token, or a file with a join token. It is not a token, and "
             "there is no such readable file."
         ) from None
+
+
+def is_token_foreign(token: JoinToken, credentials: Credentials) -> bool:
+    """Return whether the token is for another cluster or owner than the node's existing certificate."""
+    holder = certificate_peer(credentials.node_pem.read_bytes())
+    return (
+        holder is None
+        or holder.owner != token.owner
+        or ca_fingerprint(credentials.ca_pem.read_bytes()) != token.authority
+    )
 
 
 def _missing_token_message(settings: Settings, *, had_certificate: bool) -> str:

@@ -277,17 +277,31 @@ def test_node_detects_another_cluster_at_the_same_address(cluster: JudicatorServ
         cluster.start("misled", token)
 
 
-def test_join_keeps_the_old_certificate_if_another_cluster_refuses_the_token(
-    cluster: JudicatorServer, tmp_path: Path
+@pytest.mark.parametrize("options", [(), ("--node-name", "old")], ids=["unnamed", "same_name"])
+def test_join_fails_and_keeps_the_old_certificate_if_another_cluster_refuses_the_token(
+    cluster: JudicatorServer, tmp_path: Path, options: tuple[str, ...]
 ) -> None:
     data = tmp_path / "joined"
     data_dir_layout(data).create_dirs()
     old_cluster = CertificateAuthority.generate(cluster.clock.now())
     issued = issue_credentials(old_cluster, tmp_path / "issued", "executor", "old")
     shutil.copytree(issued.directory, data / "node", dirs_exist_ok=True)
-    result = accord(None, "join", cluster.token(lasting=-60.0), "--data", str(data))
+    result = accord(None, "join", cluster.token(lasting=-60.0), "--data", str(data), *options)
     assert (bool(result.returncode), b"expired" in result.stderr) == (True, True), result.stderr
     assert Credentials(data / "node").node_pem.read_bytes() == issued.node_pem.read_bytes()
+
+
+def test_refused_token_stops_a_node_only_if_it_is_for_another_owner(
+    cluster: JudicatorServer,
+) -> None:
+    credentials = cluster.start("settled", cluster.token())
+    certificate = credentials.node_pem.read_bytes()
+    cluster.start("settled", cluster.token(lasting=-60.0))
+    volunteer_token = cluster.token(lasting=-60.0, owner="grace")
+    for _ in range(2):  # a refused token does not count as used
+        with pytest.raises(Forbidden, match="expired"):
+            cluster.start("settled", volunteer_token)
+    assert credentials.node_pem.read_bytes() == certificate
 
 
 def test_volunteer_node_is_named_after_its_owner_and_keeps_that_owner(

@@ -192,25 +192,19 @@ def _with_node_name(settings: Settings) -> Settings:
 
     A join token for another cluster or owner gets a new name. The certificate stays until that has joined.
     """
-    from accord.boot.enrollment import read_join_token
+    from accord.boot.enrollment import is_token_foreign, read_join_token
     from accord.tls import authority
     from accord.tls.credentials import Credentials, node_directory
 
+    if settings.node.name or settings.executor.name:
+        return settings
     credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
     token = join_token.decode_unverified(token_text) if token_text else None
     holder = (
         authority.certificate_peer(credentials.node_pem.read_bytes())
-        if credentials.node_pem.exists()
+        if credentials.node_pem.exists() and not (token and is_token_foreign(token, credentials))
         else None
     )
-    if token and holder:
-        same_authority = (
-            authority.ca_fingerprint(credentials.ca_pem.read_bytes()) == token.authority
-        )
-        if not same_authority or holder.owner != token.owner:
-            holder = None
-    if settings.node.name or settings.executor.name:
-        return settings
     host = "".join(c if c.isalnum() and c.isascii() else "-" for c in platform.node())[:24]
     parts = (
         token.owner if token else "",
