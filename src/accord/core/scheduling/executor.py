@@ -10,6 +10,8 @@ from __future__ import annotations
 import enum
 import math
 import re
+import statistics
+from collections import deque
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -351,6 +353,8 @@ MAX_BULK_PREFETCH_SECONDS = 1.0
 
 MIN_NEXT_TASK_SECONDS, MAX_NEXT_TASK_SECONDS = 0.1, 2.0
 """The bounds of ``next_task_seconds``."""
+RECENT_ROUND_TRIPS = 5
+"""How many round trips ``next_task_seconds`` takes the median of."""
 
 
 class PrefetchController:
@@ -359,6 +363,7 @@ class PrefetchController:
     def __init__(self) -> None:
         self._mean_run_seconds: float | None = None
         self._mean_round_trip: float | None = None
+        self._recent_round_trips: deque[float] = deque([0.0], maxlen=RECENT_ROUND_TRIPS)
 
     def record_run(self, seconds: float) -> None:
         """Record how long a run that reached a verdict occupied its slot."""
@@ -367,6 +372,7 @@ class PrefetchController:
     def record_round_trip(self, seconds: float) -> None:
         """Record the duration of a poll, excluding the time that the judicator held it."""
         self._mean_round_trip = _moving_average(self._mean_round_trip, max(0.0, seconds))
+        self._recent_round_trips.append(seconds)
 
     @property
     def short_run_seconds(self) -> float:
@@ -382,9 +388,10 @@ class PrefetchController:
         """How long free slots wait for the next task before they help with another task's test cases.
 
         A task that arrives later preempts the helper, which loses its test case and its sandbox. The poll
-        that is in flight may have to return first, and round trips vary.
+        that is in flight may have to return first, and round trips vary. With the mean, one stalled poll
+        would keep slots from helping for a dozen tasks.
         """
-        seconds = 4 * (self._mean_round_trip or 0.0)
+        seconds = 4 * statistics.median_low(self._recent_round_trips)
         return min(MAX_NEXT_TASK_SECONDS, max(MIN_NEXT_TASK_SECONDS, seconds))
 
     @property

@@ -182,11 +182,15 @@ def test_new_task_preempts_a_case_which_is_rerun(slots: Slots) -> None:
     assert slots.provider.runs.count(("cat",)) == 4
 
 
-@pytest.mark.parametrize(("round_trip", "wait"), [(0.001, 0.1), (0.25, 1.0), (30.0, 2.0)])
+@pytest.mark.parametrize(
+    ("round_trips", "wait"),
+    [([0.001] * 5, 0.1), ([0.25] * 5, 1.0), ([30.0] * 5, 2.0), ([0.001] * 4 + [30.0], 0.1)],
+)
 def test_a_slot_that_has_just_ended_a_task_waits_a_few_round_trips_for_the_next(
-    slots: Slots, round_trip: float, wait: float
+    slots: Slots, round_trips: list[float], wait: float
 ) -> None:
-    slots.jobs.demand.prefetch.record_round_trip(round_trip)
+    for seconds in round_trips:
+        slots.jobs.demand.prefetch.record_round_trip(seconds)
     ready = threading.Event()
     slots.assign(2)
     slots.end(2)
