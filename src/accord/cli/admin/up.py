@@ -212,9 +212,13 @@ def _require_token(settings: Settings) -> Settings:
                 return settings
         finally:
             store.close()
-    host = public_hosts[0] if public_hosts else site.host
+    reason = (
+        f"Listening on {public_hosts[0]} allows access from other machines"
+        if public_hosts
+        else "gateway.tokens requires a token for every request"
+    )
     raise CliError(
-        f"Listening on {host} allows access from other machines, but there is no token yet. Create one: "
+        f"{reason}, but there is no token yet. Create one: "
         f"accord token create --user NAME --role admin --data {settings.data}"
     )
 
