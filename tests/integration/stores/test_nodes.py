@@ -288,6 +288,8 @@ def test_join_fails_and_keeps_the_old_certificate_if_another_cluster_refuses_the
     shutil.copytree(issued.directory, data / "node", dirs_exist_ok=True)
     result = accord(None, "join", cluster.token(lasting=-60.0), "--data", str(data), *options)
     assert (bool(result.returncode), b"expired" in result.stderr) == (True, True), result.stderr
+    result = accord(None, "join", cluster.token()[:-9], "--data", str(data), *options)
+    assert (bool(result.returncode), b"token" in result.stderr) == (True, True), result.stderr
     assert Credentials(data / "node").node_pem.read_bytes() == issued.node_pem.read_bytes()
 
 

@@ -196,10 +196,12 @@ def _with_node_name(settings: Settings) -> Settings:
     from accord.tls import authority
     from accord.tls.credentials import Credentials, node_directory
 
-    if settings.node.name or settings.executor.name:
-        return settings
     credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
     token = join_token.decode_unverified(token_text) if token_text else None
+    if (
+        settings.node.name or settings.executor.name
+    ):  # after decoding, which rejects a damaged token
+        return settings
     holder = (
         authority.certificate_peer(credentials.node_pem.read_bytes())
         if credentials.node_pem.exists() and not (token and is_token_foreign(token, credentials))
