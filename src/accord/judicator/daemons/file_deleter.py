@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from accord.core.model.ids import Digest
 from accord.judicator.handlers.environments import environment_blobs
-from accord.judicator.state.storage_quota import RESCAN_BACKOFF_FACTOR
+from accord.judicator.state.storage_quota import ScanBackoff
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.store import Store
@@ -30,6 +30,7 @@ class SweepBlobs:
     ) -> None:
         self.interval_seconds = MIN_SWEEP_INTERVAL_SECONDS
         self._max_interval = max(60.0, grace / 12)
+        self._backoff = ScanBackoff()
         self._store = store
         self._blobs = blobs
         self._clock = clock
@@ -42,8 +43,6 @@ class SweepBlobs:
         roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
         referenced = itertools.chain(roots, self._store.referenced_blob_digests())
         self._blobs.sweep(referenced, now, self._grace)
-        duration = self._clock.monotonic() - started_at
-        self.interval_seconds = min(
-            max(MIN_SWEEP_INTERVAL_SECONDS, RESCAN_BACKOFF_FACTOR * duration), self._max_interval
-        )
+        pause = self._backoff.record_scan(self._clock.monotonic() - started_at)
+        self.interval_seconds = min(max(MIN_SWEEP_INTERVAL_SECONDS, pause), self._max_interval)
         return 0

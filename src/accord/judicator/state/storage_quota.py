@@ -37,12 +37,28 @@ from accord.ports.store import Store
 
 MEASURE_INTERVAL_SECONDS = 1.0
 RESCAN_BACKOFF_FACTOR = 100.0
-"""The pause before the next scan of all blobs, as a multiple of the last scan's duration."""
+"""The pause before the next scan of all blobs, as a multiple of a scan's duration."""
 PURGED_BLOB_TTL_SECONDS = 10.0
 """The blobs of a purged task stay this long, because a task that references them may be in flight."""
 MAX_LISTED_USERS = 1_000
 NO_USER = UserName("")
 """The key for usage that belongs to no user."""
+
+
+class ScanBackoff:
+    """Spaces out scans of all blobs, so that they take a small share of the time. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._last_scan_seconds = 0.0
+
+    def record_scan(self, seconds: float) -> float:
+        """Record a scan's duration, and return the seconds to wait before the next scan.
+
+        The shorter of the last two counts. Otherwise one scan that waited out a failover would keep freed
+        storage charged to its users for half an hour.
+        """
+        shorter, self._last_scan_seconds = min(seconds, self._last_scan_seconds), seconds
+        return RESCAN_BACKOFF_FACTOR * shorter
 
 
 class _UsageCounter:
@@ -104,6 +120,7 @@ class StorageQuota(StorageCalls):
         self._counted_blobs: set[tuple[UserName, Digest]] = set()
         """The blobs counted since the last full scan."""
         self._measured_at = self._next_scan_at = -math.inf
+        self._scan_backoff = ScanBackoff()
         self._hold_reasons: dict[UserName, str] = {}
         """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everyone."""
 
@@ -123,7 +140,7 @@ class StorageQuota(StorageCalls):
             lambda: Counter(self._blobs.usage_by_user()) + self.get_other_usage()
         )
         now = self._clock.monotonic()
-        self._next_scan_at = now + RESCAN_BACKOFF_FACTOR * (now - started_at)
+        self._next_scan_at = now + self._scan_backoff.record_scan(now - started_at)
 
     def _measure(self) -> None:
         started_at = self._clock.monotonic()

@@ -18,6 +18,7 @@ from accord.core.model.spec import Assimilation, CasePackRef, Environment
 from accord.core.model.user import DiskSpace, User
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.handlers import environments
+from accord.judicator.state.storage_quota import ScanBackoff
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import make_result, make_task_request
 
@@ -63,6 +64,12 @@ def test_purge_frees_documents_at_once_and_files_soon(world: JudicatorHarness) -
     world.pass_time(10)
     assert world.judicator.storage(ADA).users[0].used == 0
     world.add(user=ADA)
+
+
+def test_one_slow_scan_does_not_delay_the_next_but_two_do() -> None:
+    backoff = ScanBackoff()
+    pauses = [backoff.record_scan(seconds) for seconds in (0.01, 15.0, 0.01, 2.0, 3.0)]
+    assert pauses == [0.0, 1.0, 1.0, 1.0, 200.0]
 
 
 def test_a_file_that_another_task_uses_outlasts_the_purge_of_one(world: JudicatorHarness) -> None:
