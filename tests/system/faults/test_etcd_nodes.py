@@ -2,6 +2,7 @@
 
 import os
 import random  # noqa: TID251  # seeded, and the seed is told
+import signal
 import time
 
 import pytest
@@ -138,6 +139,23 @@ def test_removed_member_rejoins_and_sets_its_old_data_aside(directory):
         assert list((three.directory / "etcd").glob("former-*/member"))
 
 
+@scene
+def test_a_removed_voter_rejoins_though_its_etcd_panics(directory):
+    with Nodes(directory) as nodes:
+        one, two, three = nodes.initial_members(3)
+        member_id = three.etcd.status().id
+        poll_until(
+            EtcdLocation.from_settings(three.settings).load_members, 30, "it knows the others"
+        )
+        three.process.suspend()
+        for child in three.process.children():
+            child.send_signal(signal.SIGQUIT)  # Go exits with 2, as after a panic
+        poll_until(lambda: try_remove(one, member_id), 60, "the voter is removed")
+        three.process.resume()
+        nodes.wait_one_cluster([one, two, three])
+        assert three.has_logged("set_aside")
+
+
 @pytest.mark.parametrize("fault", ["restart", "crash"])
 @scene
 def test_a_removed_learner_rejoins_though_its_etcd_does_not_notice(directory, fault):
@@ -169,6 +187,17 @@ def test_a_removed_learner_rejoins_though_its_etcd_does_not_notice(directory, fa
         else:
             late.process.resume()
         nodes.wait_one_cluster([one, two, late])
+
+
+def wait_for_leader_among(*survivors):
+    """For a moment after a kill, the others still follow the dead leader, and then they have none."""
+
+    def has_leader():
+        statuses = [node.etcd.status() for node in survivors]
+        leaders = {status.leader for status in statuses}
+        return len(leaders) == 1 and leaders <= {status.id for status in statuses}
+
+    poll_until(has_leader, 60, "the survivors have a leader")
 
 
 def try_remove(node, member_id):
@@ -244,6 +273,7 @@ def test_leave_is_refused_if_it_would_break_quorum(directory):
     with Nodes(directory) as nodes:
         one, two, three = nodes.initial_members(3)
         two.kill()
+        wait_for_leader_among(one, three)
         with pytest.raises(Unavailable, match="Only 1 of the 2 other"):
             etcd.leave(one.settings)
         with pytest.raises(Invalid, match="still works"):
@@ -273,6 +303,7 @@ def test_recovery_is_refused_while_the_cluster_works(directory):
             "it knows the others",
         )
         two.kill()
+        wait_for_leader_among(one, three)
         with pytest.raises(Invalid, match=r"The cluster works, .*n[13] says so"):
             etcd.force_single_member(two.settings)
         one.kill()

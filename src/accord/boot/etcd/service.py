@@ -55,6 +55,7 @@ STOP_TIMEOUT_SECONDS = 8.0
 _log = logs.get_logger("etcd")
 
 
+_GO_PANIC_EXIT_CODE = 2
 _REMOVED_REASON = "it was removed from the cluster"
 
 
@@ -185,7 +186,7 @@ class MemberService:
     def _handle_exit(self, code: int, output: EtcdLogForwarder) -> None:
         """Handle an etcd exit that was not requested."""
         # etcd exits with 0 only when it was removed from the cluster.
-        if code == 0 or self._is_removed_learner():
+        if code == 0 or self._is_removed(learner_only=code != _GO_PANIC_EXIT_CODE):
             if self._location.leave_marker.exists():
                 _log.info("This node has left its cluster", extra={"action": "left"})
                 self._clock.wait_event(self._stop, None)
@@ -205,20 +206,25 @@ class MemberService:
             _log.warning("etcd did not start. Looking for a cluster again", extra=extra)
             self._clock.wait_event(self._stop, FAILED_START_RETRY_SECONDS)
 
-    def _is_removed_learner(self) -> bool:
-        """Return whether this node joined as a learner, and a voter confirms that it is no longer a member.
+    def _is_removed(self, *, learner_only: bool) -> bool:
+        """Return whether a voter confirms that this node is no longer a member.
 
-        etcd does not always tell. Restarted with an empty log, it knows no member to ask, and waits forever.
-        Asked for its status just after the removal, it panics (``IsLocalMemberLearner`` in 3.4).
+        etcd does not always tell. A learner restarted with an empty log knows no member to ask, and waits
+        forever. Any member that is asked for its status just after its removal panics
+        (``IsLocalMemberLearner`` in 3.4).
         """
         saved = self._location.load_members()
-        learner = next((m for m in saved if m.learner and self._location.peer_url in m.peers), None)
-        if learner is None:
+        own = next((m for m in saved if self._location.peer_url in m.peers), None)
+        if own is None or (learner_only and not own.learner):
             return False
-        for voter in self._location.connect_each(voter_addresses(saved)):
+        others = [member for member in saved if member is not own]
+        for voter in self._location.connect_each(voter_addresses(others)):
             with suppress(Unavailable):
                 voter.get(ESTABLISHED_KEY)  # linearizable, so the voter's list is current after it
-                return all(member.id != learner.id for member in voter.members())
+                ids = {member.id for member in voter.members()}
+                # Another cluster at that address does not list this node either.
+                is_same_cluster = any(member.id in ids for member in others)
+                return own.id not in ids and (own.learner or is_same_cluster)
         return False
 
     def _rejoin_if_removed(self) -> None:
@@ -226,7 +232,7 @@ class MemberService:
         now = self._clock.monotonic()
         if now < self._next_removal_check_at or self._location.leave_marker.exists():
             return
-        if self._is_removed_learner():
+        if self._is_removed(learner_only=True):
             raise _MustRejoin(_REMOVED_REASON)
         self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
 
