@@ -252,9 +252,10 @@ class LocalCluster:
             with_node_defaults(load(config, os.environ, overrides))
         )
         DataLayout(directory).create_dirs()
-        file = directory / "node.json"
-        file.touch(0o600)  # it may contain a join token
-        file.write_text(dump(settings), encoding="utf-8")
+        temp_path = directory / "node.new"
+        temp_path.touch(0o600)  # it may contain a join token
+        temp_path.write_text(dump(settings), encoding="utf-8")
+        temp_path.replace(directory / "node.json")  # other commands read it without the lock
         return LocalNode(directory, settings)
 
     # -- starting ------------------------------------------------------------------------
