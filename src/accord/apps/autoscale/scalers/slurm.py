@@ -37,8 +37,11 @@ _FAILED_STATES = frozenset({"FAILED", "BOOT_FAIL", "OUT_OF_MEMORY"})
 _ORDINARY_REASONS = frozenset({"None", "Priority", "Resources", "BeginTime", "Prolog"})
 """A job that is pending for any other reason may need the user's attention."""
 _JOB_SCRIPT = """#!/bin/sh
-data=$(mktemp -d) || exit
+# A shell that a signal kills does not run its EXIT trap.
+data=
+trap 'exit 143' TERM
 trap 'rm -rf "$data"' EXIT
+data=$(mktemp -d) || exit
 printf %s {config} > "$data/settings.json"
 printf %s {token} > "$data/token"
 trap 'kill -TERM $executor; signalled=1' TERM
