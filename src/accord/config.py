@@ -118,7 +118,9 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     join: bool = False
     """Let other machines join ``accord up`` and run its tasks. ``accord up --join`` sets it."""
     lease: float = 15.0
-    """Seconds without a report after which an executor is considered lost."""
+    """Seconds without a report after which an executor is considered lost. Below 6, a judicator's restart
+    can cause running tasks to be retried.
+    """
     reconnect: float = 3.0
     """Seconds without a connection after which an executor is considered lost."""
     blob_grace: float = 86400.0

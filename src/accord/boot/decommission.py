@@ -81,8 +81,8 @@ def force_single_node_cluster(settings: Settings, layout: DataLayout, clock: Clo
     """Reconfigure this node's etcd and MongoDB as single-member clusters, keeping their data.
 
     This is never automatic: a node cannot tell a partition from dead peers, so an operator must decide.
-    Data that only the other nodes had is lost. That is at most their last acknowledged writes, because
-    everything that a majority has is replicated to this node.
+    Data that only the other nodes had is lost. That can include acknowledged writes, because the
+    majority that acknowledged them need not include this node.
 
     Raises Invalid if this node is not a judicator or the cluster still has a majority, and Unavailable if
     recovery times out.
