@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
 import msgspec
 import pytest
@@ -53,6 +53,14 @@ def pytest_collection_finish() -> None:
     """Configure the garbage collector as the services do. Scanning the collected tests takes a second."""
     gc.freeze()
     gc.set_threshold(50_000, 10, 10)
+
+
+@pytest.fixture(autouse=True)
+def _usual_umask() -> Iterator[None]:
+    """New files are readable by every account. Commands that run in this process change the umask."""
+    before = os.umask(0o022)
+    yield
+    os.umask(before)
 
 
 def _rank_tier(item: pytest.Item) -> int:

@@ -45,10 +45,11 @@ def accord(
                 patch.setenv(name, value)
             patch.chdir(cwd or Path.cwd())
             patch.setattr(sys, "argv", ["accord", *argv])
-            # A command replaces the signal and log handlers of its process.
+            # A command changes the signal handlers and the logging of its process.
             patch.setattr("signal.signal", lambda *_: None)
             patch.setattr(logging.getLogger(), "handlers", [])
-            code = run_with_error_handling(cli.run)
+            with _restore_log_levels():
+                code = run_with_error_handling(cli.run)
         out.seek(0)
         err.seek(0)
         return subprocess.CompletedProcess(argv, code, out.read(), err.read())
@@ -77,6 +78,14 @@ def run_accord(
 
 def _make_env(server: GatewayClient | None, extra: dict[str, str]) -> dict[str, str]:
     return clean_env(**({"ACCORD_URL": server.url} if server else {}) | extra)
+
+
+@contextlib.contextmanager
+def _restore_log_levels() -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for logger in (logging.getLogger(), logging.getLogger("accord")):
+            stack.callback(logger.setLevel, logger.level)
+        yield
 
 
 @contextlib.contextmanager

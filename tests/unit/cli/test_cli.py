@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
 import re
 import signal
 import sys
@@ -203,15 +202,6 @@ def accessible_to_others(data):
     return {path.name for path in paths if path.stat().st_mode & 0o077}
 
 
-@pytest.fixture
-def usual_umask():
-    """New files are readable by every account unless somebody takes care."""
-    before = os.umask(0o022)
-    yield
-    os.umask(before)
-
-
-@pytest.mark.usefixtures("usual_umask")
 @pytest.mark.parametrize(
     ("exists", "first"),
     [
@@ -230,7 +220,6 @@ def test_the_first_command_makes_the_data_private(accord, tmp_path, exists, firs
     assert accessible_to_others(data) == set()
 
 
-@pytest.mark.usefixtures("usual_umask")
 @pytest.mark.parametrize(
     ("command", "code"),
     [(("token", "list"), 0), (("backup", "kept.tar.gz"), 0), (("up", "--host", "192.0.2.1"), 1)],
@@ -251,7 +240,6 @@ def test_any_command_makes_data_private_that_others_can_read(
     assert accessible_to_others(data) == set()
 
 
-@pytest.mark.usefixtures("usual_umask")
 def test_shared_directory_stays_open_but_its_contents_are_private(accord, tmp_path):
     shared = tmp_path / "tmp"
     shared.mkdir()

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.cli.errors import CliError
-from accord.entrypoints.cli import build_app
+from tests.support.command_line import accord
 
 
 @pytest.mark.parametrize(
@@ -16,9 +15,8 @@ from accord.entrypoints.cli import build_app
     ],
 )
 def test_server_that_requires_tokens_does_not_start_without_one(tmp_path, options, reason):
-    with pytest.raises(CliError, match=f"{reason}.*accord token create"):
-        build_app()(
-            ["up", *options, "--data", str(tmp_path / "data")],
-            prog_name="accord",
-            standalone_mode=False,
-        )
+    result = accord(None, "up", *options, "--data", str(tmp_path / "data"))
+    message = " ".join(result.stderr.decode().split())
+    assert result.returncode
+    assert reason in message
+    assert "accord token create" in message
