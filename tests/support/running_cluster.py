@@ -124,7 +124,7 @@ class RunningCluster(GatewayClient):
 
         def find_pid() -> int | None:
             running = list_processes(LocalCluster(self.directory).node(node), service)
-            matching = running if not name else [p for p in running if _has_name(p, name)]
+            matching = running if not name else [p for p in running if has_name(p, name)]
             return matching[0].pid if matching else None
 
         return poll_until(find_pid, 60.0, description=f"{service} of {node} runs") or 0
@@ -156,7 +156,7 @@ class RunningCluster(GatewayClient):
             self._watcher = None
 
 
-def _has_name(process: psutil.Process, name: str) -> bool:
+def has_name(process: psutil.Process, name: str) -> bool:
     try:
         return process.name() == name
     except psutil.NoSuchProcess:

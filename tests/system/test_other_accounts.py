@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -41,11 +42,10 @@ def test_it_works_in_a_directory_with_a_long_name(running: RunningServer) -> Non
 
 
 def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> None:
-    connections = [
-        connection
-        for process in processes(running)
-        for connection in process.net_connections("all")
-    ]
+    connections = []
+    for process in processes(running):
+        with suppress(psutil.NoSuchProcess):  # a sandbox of an earlier task
+            connections += process.net_connections("all")
     ports = {
         connection.laddr.port
         for connection in connections
@@ -68,7 +68,11 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
     layers = running.data / "executor" / "environments" / "layers"  # mounted too
     own.remove(layers)
     assert try_as_other_user("open", layers) == "PermissionError"
-    accessible = {path for path in own if path.lstat().st_mode & 0o077 and not path.is_socket()}
+    accessible = set()
+    for path in own:
+        with suppress(FileNotFoundError):  # the spooled result of an earlier task
+            if path.lstat().st_mode & 0o077 and not path.is_socket():
+                accessible.add(path)
     assert {
         path for path in accessible if path != libraries and libraries not in path.parents
     } == set()

@@ -32,7 +32,7 @@ from accord.stores.etcd.client import EtcdClient
 from accord.tls.authority import CertificateAuthority
 from accord.tls.credentials import Credentials
 from tests.support.paths import ROOT
-from tests.support.running_cluster import RunningCluster
+from tests.support.running_cluster import RunningCluster, has_name
 from tests.support.running_server import clean_env
 from tests.support.tls_credentials import issue_credentials
 from tests.support.waiting import poll_until
@@ -138,9 +138,13 @@ def test_one_judicator_leads_and_all_servers_are_reported(
 
     poll_until(is_complete, 60.0, description="three judicators with three members of each server")
     assert all(abs(j.clock_offset) < 2.0 for j in client.judicators())
-    nodes = json.loads(cluster.accord("status", "--json"))["nodes"]
-    leads = [duty_name for node in nodes for duty_name in node["leads"]]
-    assert sorted(leads) == ["etcd-leader", "leader", "mongodb-primary"]
+
+    def shows_leaders() -> bool:  # each call probes the members again, and one probe may time out
+        nodes = json.loads(cluster.accord("status", "--json"))["nodes"]
+        leads = [duty_name for node in nodes for duty_name in node["leads"]]
+        return sorted(leads) == ["etcd-leader", "leader", "mongodb-primary"]
+
+    poll_until(shows_leaders, 60.0, description="the status shows each leader once")
 
     def has_metrics() -> bool:
         lines = httpx.get(f"{cluster.url}/metrics", timeout=60, trust_env=False).text.splitlines()
@@ -199,7 +203,7 @@ def test_an_interrupted_start_leaves_nothing(tmp_path: Path) -> None:
 
         def began() -> list[psutil.Process]:
             nodes = LocalCluster(directory).nodes() if directory.exists() else []
-            return [p for node in nodes for p in list_processes(node) if p.name() == "etcd"]
+            return [p for node in nodes for p in list_processes(node) if has_name(p, "etcd")]
 
         (etcd,) = poll_until(began, 60.0, description="etcd runs")
         starting.send_signal(signal.SIGINT)

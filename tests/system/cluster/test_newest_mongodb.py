@@ -47,8 +47,12 @@ def started(
 def test_every_member_is_shown_with_its_version_and_tasks_run(started):
     machines, _ = started
     machines.wait_healthy()
-    versions = [s.version for s in machines.client.servers() if s.kind == "mongodb"]
-    assert len(versions) == 3
+
+    def read_versions() -> list[str] | None:
+        versions = [s.version for s in machines.client.servers() if s.kind == "mongodb"]
+        return versions if len(versions) == 3 and all(versions) else None
+
+    versions = poll_until(read_versions, 60.0, "every member responds")
     assert min(map(parse_version, versions)) >= (8, 2)
     assert machines.client.run(execute=["/bin/echo", "hello"]).stdout == "hello\n"
 

@@ -65,7 +65,10 @@ class Container:
 
     def is_healthy(self) -> bool:
         """Run its health check."""
-        return "works" in self.accord("health")
+        try:
+            return "works" in self.accord("health")
+        except subprocess.CalledProcessError:
+            return False
 
     def _env(self, env: dict[str, str]) -> dict[str, str]:
         return clean_env(ACCORD_DATA=str(self._folder / "data"), **env)
@@ -154,7 +157,8 @@ def run_containers(containers: list[Container], extra_env: dict[str, str]) -> It
             started.append(container.start(arguments, env | extra_env))
         for container in containers:
             poll_until(container.is_ready, 120.0, f"{container.name} is ready")
-        assert all(container.is_healthy() for container in containers)
+        for container in containers:
+            poll_until(container.is_healthy, 60.0, f"{container.name} is healthy")
         yield
     finally:
         for process in started:  # all at once: the last two could not hand over to anybody

@@ -41,7 +41,8 @@ def test_programs_die_with_a_killed_executor(dedicated_server):
 def test_terminated_executor_finishes_running_tasks_and_returns_the_rest(dedicated_server):
     slots = dedicated_server.get("/api/v1/executors")[1]["items"][0]["slots"]
     ids = [
-        dedicated_server.submit(execute={"command": f"sleep 2; echo {n}"}) for n in range(slots + 2)
+        dedicated_server.submit(execute={"command": f"cat; echo {n}"}, live_input=True)
+        for n in range(slots + 2)
     ]
 
     def running():
@@ -52,6 +53,13 @@ def test_terminated_executor_finishes_running_tasks_and_returns_the_rest(dedicat
 
     poll_until(running, description="every slot is busy")
     old_pid = dedicated_server.kill("executor", signal.SIGTERM)
+    poll_until(
+        lambda: dedicated_server.get("/api/v1/executors")[1]["items"][0]["state"] == "draining",
+        description="it drains",
+    )
+    for task_id in ids:
+        url = f"{dedicated_server.url}/api/v1/tasks/{task_id}/stdin?close=true"
+        httpx.post(url, content=b"", timeout=60).raise_for_status()
     dedicated_server.wait_replaced("executor", old_pid)
     tasks = [dedicated_server.wait_done(task_id) for task_id in ids]
     assert [task["stdout"] for task in tasks] == [f"{n}\n" for n in range(slots + 2)]
@@ -81,12 +89,14 @@ def test_live_input_is_replayed_to_the_next_attempt(dedicated_server):
     url = f"{dedicated_server.url}/api/v1/tasks/{task['id']}/stdin"
     with Client(dedicated_server.url) as client:
         wait_for_output(client, task["id"], b"Who? ")
-        assert httpx.post(url, content=b"Ada\n").json() == {"size": 4}
+        assert httpx.post(url, content=b"Ada\n", timeout=60).json() == {"size": 4}
         wait_for_output(client, task["id"], b"Hello Ada!\nWho? ")
         dedicated_server.kill("executor")
-        assert httpx.post(f"{url}?offset=4&close=true", content=b"Bob\n\n").json() == {"size": 9}
+        assert httpx.post(f"{url}?offset=4&close=true", content=b"Bob\n\n", timeout=60).json() == {
+            "size": 9
+        }
         assert client.wait(task["id"]).stdout == "Who? Hello Ada!\nWho? Hello Bob!\nWho? "
-    late = httpx.post(url, content=b"x")
+    late = httpx.post(url, content=b"x", timeout=60)
     assert (late.status_code, late.json()["code"]) == (409, "already_done")
 
 

@@ -4,6 +4,7 @@ import signal
 from collections.abc import Iterator
 
 import pytest
+from pymongo import WriteConcern
 
 from accord.boot.mongodb import decommission as mongodb
 from accord.boot.mongodb.mongod import ELECTION_SETTINGS
@@ -41,7 +42,13 @@ def healthy_nodes(no_nodes: MongodbNodes) -> MongodbNodes:
     """Three nodes that began together."""
     no_nodes.add("abc", together="abc", hang_timeout=4.0)
     no_nodes.await_members("abc")
+    await_ready(no_nodes)
     return no_nodes
+
+
+def await_ready(nodes: MongodbNodes) -> None:
+    """Wait until the replica set is recorded in etcd, which happens some time after its first election."""
+    poll_until(lambda: all(n.ready for n in nodes.nodes.values()), TIMEOUT_SECONDS, "all ready")
 
 
 def write_marker(nodes: MongodbNodes, marker: str) -> None:
@@ -63,19 +70,22 @@ def test_nodes_that_begin_together_are_one_replica_set_with_fast_elections(healt
         times = client.admin.command("replSetGetConfig")["config"]["settings"]
     assert times.items() >= ELECTION_SETTINGS.items()
     assert max(times["electionTimeoutMillis"] / 1000, times["heartbeatTimeoutSecs"]) <= 2
-    poll_until(
-        lambda: all(node.ready for node in healthy_nodes.nodes.values()),
-        TIMEOUT_SECONDS,
-        "all ready",
-    )
 
 
 def test_health_reports_state_lag_and_version_of_each_member(healthy_nodes):
-    members = healthy_nodes.members()
+    members = healthy_nodes.await_members("abc")
     assert {m.name: m.address for m in members} == {
         n.name: n.address for n in healthy_nodes.nodes.values()
     }
-    assert all(m.voting and m.version[:1].isdigit() and m.lag is not None for m in members)
+
+    def is_complete() -> bool:
+        members = healthy_nodes.members()
+        complete = [
+            m for m in members if m.voting and m.version[:1].isdigit() and m.lag is not None
+        ]
+        return len(complete) == 3
+
+    poll_until(is_complete, TIMEOUT_SECONDS, "every member responds to the probe")
 
 
 def test_access_requires_the_key(healthy_nodes):
@@ -100,7 +110,7 @@ def test_a_primary_that_is_stopped_hands_over_and_stays_a_member(healthy_nodes):
     with healthy_nodes.client() as client:
         election = client.admin.command("replSetGetStatus")["electionCandidateMetrics"]
     assert election["lastElectionReason"].startswith("stepUpRequest"), "no time-out was waited for"
-    names = {m.name: m.state for m in healthy_nodes.members()}
+    names = {m.name: m.state for m in poll_until(healthy_nodes.members, TIMEOUT_SECONDS)}
     assert names[old_primary.name] == "unreachable"
     old_primary.start()
     healthy_nodes.await_members("abc")
@@ -156,13 +166,15 @@ def test_node_leaves_only_if_the_others_keep_a_majority(healthy_nodes):
     silent.start()
     healthy_nodes.await_members("abc")
     mongodb.leave(healthy_nodes.primary().settings)
-    left = poll_until(
-        lambda: set("abc") - {m.name for m in healthy_nodes.members()}, TIMEOUT_SECONDS
-    )
-    assert len(left) == 1
-    back = healthy_nodes.nodes[left.pop()]
+
+    def find_departed() -> set[str]:
+        members = healthy_nodes.members()
+        return set("abc") - {m.name for m in members} if members else set()
+
+    (departed,) = poll_until(find_departed, TIMEOUT_SECONDS)
+    back = healthy_nodes.nodes[departed]
     assert back.stop() == 0
-    assert len(healthy_nodes.members()) == 2
+    assert len(poll_until(healthy_nodes.members, TIMEOUT_SECONDS)) == 2
     back.start()
     healthy_nodes.await_members("abc")
     assert "before leaving" in read_markers(healthy_nodes)
@@ -224,7 +236,10 @@ def test_the_first_of_three_may_die_at_any_step(no_nodes, step):
 def test_moved_node_recovers_alone_when_the_others_are_gone(no_nodes):
     no_nodes.add("abc", together="abc")
     no_nodes.await_members("abc")
-    write_marker(no_nodes, "before the loss")
+    await_ready(no_nodes)
+    with no_nodes.client() as client:  # a majority need not include the survivor
+        markers = client.accord.kept.with_options(write_concern=WriteConcern(w=3, j=True))
+        markers.insert_one({"_id": "before the loss"})
     for node in no_nodes.nodes.values():
         node.stop(signal.SIGKILL)
     survivor = no_nodes.nodes["b"]

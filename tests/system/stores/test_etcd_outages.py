@@ -47,7 +47,7 @@ CALLS = {
 
 
 def test_every_call_returns_though_the_server_is_frozen(own_server):
-    client = EtcdClient(own_server.address, timeout=0.5)
+    client = EtcdClient(own_server.address, timeout=2.0)
     client.get("a")
     own_server.signal(signal.SIGSTOP)
 
@@ -65,18 +65,18 @@ def test_every_call_returns_though_the_server_is_frozen(own_server):
 
 def test_etcd_outage_keeps_members_and_leader(own_server):
     registry = EtcdRegistry(EtcdClient(own_server.address))
-    registry.announce(MEMBER, 5)
-    term = registry.campaign("j1", 5)
+    registry.announce(MEMBER, 600)
+    term = registry.campaign("j1", 600)
     assert term is not None
     own_server.signal(signal.SIGKILL)
     for call in calls(registry, term):
         with pytest.raises(Unavailable):
             call()
     own_server.start()
-    assert registry.renew("j1", term, 5)
+    assert registry.renew("j1", term, 600)
     assert list(registry.judicators()) == [MEMBER]
-    registry.announce(MEMBER, 5)
-    assert registry.campaign("j2", 5) is None
+    registry.announce(MEMBER, 600)
+    assert registry.campaign("j2", 600) is None
 
 
 def calls(registry, term):

@@ -16,8 +16,8 @@ from tests.support.waiting import poll_until
 pytestmark = pytest.mark.timeout(300)  # each starts several servers' worth of processes
 
 POOL = {"name": "lab", "maximum": 2, "cooldown": 2, "slots": 1}
-LEASE_SECONDS = "2"
-"""Removing an executor waits for one lease."""
+LEASE_SECONDS = "8"
+"""Short, because removing an executor waits for one lease, but long enough for a judicator's restart."""
 
 
 @pytest.fixture
@@ -69,6 +69,7 @@ def test_pool_scales_up_survives_judicator_restart_and_scales_down(dedicated_ser
     poll_until(lambda: not executor_pids(dedicated_server), 60, description="the idle one ends")
     poll_until(
         lambda: len(dedicated_server.get("/api/v1/executors")[1]["items"]) == 1,
+        60,
         description="it is forgotten",
     )
     assert dedicated_server.get("/api/v1/pools/lab")[1]["desired_size"] == 0

@@ -139,8 +139,8 @@ def server(slurm, home, request):
         directory / request.node.name[:20],
         options,
         ACCORD_SCALING_POOLS=json.dumps([POOL]),
-        ACCORD_EXECUTOR_LEASE="4",
-        ACCORD_JUDICATOR_LEASE="4",
+        ACCORD_EXECUTOR_LEASE="8",
+        ACCORD_JUDICATOR_LEASE="8",
         ACCORD_EXECUTOR_DRAIN="90",
         PATH="/usr/bin:/bin",
         **env,
@@ -164,6 +164,7 @@ def start_reading(client):
 
 
 def test_a_job_runs_tasks_in_an_image_and_is_cancelled_when_idle(slurm, server, home, tmp_path):
+    data_of_earlier_jobs = set(home[0].glob("tmp.*"))
     with images.run_registry(tmp_path) as registry:
         reference = images.push_image(images.build_image(tmp_path), registry)
         arguments = ("env", "create", "sim", "--image", reference)
@@ -178,7 +179,7 @@ def test_a_job_runs_tasks_in_an_image_and_is_cancelled_when_idle(slurm, server, 
         assert (task.stdout, task.replicas[0].executor) == (images.MARKER, name)
         poll_until(lambda: not slurm.list_jobs(), 90, description="the job has ended")
         poll_until(lambda: not client.executors(), 60, description="its executor is forgotten")
-    assert not list(home[0].glob("tmp.*")), "the job left its data on the node"
+    assert set(home[0].glob("tmp.*")) <= data_of_earlier_jobs, "the job left its data on the node"
     output = (home[0] / "accord" / "slurm" / f"{name}.out").read_text()
     assert not re.search("root|Ctrl-C|Fix", output)
 

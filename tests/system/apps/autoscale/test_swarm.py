@@ -99,6 +99,15 @@ def are_judicators_healthy(client: Client, count: int = 3) -> bool:
         return False
 
 
+def is_replicated(client: Client) -> bool:
+    """Return whether all three MongoDB members are healthy and follow the primary closely."""
+    try:
+        members = [server for server in client.servers() if server.kind == "mongodb"]
+    except AccordClientError:
+        return False
+    return [m.healthy and m.lag is not None and m.lag < 1 for m in members] == [True] * 3
+
+
 def test_a_pool_of_the_stack_starts_an_executor_for_work_and_removes_it(engine, stack):
     # its sandbox counts processes by uid, and the judicators beside it have the same
     assert stack.run("import os; os.system('echo 42')", language="python").stdout == "42\n"
@@ -114,6 +123,7 @@ def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack
     restart_with_new_addresses(engine)
     poll_until(lambda: are_judicators_healthy(stack), TIMEOUT_SECONDS, "they have found each other")
     assert stack.wait(before.id, TIMEOUT_SECONDS).stdout == "1\n"
+    poll_until(lambda: is_replicated(stack), TIMEOUT_SECONDS, "any survivor will have the result")
     engine.docker("service", "scale", "--detach", f"{JUDICATOR}=1")
     poll_until(
         lambda: len(judicator_containers(engine)) == 1,
@@ -130,7 +140,7 @@ def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack
     (survivor,) = judicator_containers(engine)
     engine.docker("exec", survivor, "accord", "recover", "--yes", seconds=TIMEOUT_SECONDS)
     poll_until(lambda: are_judicators_healthy(stack, 1), TIMEOUT_SECONDS, "the site reaches it")
-    assert stack.get(before.id).stdout == "1\n"
+    assert stack.wait(before.id, TIMEOUT_SECONDS).stdout == "1\n"
 
 
 def restart_with_new_addresses(engine: Engine) -> None:
