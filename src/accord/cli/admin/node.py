@@ -197,10 +197,9 @@ def _with_node_name(settings: Settings) -> Settings:
     from accord.tls.credentials import Credentials, node_directory
 
     credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
+    # Also for a named node, so that a damaged token is rejected.
     token = join_token.decode_unverified(token_text) if token_text else None
-    if (
-        settings.node.name or settings.executor.name
-    ):  # after decoding, which rejects a damaged token
+    if settings.node.name or settings.executor.name:
         return settings
     holder = (
         authority.certificate_peer(credentials.node_pem.read_bytes())
