@@ -132,6 +132,29 @@ def test_waiting_hidden_case_is_not_overtaken_by_another_executor(
         assert admission.result()
 
 
+def test_refused_run_leaves_no_claim(make_gate: Callable[[str], ExposureGate]) -> None:
+    first, second, running = make_gate("a"), make_gate("a"), GatePass()
+    at_once = threading.Event()
+    at_once.set()
+    assert first.enter(running, visible("sam"), at_once)
+    assert not second.enter(GatePass(), hidden("sam"), at_once)
+    assert first.enter(GatePass(), visible("sam"), at_once)
+
+
+def test_claim_lasts_until_the_last_equal_run_leaves(
+    make_gate: Callable[[str], ExposureGate],
+) -> None:
+    first, second, passes = make_gate("a"), make_gate("a"), [GatePass(), GatePass()]
+    at_once = threading.Event()
+    at_once.set()
+    assert all(first.enter(holder, visible("sam"), at_once) for holder in passes)
+    admitted = []
+    for holder in passes:
+        first.leave(holder)
+        admitted.append(second.enter(GatePass(), hidden("sam"), at_once))
+    assert admitted == [False, True]
+
+
 def test_board_that_others_can_change_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "board"
     path.touch()
