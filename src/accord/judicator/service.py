@@ -226,7 +226,6 @@ class JudicatorService(JudicatorStub):
         """The periodic jobs that every judicator runs."""
         self._feed_listener = ChangeFeedListener(
             store,
-            clock,
             context.polls,
             context.watchers,
             self.leader.batch_jobs.kick,

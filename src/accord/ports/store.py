@@ -6,7 +6,7 @@ or Corrupt. A write is durable when it returns, unless its docstring says "best 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
@@ -122,14 +122,12 @@ class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
     """If True, also return the scores for each problem version."""
 
 
-class ChangeFeed(Protocol):
-    """A subscription to the writes of all judicators."""
+ChangeListener = Callable[[Sequence[ChangeNotice]], None]
+"""Receives the notices of the change feed.
 
-    def next(self, timeout: float) -> Sequence[ChangeNotice]:
-        """Return the notices since the last call, in order; empty after ``timeout`` seconds."""
-
-    def close(self) -> None:
-        """End the subscription. Idempotent. A blocked ``next`` returns at once."""
+It runs in a thread of the store or of a writer, and may run in several at once. So it must be quick, and
+must not use the store or a lock that is held during a store call.
+"""
 
 
 class TaskStore(Protocol):
@@ -420,8 +418,11 @@ class Store(
     def disk_space(self) -> DiskSpace:
         """Return the size and free space of the disk that holds the documents."""
 
-    def feed(self) -> ChangeFeed:
-        """Subscribe to every write that becomes durable after this call."""
+    def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
+        """Announce every later write of any judicator to ``listener``, once it is durable and readable.
+
+        Returns a function that ends the subscription.
+        """
 
     def referenced_blob_digests(self) -> Iterator[Digest]:
         """Yield the digest of every blob that a task or batch references: the mark phase of mark and

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
 
+from accord import logs
 from accord.core.lifecycle.batch import SUBMISSION_IDLE_TIMEOUT_SECONDS, Batch
 from accord.core.lifecycle.status import (
     OPEN_STATUSES,
@@ -20,20 +21,18 @@ from accord.core.model.ids import Digest, TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
-from accord.ports.store import ChangeFeed, ChangeNotice
+from accord.ports.store import ChangeListener, ChangeNotice
 
 T = TypeVar("T")
 Versioned = TypeVar("Versioned", Task, Batch)
-
-FEED_CAPACITY = 10_000
-"""Unread notices per subscriber. On overflow they are dropped and the subscriber is told to rescan."""
-
 
 STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING)
 """Replica phases that do not change the status derived from the task's document."""
 
 ReplicaSelector = tuple[TaskId, int | None]
 """A task ID and a replica number; None selects all of the task's replicas."""
+
+_log = logs.get_logger("store")
 
 
 def next_version(record: Versioned) -> Versioned:
@@ -97,77 +96,31 @@ def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
     return (notice,) if task.reduces is None else (notice, ChangeNotice(batch=task.reduces))
 
 
-class BoundedFeed(ChangeFeed):
-    """A change feed subscription with a bounded buffer, so that writers never block."""
-
-    def __init__(
-        self, clock: Clock, unsubscribe: Callable[[BoundedFeed], None], capacity: int
-    ) -> None:
-        self._clock = clock
-        self._unsubscribe = unsubscribe
-        self._capacity = capacity
-        self._changed = threading.Condition()
-        self._notices: deque[ChangeNotice] = deque()
-        self._closed = False
-
-    def next(self, timeout: float) -> Sequence[ChangeNotice]:
-        deadline = self._clock.monotonic() + timeout
-        with self._changed:
-            while not self._notices and not self._closed:
-                remaining = deadline - self._clock.monotonic()
-                if remaining <= 0:
-                    return ()
-                self._clock.wait(self._changed, remaining)
-            notices = tuple(self._notices)
-            self._notices.clear()
-            return notices
-
-    def close(self) -> None:
-        self._unsubscribe(self)
-        with self._changed:
-            self._closed = True
-            self._notices.clear()
-            self._changed.notify_all()
-
-    def put(self, notices: Sequence[ChangeNotice]) -> None:
-        """Buffer notices. On overflow, replace them all with one empty notice, which requests a rescan."""
-        with self._changed:
-            if self._closed:
-                return
-            self._notices.extend(notices)
-            if len(self._notices) > self._capacity:
-                self._notices.clear()
-                self._notices.append(ChangeNotice())
-            self._changed.notify_all()
-
-
 class FeedPublisher:
-    """Delivers change notices to all subscribers of one store."""
+    """Delivers change notices to the subscribers of one store. Thread-safe.
 
-    def __init__(self, clock: Clock, capacity: int = FEED_CAPACITY) -> None:
-        self._clock = clock
-        self._capacity = capacity
-        self._lock = threading.Lock()
-        self._subscribers: tuple[BoundedFeed, ...] = ()
+    It calls them directly: passing each commit on to another thread would delay a short task three times.
+    """
 
-    def subscribe(self) -> BoundedFeed:
-        feed = BoundedFeed(self._clock, self._unsubscribe, self._capacity)
-        with self._lock:
-            self._subscribers = (*self._subscribers, feed)
-        return feed
+    def __init__(self) -> None:
+        self._listeners: dict[object, ChangeListener] = {}
+
+    def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
+        """Return a function that ends the subscription. It is idempotent."""
+        subscription = object()
+        self._listeners[subscription] = listener
+
+        def unsubscribe() -> None:
+            self._listeners.pop(subscription, None)
+
+        return unsubscribe
 
     def publish(self, notices: Sequence[ChangeNotice]) -> None:
-        if notices:
-            for feed in self._subscribers:
-                feed.put(notices)
-
-    def close(self) -> None:
-        for feed in self._subscribers:
-            feed.close()
-
-    def _unsubscribe(self, feed: BoundedFeed) -> None:
-        with self._lock:
-            self._subscribers = tuple(f for f in self._subscribers if f is not feed)
+        for listener in self._listeners.copy().values() if notices else ():
+            try:
+                listener(notices)
+            except Exception:  # noqa: BLE001 - the write is durable, so its caller must not fail
+                _log.exception("A change listener failed", extra={"action": "listener_failed"})
 
 
 class StoreClock:

@@ -37,7 +37,7 @@ from accord.stores.mongodb.reservations import MIN_RESERVATION_SECONDS
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
-from tests.support.feeds import read_feed_until
+from tests.support.feeds import FeedRecorder, read_feed_until
 from tests.support.mongodb_server import ReplicaSet
 from tests.support.samples import (
     START_TIME,
@@ -70,7 +70,7 @@ def stores(replica_set: ReplicaSet) -> Iterator[list[MongoStore]]:
 
 def test_feed_delivers_other_writers_changes_in_order_once(stores):
     store, other, _ = stores
-    feed = store.feed()
+    feed = FeedRecorder(store)
     other.add([task(1), task(2, replicas=(running("e7"),))])
     store.add([task(3)])
     other.apply([task(1, replicas=(running("e9"),))])
@@ -99,7 +99,7 @@ def rivals(replica_set: ReplicaSet) -> Iterator[tuple[FakeClock, list[MongoStore
         MongoStore(replica_set.client, clock, database=NAME, server_time=clock.now)
         for _ in range(3)
     ]
-    feeds = [store.feed() for store in opened]
+    feeds = [FeedRecorder(store) for store in opened]
     claimed = [task(100 + n, replicas=(running(),)) for n in range(3)]
     for store, claimed_task in zip(opened, claimed, strict=True):
         store.add([claimed_task])
@@ -125,12 +125,12 @@ def test_tasks_that_a_failed_judicator_reserved_are_offered_again(rivals):
     clock, (failed, survivor, _) = rivals
     survivor.add([task(1)])
     assert claimable_ids(failed, 5) == [task_id(1)]
-    feed = survivor.feed()
+    feed = FeedRecorder(survivor)
     assert claimable_ids(survivor, 5) == []
 
     def is_queue_reported() -> bool:
         clock.advance(MIN_RESERVATION_SECONDS)
-        return any(notice.ready == QUEUE for notice in feed.next(0))
+        return any(notice.ready == QUEUE for notice in feed.take())
 
     poll_until(is_queue_reported)
     assert claimable_ids(survivor, 5) == [task_id(1)]
@@ -175,7 +175,7 @@ def test_all_judicators_are_notified_when_a_batch_is_due(stores):
     new = batch(closed=START_TIME, total=30, generated=30)
     stores[0].put_batch(new)
     stores[0].add_to_batch(new, [task(n, batch=BATCH_ID) for n in numbers])
-    feeds = [store.feed() for store in stores]
+    feeds = [FeedRecorder(store) for store in stores]
     ends = [partial(stores[n % 3].apply, [succeeded(n, batch=BATCH_ID)]) for n in numbers]
     assert run_concurrently(ends) == [[True]] * 30
     for store, feed in zip(stores, feeds, strict=True):
@@ -337,17 +337,17 @@ def test_write_with_unknown_outcome_triggers_a_full_rescan(stores, monkeypatch):
         raise Unavailable
 
     store, *_ = stores
-    feed = store.feed()
+    feed = FeedRecorder(store)
     monkeypatch.setattr(Database, "transact", raise_unavailable)
     with pytest.raises(Unavailable):
         store.add([task(1)])
-    assert list(feed.next(0)) == [ChangeNotice()]
+    assert feed.take() == [ChangeNotice()]
     feed.close()
 
 
 def test_feed_resumes_after_a_broken_change_stream(stores, replica_set):
     store, other, _ = stores
-    feed = store.feed()
+    feed = FeedRecorder(store)
     with fail_commands(replica_set, 2, failCommands=["getMore"], errorCode=6, closeConnection=True):
         for number in range(1, 30):
             other.add([task(number)])
@@ -360,7 +360,7 @@ def test_feed_resumes_after_a_broken_change_stream(stores, replica_set):
 
 def test_lost_change_stream_history_triggers_a_full_rescan(stores, replica_set):
     store, other, _ = stores
-    feed = store.feed()
+    feed = FeedRecorder(store)
     forgotten = {"failCommands": ["getMore", "aggregate"], "errorCode": 286}
     with fail_commands(replica_set, 2, **forgotten):
         read_feed_until(feed, {ChangeNotice()})

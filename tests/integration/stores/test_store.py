@@ -17,8 +17,8 @@ from tests.support.suites.store_suite import DurableStoreSuite, StoreSuite
 
 
 class TestMemoryStore(StoreSuite):
-    def open_store(self, clock, feed_capacity):
-        return MemoryStore(clock, feed_capacity)
+    def open_store(self, clock):
+        return MemoryStore(clock)
 
     def miscount(self, target_id, counters):
         assert isinstance(self.store, MemoryStore)
@@ -35,8 +35,8 @@ class TestSqliteStore(DurableStoreSuite):
         super().teardown_method()
         shutil.rmtree(self.directory)
 
-    def open_store(self, clock, feed_capacity):
-        return SqliteStore(self.directory / "accord.db", clock, feed_capacity)
+    def open_store(self, clock):
+        return SqliteStore(self.directory / "accord.db", clock)
 
     def miscount(self, target_id, counters):
         db = connect(self.directory / "accord.db", writable=True)
@@ -61,9 +61,9 @@ class TestMongoStore(DurableStoreSuite):
         self.replica_set.empty("store")
         super().setup_method()
 
-    def open_store(self, clock, feed_capacity):
+    def open_store(self, clock):
         client = self.replica_set.client
-        return MongoStore(client, clock, feed_capacity, "store", server_time=clock.now)
+        return MongoStore(client, clock, "store", server_time=clock.now)
 
     def miscount(self, target_id, counters):
         shares = self.replica_set.client["store"]["counters"]

@@ -22,6 +22,7 @@ from accord.core.scheduling.executor import ExecutorState
 from accord.ports.store import Chunk, ReplicaProgress
 from accord.stores.sqlite import SqliteStore
 from tests.support.clock import FakeClock
+from tests.support.feeds import FeedRecorder
 from tests.support.memory import MemoryStore
 from tests.support.samples import (
     START_TIME,
@@ -164,7 +165,7 @@ class SideBySide(RuleBasedStateMachine):
         self.directory = tempfile.TemporaryDirectory(prefix="accord-", dir=TMPFS_DIRECTORY)
         sqlite = SqliteStore(Path(self.directory.name) / "accord.db", self.clock)
         self.stores = (MemoryStore(self.clock), sqlite)
-        self.feeds = [store.feed() for store in self.stores]
+        self.feeds = [FeedRecorder(store) for store in self.stores]
 
     def teardown(self):
         for store in self.stores:
@@ -338,7 +339,7 @@ class SideBySide(RuleBasedStateMachine):
         )
         self.on_both_stores(lambda store: store.tasks_to_assimilate(3))
         self.on_both_stores(lambda store: [store.executors(), set(store.referenced_blob_digests())])
-        notices = [list(feed.next(0)) for feed in self.feeds]
+        notices = [feed.take() for feed in self.feeds]
         assert notices[0] == notices[1]
 
     @invariant()

@@ -13,7 +13,7 @@ import heapq
 import itertools
 import threading
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
@@ -44,7 +44,7 @@ from accord.core.model.task import NEVER, Task, referenced_blobs
 from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
 from accord.ports.store import (
-    ChangeFeed,
+    ChangeListener,
     ChangeNotice,
     KeyValue,
     ProblemAttempt,
@@ -53,7 +53,7 @@ from accord.ports.store import (
     ScoresQuery,
     Store,
 )
-from accord.stores.common import FEED_CAPACITY, FeedPublisher, StoreClock, task_notices
+from accord.stores.common import FeedPublisher, StoreClock, task_notices
 from tests.support.memory.batches import Batches, CounterChanges
 from tests.support.memory.records import MemoryAccounts, MemoryExecutors, MemoryOutput, MemoryValues
 
@@ -180,9 +180,9 @@ class _Commit:
 
 
 class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, Store):
-    def __init__(self, clock: Clock, feed_capacity: int = FEED_CAPACITY) -> None:
+    def __init__(self, clock: Clock) -> None:
         self._time = StoreClock(clock)
-        self._feeds = FeedPublisher(clock, feed_capacity)
+        self._feeds = FeedPublisher()
         self._lock = threading.RLock()
         self._tasks = _Tasks()
         self._batches = Batches()
@@ -458,8 +458,8 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 self._feeds.publish([ChangeNotice(batch=batch_id)])
             return gone
 
-    def feed(self) -> ChangeFeed:
-        return self._feeds.subscribe()
+    def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
+        return self._feeds.subscribe(listener)
 
     def referenced_blob_digests(self) -> Iterator[Digest]:
         with self._lock:
@@ -487,7 +487,6 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
 
     def close(self) -> None:
         """End all subscriptions; may be called twice. What is stored can still be read."""
-        self._feeds.close()
 
 
 def _matches(summary: TaskSummary, query: TaskQuery) -> bool:

@@ -36,6 +36,7 @@ from accord.core.model.task import ErrorMask, NewTask, Task
 from accord.ports.store import ChangeNotice, ReplicaProgress, Store
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
+from tests.support.feeds import FeedRecorder
 from tests.support.samples import (
     START_TIME,
     batch,
@@ -698,10 +699,10 @@ class BatchStoreSuite:
 
     def notices_from(self, *calls: Callable[[], object]) -> list[ChangeNotice]:
         """Make these calls and return the feed notices that they cause."""
-        feed = self.store.feed()
+        feed = FeedRecorder(self.store)
         for call in calls:
             call()
-        notices = list(feed.next(0))
+        notices = feed.take()
         feed.close()
         return notices
 
@@ -762,12 +763,10 @@ class BatchStoreSuite:
 
     def test_batch_write_is_readable_when_its_notice_arrives(self) -> None:
         self.store_batch(task(1, batch=BATCH_ID), closed=START_TIME, total=1, generated=1)
-        feed = self.store.feed()
-        join = in_background(lambda: (feed.next(60), self.counts(), self.due_batch_numbers())[1:])
-        self.clock.wait_for_waiters(1)
+        read: list[object] = []
+        self.store.subscribe(lambda _: read.append((self.counts(), self.due_batch_numbers())))
         self.store.apply([succeeded(1, batch=BATCH_ID)])
-        assert join() == ({Status.SUCCESS: 1}, [1])
-        feed.close()
+        assert read == [({Status.SUCCESS: 1}, [1])]
 
     def test_referenced_blob_digests_covers_batches(self) -> None:
         blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abc"]

@@ -35,7 +35,6 @@ from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import MovingAverage, Reliability
 from accord.ports.clock import Clock
 from accord.ports.store import (
-    ChangeFeed,
     ChangeNotice,
     Chunk,
     KeyValue,
@@ -47,7 +46,8 @@ from accord.ports.store import (
     Store,
 )
 from tests.support.clock import FakeClock
-from tests.support.concurrency import in_background, run_concurrently
+from tests.support.concurrency import run_concurrently
+from tests.support.feeds import FeedRecorder
 from tests.support.samples import (
     START_TIME,
     batch,
@@ -62,7 +62,6 @@ from tests.support.samples import (
 )
 from tests.support.suites.batch_store_suite import BatchStoreSuite
 
-FEED_CAPACITY = 50
 """The minimum number of notices that a feed under test must buffer."""
 
 
@@ -98,14 +97,14 @@ def task_ids(tasks: list[Task]) -> list[TaskId]:
 class StoreSuite(BatchStoreSuite):
     """Tests that every store must pass."""
 
-    def open_store(self, clock: Clock, feed_capacity: int) -> Store:
+    def open_store(self, clock: Clock) -> Store:
         """A new, empty store."""
         raise NotImplementedError(f"{type(self).__name__} must say how a store is made")
 
     def setup_method(self) -> None:
         """Open a store for each test."""
         self.clock = FakeClock()
-        self.store = self.open_store(self.clock, FEED_CAPACITY)
+        self.store = self.open_store(self.clock)
 
     def teardown_method(self) -> None:
         self.store.close()
@@ -854,66 +853,48 @@ class StoreSuite(BatchStoreSuite):
 
     def test_feed_reports_every_write_in_order(self) -> None:
         self.store.add([task(1)])
-        feed = self.store.feed()
+        feed = FeedRecorder(self.store)
         self.store.add([task(2), task(3, replicas=(running(),))])
         self.store.apply([task(2, replicas=(running("e9"),)), task(3, version=7)])
         self.store.purge([task_id(1)])
-        assert list(feed.next(0)) == [
+        assert feed.take() == [
             ChangeNotice(task=task_id(2), ready=queue_key(task(2)), is_open=True),
             ChangeNotice(task=task_id(3), held_by=(ExecutorName("e1"),), is_open=True),
             ChangeNotice(task=task_id(2), held_by=(ExecutorName("e9"),), is_open=True),
             ChangeNotice(task=task_id(1)),
         ]
-        assert list(feed.next(0)) == []
+        assert feed.take() == []
         feed.close()
 
     def test_feed_omits_rejected_writes(self) -> None:
         self.store.add([task(1, key="k")])
-        feed = self.store.feed()
+        feed = FeedRecorder(self.store)
         self.store.add([task(2, key="k")])
         self.store.apply([task(1, version=5)])
-        assert list(feed.next(0)) == []
+        assert feed.take() == []
         feed.close()
 
     def test_write_is_readable_when_its_notice_arrives(self) -> None:
-        feed = self.store.feed()
-        join = in_background(lambda: self._read_notified_tasks(feed))
-        self.clock.wait_for_waiters(1)
+        read: list[dict[TaskId, Task]] = []
+        self.store.subscribe(lambda _: read.append(self.store.get([task_id(1)])))
         self.store.add([task(1)])
-        assert join() == {task_id(1): task(1)}
-        feed.close()
+        assert read == [{task_id(1): task(1)}]
 
-    def _read_notified_tasks(self, feed: ChangeFeed) -> dict[TaskId, Task]:
-        notices = feed.next(60)
-        return self.store.get([n.task for n in notices if n.task])
-
-    def test_a_waiting_feed_returns_empty_after_the_timeout(self) -> None:
-        feed = self.store.feed()
-        join = in_background(lambda: list(feed.next(5)))
-        self.clock.wait_for_waiters(1)
-        self.clock.advance(5)
-        assert join() == []
+    def test_ended_subscription_gets_no_notices(self) -> None:
+        feed, other = FeedRecorder(self.store), FeedRecorder(self.store)
         feed.close()
-
-    def test_closing_a_feed_lets_a_waiting_next_return(self) -> None:
-        feed = self.store.feed()
-        join = in_background(lambda: list(feed.next(60)))
-        self.clock.wait_for_waiters(1)
-        feed.close()
-        assert join() == []
         feed.close()
         self.store.add([task(1)])
-        assert list(feed.next(0)) == []
+        assert (feed.take(), [notice.task for notice in other.take()]) == ([], [task_id(1)])
 
-    def test_overflowed_feed_reports_dropped_notices(self) -> None:
-        feed, other = self.store.feed(), self.store.feed()
-        self.store.add([task(n) for n in range(1, FEED_CAPACITY + 2)])
-        notices = list(feed.next(0))
-        assert ChangeNotice() in notices
-        self.store.add([task(1000)])
-        assert [n.task for n in feed.next(0)] == [task_id(1000)]
-        feed.close()
-        other.close()
+    def test_failing_listener_affects_neither_the_write_nor_other_listeners(self) -> None:
+        def fail(_: object) -> None:
+            raise RuntimeError
+
+        self.store.subscribe(fail)
+        feed = FeedRecorder(self.store)
+        assert self.store.add([task(1)]) == [task(1)]
+        assert [notice.task for notice in feed.take()] == [task_id(1)]
 
     # -- executors -----------------------------------------------------------------------
 
@@ -1043,12 +1024,12 @@ class StoreSuite(BatchStoreSuite):
 
     def test_progress_and_output_never_touch_the_task(self) -> None:
         self.store.add([task(1)])
-        feed = self.store.feed()
+        feed = FeedRecorder(self.store)
         self.store.put_progress([_progress(1)])
         self.store.append_output([_chunk(1, b"hello")])
         self.store.drop_output(task_id(1))
         assert self.store.get([task_id(1)]) == {task_id(1): task(1)}
-        assert list(feed.next(0)) == []
+        assert feed.take() == []
         feed.close()
 
     def test_output_is_read_from_an_offset(self) -> None:
@@ -1230,13 +1211,9 @@ class StoreSuite(BatchStoreSuite):
 
     # -- close ---------------------------------------------------------------------------
 
-    def test_close_may_be_called_twice_and_ends_feeds(self) -> None:
-        feed = self.store.feed()
-        join = in_background(lambda: list(feed.next(60)))
-        self.clock.wait_for_waiters(1)
+    def test_close_may_be_called_twice(self) -> None:
         self.store.close()
         self.store.close()
-        assert join() == []
 
 
 class DurableStoreSuite(StoreSuite):
@@ -1245,7 +1222,7 @@ class DurableStoreSuite(StoreSuite):
     def reopen(self) -> None:
         """Close the store and open it again."""
         self.store.close()
-        self.store = self.open_store(self.clock, FEED_CAPACITY)
+        self.store = self.open_store(self.clock)
 
     def test_everything_survives_reopening(self) -> None:
         changed = task(1, replicas=(running(), Replica(number=1)), transition_time=START_TIME + 5)
@@ -1298,7 +1275,7 @@ class DurableStoreSuite(StoreSuite):
         assert self.store.put_if_absent("a", b"second") == b"first"
 
     def test_put_if_absent_is_atomic_across_two_open_stores(self) -> None:
-        other = self.open_store(self.clock, FEED_CAPACITY)
+        other = self.open_store(self.clock)
         try:
             for name in "abcdef":
                 calls = [
@@ -1318,7 +1295,7 @@ class DurableStoreSuite(StoreSuite):
     def test_close_completes_accepted_writes(self) -> None:
         calls = [partial(_try_add, self.store, task(n)) for n in range(1, 30)]
         results = run_concurrently([*calls, partial(_close, self.store)])
-        self.store = self.open_store(self.clock, FEED_CAPACITY)
+        self.store = self.open_store(self.clock)
         persisted = self.store.get([task_id(n) for n in range(1, 30)])
         acknowledged = {task_id(n) for n, ok in enumerate(results[:-1], start=1) if ok}
         assert set(persisted) == acknowledged

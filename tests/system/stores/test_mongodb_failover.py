@@ -19,6 +19,7 @@ from accord.ports.store import ChangeNotice
 from accord.stores.mongodb.store import MongoStore
 from tests.support import mongodb_server
 from tests.support.concurrency import in_background
+from tests.support.feeds import FeedRecorder
 from tests.support.mongodb_server import ReplicaSet
 from tests.support.samples import running, task, task_id
 from tests.support.waiting import poll_until
@@ -49,7 +50,7 @@ def test_failover_loses_and_duplicates_nothing(stores, replica_set, fault):
     a call is unknown, so an add is retried.
     """
     stop = threading.Event()
-    feed = stores[2].feed()
+    feed = FeedRecorder(stores[2])
     added: list[TaskId] = []
     claimed: dict[TaskId, list[str]] = {}
 
@@ -89,7 +90,7 @@ def test_failover_loses_and_duplicates_nothing(stores, replica_set, fault):
     notices: list[ChangeNotice] = []
 
     def is_feed_complete() -> bool:
-        notices.extend(feed.next(1.0))
+        notices.extend(feed.take())
         return ChangeNotice() in notices or {n.task for n in notices} >= set(added)
 
     poll_until(is_feed_complete, 60, "a notice for every added task, or one to rescan")

@@ -21,7 +21,7 @@ from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.scheduler.claims import MAX_CLAIM_ROUNDS
 from accord.judicator.state.task_updater import MAX_CAS_ATTEMPTS
 from accord.ports.reports import FinishedReplica, ReportResponse
-from accord.ports.store import Chunk
+from accord.ports.store import ChangeListener, ChangeNotice, Chunk
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import (
     LONG_POLL_SECONDS,
@@ -157,12 +157,11 @@ def test_result_between_check_and_wait_wakes_the_reader(
 
 
 def test_dropped_notices_wake_all_polls(world: JudicatorHarness, tmp_path: Path) -> None:
-    class Small(HookedStore):
-        def __init__(self, clock: Any) -> None:
-            super().__init__(clock)
-            self._feeds._capacity = 1  # every second notice is one too many
+    class Lossy(HookedStore):
+        def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
+            return super().subscribe(lambda _: listener([ChangeNotice()]))
 
-    small = JudicatorHarness(tmp_path / "small", Small)
+    small = JudicatorHarness(tmp_path / "small", Lossy)
     small.judicator.start()
     machine = small.machine()
     poll = BackgroundCall(partial(machine.poll, vacant=3, wait=LONG_POLL_SECONDS))

@@ -11,13 +11,13 @@ from accord.core.model.serialization import encode
 from accord.ports.store import ChangeNotice
 from accord.stores.common import FeedPublisher
 from accord.stores.mongodb.commits import ChangeStreamRelay
-from tests.support.clock import FakeClock
 from tests.support.samples import task_id
 
 
 def test_unreadable_notice_triggers_a_full_rescan():
-    feeds = FeedPublisher(FakeClock())
-    feed = feeds.subscribe()
+    feeds = FeedPublisher()
+    notices: list[ChangeNotice] = []
+    feeds.subscribe(notices.extend)
     database: Any = {"notices": None}
     remote_feed = ChangeStreamRelay(database, feeds, ObjectId(), lambda _: None)
     valid = (ChangeNotice(task=task_id(1)),)
@@ -25,4 +25,4 @@ def test_unreadable_notice_triggers_a_full_rescan():
         change = {"fullDocument": {"notices": payload}}
         stream: Any = SimpleNamespace(try_next=lambda c=change: c, resume_token=1, alive=True)
         assert remote_feed._relay_next(stream)
-    assert list(feed.next(0)) == [*valid, ChangeNotice(), ChangeNotice(), *valid]
+    assert notices == [*valid, ChangeNotice(), ChangeNotice(), *valid]

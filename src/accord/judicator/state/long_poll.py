@@ -12,25 +12,21 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from accord.clock import BackgroundLoop
 from accord.core.model.dependencies import NOTIFY_DEPENDENTS_HOLDER
 from accord.core.model.errors import AccordError, Superseded
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.matching import Resources
 from accord.judicator.state.executor_sessions import ExecutorSession
 from accord.ports.clock import Clock
-from accord.ports.store import ChangeFeed, ChangeNotice, Store
+from accord.ports.store import ChangeNotice, Store
 
 UNKNOWN_QUEUE = ""
 _MIN_TASK_RESOURCES = Resources(1, 0)
 PREDECESSOR_TIMEOUT_SECONDS = 10.0
 """How long a poll waits for the same executor's previous poll to finish with the store."""
-FEED_TIMEOUT_SECONDS = 3600.0
-"""Long, because closing the feed interrupts the wait."""
 MAX_BLOCKING_POLLS = 16
 """With more polls than this, they are parked. A blocked thread responds fastest, but thousands of
 executors cannot have one each.
@@ -332,7 +328,7 @@ class WatchRegistry:
 
 
 class ChangeFeedListener:
-    """Reads the store's change feed, and wakes the affected polls, watchers and periodic jobs.
+    """Listens to the store's change feed, and wakes the affected polls, watchers and periodic jobs.
 
     Calls ``on_batch_change`` after writes to batches, and ``on_missed_changes`` if changes may have been
     missed.
@@ -341,7 +337,6 @@ class ChangeFeedListener:
     def __init__(
         self,
         store: Store,
-        clock: Clock,
         polls: PollRegistry,
         watchers: WatchRegistry,
         on_batch_change: Callable[[], None],
@@ -352,47 +347,43 @@ class ChangeFeedListener:
         self._watchers = watchers
         self._on_batch_change = on_batch_change
         self._on_missed_changes = on_missed_changes
-        self._feed: ChangeFeed | None = None
-        self._loop = BackgroundLoop("feed", self._read_feed, clock)
+        self._unsubscribe: Callable[[], None] | None = None
 
     def start(self) -> None:
-        """Open the feed. No write after this call is missed."""
-        if self._feed is None:
-            self._feed = self._store.feed()
-        self._loop.start()
+        """Subscribe to the feed. No write after this call is missed."""
+        if self._unsubscribe is None:
+            self._unsubscribe = self._store.subscribe(self._dispatch)
 
     def stop(self) -> None:
-        if self._feed is not None:
-            self._feed.close()
-        self._loop.stop()
-
-    def _read_feed(self) -> float:
-        if self._feed is None:
-            self._feed = self._store.feed()
-            self._wake_all()
-        try:
-            notices = self._feed.next(FEED_TIMEOUT_SECONDS)
-        except Exception:
-            self._feed.close()
-            self._feed = None  # reopening wakes all waiters, to cover missed changes
-            raise
-        self._dispatch(notices)
-        return 0.0
+        if self._unsubscribe is not None:
+            self._unsubscribe()
 
     def _dispatch(self, notices: Sequence[ChangeNotice]) -> None:
         """Wake each affected waiter only once, because a commit may have written hundreds of tasks."""
-        batch_ids = [notice.batch for notice in notices if notice.batch is not None]
-        task_ids = [notice.task for notice in notices if notice.task and not notice.is_open]
-        if any(notice.task is None and notice.batch is None for notice in notices):
+        changed_ids: list[str] = []
+        open_ids: list[str] = []
+        ready_counts: dict[str, int] = {}
+        holders: set[ExecutorName] = set()
+        has_batch = has_missed = False
+        for notice in notices:
+            if notice.task is not None:
+                (open_ids if notice.is_open else changed_ids).append(notice.task)
+            if notice.batch is not None:
+                has_batch = True
+                changed_ids.append(notice.batch)
+            elif notice.task is None:
+                has_missed = True
+            if notice.ready is not None:
+                ready_counts[notice.ready] = ready_counts.get(notice.ready, 0) + 1
+            holders.update(notice.held_by)
+        if has_missed:
             self._wake_all()
-        self._watchers.wake([*batch_ids, *task_ids])
-        self._watchers.wake_followers(n.task for n in notices if n.task and n.is_open)
-        ready_counts = Counter(notice.ready for notice in notices if notice.ready is not None)
+        self._watchers.wake(changed_ids)
+        self._watchers.wake_followers(open_ids)
         for queue_key, count in ready_counts.items():
             self._polls.offer(queue_key, count=count)
-        holders = {name for notice in notices for name in notice.held_by}
         self._polls.request_reconcile(holders)
-        if batch_ids or NOTIFY_DEPENDENTS_HOLDER in holders:
+        if has_batch or NOTIFY_DEPENDENTS_HOLDER in holders:
             self._on_batch_change()
 
     def _wake_all(self) -> None:

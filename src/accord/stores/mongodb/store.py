@@ -17,8 +17,8 @@ from accord.core.model.ids import Digest, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
-from accord.ports.store import ChangeFeed, Record, Store
-from accord.stores.common import FEED_CAPACITY, FeedPublisher, next_version
+from accord.ports.store import ChangeListener, Record, Store
+from accord.stores.common import FeedPublisher, next_version
 from accord.stores.mongodb import backup, commits, queues
 from accord.stores.mongodb.batches import MongoBatchStore
 from accord.stores.mongodb.client import Client
@@ -63,7 +63,6 @@ class MongoStore(
         self,
         client: Client,
         clock: Clock,
-        feed_capacity: int = FEED_CAPACITY,
         database: str = DATABASE_NAME,
         server_time: Callable[[], float] | None = None,
         *,
@@ -74,7 +73,7 @@ class MongoStore(
         migrate_schema(db, restoring=restoring)
         # A backup's tasks have results.
         max_task_bytes = MAX_TASK_BYTES if restoring else MAX_NEW_TASK_BYTES
-        self._feeds = FeedPublisher(clock, feed_capacity)
+        self._feeds = FeedPublisher()
         store_id = ObjectId()
         runner = TransactionRunner(db, self._feeds, store_id)
         tasks = TaskWriter(db, runner, max_task_bytes)
@@ -133,9 +132,9 @@ class MongoStore(
         free = size - int(stats["fsUsedSize"])
         return DiskSpace(free=free + min(free, reusable), size=size)
 
-    def feed(self) -> ChangeFeed:
+    def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
         self._relay.start()
-        return self._feeds.subscribe()
+        return self._feeds.subscribe(listener)
 
     def referenced_blob_digests(self) -> Iterator[Digest]:
         for collection in ("tasks", "batches"):
@@ -145,7 +144,6 @@ class MongoStore(
         return backup.dump(self._database)
 
     def close(self) -> None:
-        self._feeds.close()
         self._relay.stop()
         self._reservations.stop()
         self._insert_commits.close()

@@ -21,14 +21,13 @@ from accord.core.model.task import Task
 from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
 from accord.ports.store import (
-    ChangeFeed,
+    ChangeListener,
     ChangeNotice,
     Record,
     RecordKind,
     Store,
 )
 from accord.stores.common import (
-    FEED_CAPACITY,
     FeedPublisher,
     StoreClock,
     next_version,
@@ -73,9 +72,9 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     Unavailable if it cannot be opened.
     """
 
-    def __init__(self, path: Path, clock: Clock, feed_capacity: int = FEED_CAPACITY) -> None:
+    def __init__(self, path: Path, clock: Clock) -> None:
         self._time = StoreClock(clock)
-        self._feeds = FeedPublisher(clock, feed_capacity)
+        self._feeds = FeedPublisher()
         db = _open_and_migrate(path, clock)
         self._directory = path.parent
         self._ballast = Ballast(path.parent)
@@ -282,8 +281,8 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         """Return a commit callback that publishes a notice for the batch if the write changed it."""
         return lambda changed: self._feeds.publish([ChangeNotice(batch=batch)] if changed else [])
 
-    def feed(self) -> ChangeFeed:
-        return self._feeds.subscribe()
+    def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
+        return self._feeds.subscribe(listener)
 
     # -- whole store ---------------------------------------------------------------------
 
@@ -314,7 +313,6 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
             yield from dump_records(lambda table: db.execute(select_sql(table)))
 
     def close(self) -> None:
-        self._feeds.close()
         self._writer.close()
         self._readers.close()
 

@@ -23,6 +23,7 @@ from accord.core.model.spec import NumbersComparator, Redundancy, Requirements
 from accord.core.scheduling.executor import Executor, ExecutorState, Isolation
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.ports.store import Chunk
+from tests.support.feeds import FeedRecorder
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 from tests.support.memory.store import MemoryStore
@@ -309,9 +310,9 @@ def test_hung_executor_is_told_to_cancel_once_its_task_is_reassigned(
     (assignment,) = hung.take()
     world.pass_time(17, hung, other)
     assert hung.poll().cancel == ()
-    feed = world.store.feed()
+    feed = FeedRecorder(world.store)
     (again,) = other.take()
-    notices = [notice for notice in feed.next(0) if notice.task == task.id]
+    notices = [notice for notice in feed.take() if notice.task == task.id]
     assert hung.info.name in notices[0].held_by  # this wakes its long poll
     assert hung.poll().cancel == ((task.id, assignment.number),)
     other.finish(again)
