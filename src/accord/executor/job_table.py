@@ -84,6 +84,8 @@ class JobTable:
         """When (monotonic) the waiting pusher wakes without being notified."""
         self.is_refill_requested = False
         """True if the pollers were woken because the queue ran low, and no job has arrived since."""
+        self.requested_count = 0
+        """The tasks that the latest poll in flight asks for; 0 without one."""
         self.queue = RunQueue(machine)
         self.demand = Demand(self.queue, clock, self._is_paused)
         self.outgoing: dict[ReplicaKey, Job] = {}
@@ -133,7 +135,7 @@ class JobTable:
             new_count = sum(self._assign(assignment) for assignment in assignments)
             for helper in self.queue.helpers_to_preempt():
                 helper.cancel(StopReason.HANDED_BACK)
-            if self.queue.waiting:
+            if self.queue.has_backlog:
                 self.schedule_push(self.queue.waiting[0].since + self.demand.prefetch_timeout)
         return new_count
 
@@ -183,6 +185,8 @@ class JobTable:
     def hand_back_stale(self) -> None:
         """Hand back jobs that exceeded the queue timeout, because other executors may be idle."""
         with self.lock:
+            if not self.queue.waiting:
+                return
             cutoff = self._clock.monotonic() - self.demand.prefetch_timeout
             while self.queue.waiting and self.queue.waiting[0].since <= cutoff:
                 self._stop(self.queue.waiting[0], StopReason.HANDED_BACK)

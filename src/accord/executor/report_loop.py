@@ -34,8 +34,13 @@ POLLER_THREADS = 2
 """While one thread waits in a held poll, the other can replace that poll with a newer one."""
 BUSY_POLL_DELAY_SECONDS = 0.1
 """Polling pauses this long once all slots are busy, because short programs finish by then."""
+MAX_DISPATCH_DELAY_SECONDS = 0.002
+"""The next poll waits up to this long until free slots have passed new jobs to their workers. It would take
+the GIL from them.
+"""
 NO_CHANGE_BACKOFF_MIN_SECONDS, NO_CHANGE_BACKOFF_MAX_SECONDS = 0.02, 0.25
 """Backoff after early responses that only repeat known assignments or cancellations."""
+_CPU_COUNT = os.cpu_count() or 1
 
 _log = logs.get_logger("executor.report_loop")
 
@@ -110,6 +115,7 @@ class Poller:
         """The most recently sent poll, while it is in flight."""
         self._not_before = 0.0
         self._busy_until = 0.0
+        self._dispatch_until = 0.0
 
     def run(self) -> None:
         while (report := self._wait_for_next_poll()) is not None:
@@ -118,8 +124,8 @@ class Poller:
             finally:
                 with self._jobs.changed:
                     if self._latest_poll is report:
-                        self._latest_poll = None
-                        self._jobs.changed.notify_all()
+                        self._latest_poll = None  # this thread sends the next one
+                        self._jobs.requested_count = 0
 
     def send_final_poll(self) -> None:
         """Send a last report at shutdown, which also ends any poll that the judicator is holding."""
@@ -138,6 +144,7 @@ class Poller:
                 delay = self._seconds_until_poll()
                 if delay is not None and delay <= 0:
                     self._latest_poll = self._build_poll(self._long_poll_seconds())
+                    self._jobs.requested_count = self._latest_poll.vacant
                     return self._latest_poll
                 self._clock.wait(self._jobs.changed, delay)
         return None
@@ -147,6 +154,8 @@ class Poller:
         now = self._clock.monotonic()
         if now < self._not_before:
             return self._not_before - now
+        if now < self._dispatch_until and self._jobs.queue.is_dispatching:
+            return self._dispatch_until - now
         if self._latest_poll is not None:
             return 0.0 if self._is_outdated(self._latest_poll) else None
         if not self._jobs.demand.needs_work() and now < self._busy_until:
@@ -181,7 +190,7 @@ class Poller:
                 memory=self._jobs.demand.memory_to_offer(),
                 wait=wait,
                 draining=self._jobs.draining,
-                load=math.ceil(os.getloadavg()[0] / (os.cpu_count() or 1)),
+                load=math.ceil(os.getloadavg()[0] / _CPU_COUNT),
             )
 
     def _send_poll(self, report: Report) -> None:
@@ -215,6 +224,7 @@ class Poller:
         now = self._clock.monotonic()
         with self._jobs.changed:
             self._busy_until = now + BUSY_POLL_DELAY_SECONDS
+            self._dispatch_until = now + MAX_DISPATCH_DELAY_SECONDS
             if changes or not (response.assign or response.cancel):
                 self._no_change_backoff.reset()
             else:

@@ -43,6 +43,19 @@ class RunQueue:
         held = len(self.waiting) + len(self.running)
         return self._last_batch is not None and 0 < held <= self._last_batch_count
 
+    @property
+    def has_backlog(self) -> bool:
+        """True if a job has to wait for others to end."""
+        return bool(self.waiting) and not self._fits(self.reserved)
+
+    @property
+    def is_dispatching(self) -> bool:
+        """True if the last job has a free slot, but has not reached that slot's worker yet."""
+        if self.waiting:
+            return not self.has_backlog
+        last = next(reversed(self.running), None)
+        return last is not None and last.activity is not None and not last.activity.has_started
+
     def add(self, job: Job) -> None:
         task = job.required_assignment.task
         self._last_batch_count = self._last_batch_count + 1 if task.batch == self._last_batch else 1

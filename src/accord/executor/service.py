@@ -116,7 +116,7 @@ class Uploader:
             extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
         )
         message = "The executor's disk damaged the result before it was stored."
-        self._spool.set_aside(job.key)
+        self._spool.remove(job.key)
         with self._jobs.lock:
             self._jobs.record_outcome(job, job.failed_with(internal_failure(message)))
 
@@ -433,6 +433,7 @@ class ExecutorService:
         )
         for thread in self._threads:
             thread.join(join_timeout)
+        self._spool.close()
         still_alive = [thread.name for thread in self._threads if thread.is_alive()]
         _log.info(
             "The executor has stopped",

@@ -1,8 +1,8 @@
 """The executor's disk spool: output of running programs, and results that are not yet stored.
 
-A stream (``OutputCapture``) starts in memory and spills to a file. A result is one file,
-``TASK.NUMBER.result``, with a SHA-256 checksum, written after its blob files are synced. If a crash leaves
-it torn, the replica runs again.
+A stream (``OutputCapture``) starts in memory and spills to a file. A result's entry has a SHA-256
+checksum, and is written after its blob files are synced. If a crash leaves it torn, the replica runs again.
+Small entries share the file ``results``; a large one has its own, ``TASK.NUMBER.result``.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import functools
 import hashlib
 import os
 import shutil
+import struct
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -24,13 +25,18 @@ from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
+from accord.executor.record_file import RecordFile
 from accord.ports.reports import FinishedReplica
 from accord.sandbox.guest.unzip import write_all
 
-_MAGIC = b"ACCORD-RESULT-1\n"
+_MAGIC = b"ACCORD-RESULT-2\n"
+_HEADER = struct.Struct(f"!{len(_MAGIC)}s32sQ")
+"""The magic, and the SHA-256 digest and size of the encoded entry that follows."""
 _ENTRY_SUFFIX = ".result"
-_MAX_TORN_ENTRIES = 20
-"""The newest torn entries are kept for inspection."""
+_RECORD_FILE_NAME = "results"
+_RECORD_BYTES = 16 << 10
+"""Creating and deleting a file for each smaller entry would take a twentieth of a short task's CPU time."""
+_CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 
 ReplicaKey = tuple[TaskId, int]
 """Task ID and replica number."""
@@ -53,13 +59,19 @@ class SpoolEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Spool:
-    """The directory of finished results. Thread-safe. Request no more work while it ``is_full``."""
+    """The directory of finished results. Thread-safe. Request no more work while it ``is_full``.
+
+    Slot workers use only ``replica_directory``, ``prepare`` and ``drop_files``.
+    """
 
     def __init__(self, root: Path, max_entries: int = 1_000, max_bytes: int = 2 << 30) -> None:
         self._root = root
         self._max_entries = max_entries
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
+        self._records = RecordFile(root / _RECORD_FILE_NAME, _RECORD_BYTES)
+        self._record_numbers: dict[ReplicaKey, int] = {}
+        """Of the entries that have no file of their own."""
         self._sizes: dict[ReplicaKey, int] = {}
         """Bytes of the files of each entry."""
         self._total_bytes = 0
@@ -74,54 +86,100 @@ class Spool:
         """Return the directory for a replica's files. Raises Invalid if the task ID is malformed."""
         return self._root / _file_stem(key)
 
-    def write(self, finished: FinishedReplica, files: Mapping[Digest, Path]) -> SpoolEntry:
-        """Write a result to disk. Its ``files`` must be in the replica's directory. Raises OSError.
+    def prepare(self, finished: FinishedReplica, files: Mapping[Digest, Path]) -> SpoolEntry:
+        """Return the entry for a result whose ``files`` are in the replica's directory. Raises OSError."""
+        if not files:
+            return SpoolEntry(finished=finished)
+        _fsync_directory(self.replica_directory((finished.task, finished.number)))
+        return SpoolEntry(
+            finished=finished,
+            blob_files={digest: path.name for digest, path in files.items()},
+            blob_bytes=sum(path.stat().st_size for path in files.values()),
+        )
 
-        A slot worker may call this. The process that delivers results then calls ``track``.
+    def write(self, entry: SpoolEntry, encoded: bytes) -> None:
+        """Write an entry, given also its encoding. Raises OSError.
+
+        It counts against the limits until it is removed, even if it could not be written.
         """
-        names = {digest: path.name for digest, path in files.items()}
-        size = sum(path.stat().st_size for path in files.values())
-        entry = SpoolEntry(finished=finished, blob_files=names, blob_bytes=size)
-        if names:
-            _fsync_directory(self.replica_directory(entry.key))
-        self._write(self._entry_path(entry.key), serialization.encode(entry))
-        return entry
-
-    def track(self, entry: SpoolEntry) -> None:
-        """Count a written entry against the limits until it is removed."""
+        key = entry.key
+        data = _HEADER.pack(_MAGIC, hashlib.sha256(encoded).digest(), len(encoded)) + encoded
         with self._lock:
-            self._total_bytes += entry.blob_bytes - self._sizes.get(entry.key, 0)
-            self._sizes[entry.key] = entry.blob_bytes
+            self._track(key, entry.blob_bytes)
+            if len(data) <= _RECORD_BYTES:
+                self._record_numbers[key] = self._records.add(data)
+                return
+        with os.fdopen(os.open(self._entry_path(key), _CREATE_FLAGS, 0o600), "wb") as file:
+            file.write(data)
+
+    def _track(self, key: ReplicaKey, blob_bytes: int) -> None:
+        self._total_bytes += blob_bytes - self._sizes.get(key, 0)
+        self._sizes[key] = blob_bytes
 
     def restore(self) -> list[SpoolEntry]:
         """Return the entries left by an earlier process, oldest task first. Call once, at startup."""
-        entries = [
-            entry
-            for path in sorted(self._root.iterdir())
-            if (entry := self._read_or_set_aside(path))
-        ]
-        live_stems = {_file_stem(entry.key) for entry in entries}
-        for path in self._root.iterdir():
-            if path.is_dir() and path.name not in live_stems and path.name != "torn":
-                _remove_tree(path)
+        entries = {entry.key: entry for entry in self._restore_files()}
         with self._lock:
-            self._sizes = {entry.key: entry.blob_bytes for entry in entries}
-            self._total_bytes = sum(self._sizes.values())
-        return entries
+            for number, entry in self._restore_records():
+                if entries.setdefault(entry.key, entry) is entry:
+                    self._record_numbers[entry.key] = number
+                else:  # a crash undid the removal of an earlier entry
+                    self._records.remove(number)
+            for key, entry in entries.items():
+                self._track(key, entry.blob_bytes)
+        live_stems = set(map(_file_stem, entries))
+        for path in self._root.iterdir():
+            if path.is_dir() and path.name not in live_stems:
+                _remove_tree(path)
+        return [entries[key] for key in sorted(entries)]
+
+    def _restore_files(self) -> Iterator[SpoolEntry]:
+        for path in list(self._root.glob(f"*{_ENTRY_SUFFIX}")):
+            try:
+                yield self._read_file(path)
+            except (Corrupt, OSError) as error:
+                _log_corrupt(path.name, error)
+                with contextlib.suppress(OSError):  # the next start tries again
+                    path.unlink()
+
+    def _read_file(self, path: Path) -> SpoolEntry:
+        entry = self._decode(path.read_bytes())
+        if self._entry_path(entry.key) != path:
+            raise Corrupt("The entry does not belong to the replica in its file name.")
+        return entry
+
+    def _restore_records(self) -> Iterator[tuple[int, SpoolEntry]]:
+        try:
+            records = self._records.load()
+        except OSError as error:
+            _log_corrupt(_RECORD_FILE_NAME, error)
+            return
+        for number, data in records.items():
+            try:
+                yield number, self._decode(data)
+            except (Corrupt, OSError) as error:
+                _log_corrupt(f"{_RECORD_FILE_NAME}[{number}]", error)
+                self._records.remove(number)
+
+    def _decode(self, data: bytes) -> SpoolEntry:
+        entry = decode_entry(data)
+        for name in entry.blob_files.values():
+            if not self.file_path(entry.key, name).is_file():
+                raise Corrupt(f"Its file {name} is missing.")
+        return entry
 
     def file_path(self, key: ReplicaKey, name: str) -> Path:
         return self.replica_directory(key) / Path(name).name
 
     def remove(self, key: ReplicaKey) -> None:
         """Delete an entry and its files. If a crash undoes the deletion, the result is reported again."""
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self._entry_path(key))  # noqa: PTH108  # hot path: once per result
-        self._forget(key)
-
-    def _forget(self, key: ReplicaKey) -> None:
-        self.drop_files(key)
         with self._lock:
             self._total_bytes -= self._sizes.pop(key, 0)
+            if (number := self._record_numbers.pop(key, None)) is not None:
+                self._records.remove(number)
+        if number is None:
+            self._entry_path(key).unlink(missing_ok=True)
+        self.drop_files(key)
 
     def drop_files(self, key: ReplicaKey) -> None:
         """Remove the files of a replica that will not be spooled, or was removed."""
@@ -129,76 +187,35 @@ class Spool:
         if os.access(directory, os.F_OK):
             _remove_tree(Path(directory))
 
-    def set_aside(self, key: ReplicaKey) -> None:
-        """Move a damaged entry to ``torn/`` and forget its files."""
-        self._move_to_torn(Path(self._entry_path(key)))
-        self._forget(key)
+    def close(self) -> None:
+        """Release the open file. A spool without entries leaves no file behind."""
+        with self._lock:
+            self._records.close()
 
-    def _entry_path(self, key: ReplicaKey) -> str:
-        return f"{self._root}/{_file_stem(key)}{_ENTRY_SUFFIX}"
+    def _entry_path(self, key: ReplicaKey) -> Path:
+        return self._root / f"{_file_stem(key)}{_ENTRY_SUFFIX}"
 
-    def _write(self, path: str, payload: bytes) -> None:
-        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        try:
-            write_all(fd, _MAGIC + hashlib.sha256(payload).digest() + payload)
-        finally:
-            os.close(fd)
 
-    def _read_or_set_aside(self, path: Path) -> SpoolEntry | None:
-        if path.suffix != _ENTRY_SUFFIX:
-            return None
-        try:
-            return self._read(path)
-        except (Corrupt, OSError) as error:
-            _log.exception(
-                "A spooled result cannot be read and is set aside; its replica will run again",
-                extra={"action": "spool_corrupt", "entry": path.name, "reason": str(error)},
-            )
-            self._move_to_torn(path)
-            return None
-
-    def _read(self, path: Path) -> SpoolEntry:
-        entry = decode_entry(path.read_bytes())
-        if self._entry_path(entry.key) != str(path):
-            raise Corrupt(
-                f"The entry does not belong to the replica in its file name, {path.name}."
-            )
-        for name in entry.blob_files.values():
-            if not self.file_path(entry.key, name).is_file():
-                raise Corrupt(f"Its file {name} is missing.")
-        return entry
-
-    def _move_to_torn(self, path: Path) -> None:
-        torn = self._root / "torn"
-        try:
-            torn.mkdir(mode=0o700, exist_ok=True)
-            path.rename(torn / path.name)
-            for old in sorted(torn.iterdir(), key=lambda p: p.stat().st_mtime)[:-_MAX_TORN_ENTRIES]:
-                old.unlink(missing_ok=True)
-        except OSError as error:
-            _log.warning(
-                "A corrupt spool entry could not be moved aside",
-                extra={
-                    "action": "spool_move_failed",
-                    "entry": path.name,
-                    "reason": str(error),
-                },
-            )
+def _log_corrupt(name: str, error: Exception) -> None:
+    _log.error(
+        "A spooled result cannot be read and is dropped; its replica will run again",
+        extra={"action": "spool_corrupt", "entry": name, "reason": str(error)},
+    )
 
 
 _entry_reader = serialization.Decoder(SpoolEntry)
 
 
 def decode_entry(data: bytes) -> SpoolEntry:
-    """Decode the contents of an entry file. Raises Corrupt for anything that ``write`` did not write.
+    """Decode a written entry, which may be padded. Raises Corrupt for anything else.
 
     >>> decode_entry(b"")
     Traceback (most recent call last):
     accord.core.model.errors.Corrupt: The entry is torn: its checksum does not match.
     """
-    magic_size = len(_MAGIC)
-    digest, payload = data[magic_size : magic_size + 32], data[magic_size + 32 :]
-    if data[:magic_size] != _MAGIC or hashlib.sha256(payload).digest() != digest:
+    magic, digest, size = _HEADER.unpack_from(data.ljust(_HEADER.size, b"\0"))
+    payload = data[_HEADER.size : _HEADER.size + size]
+    if magic != _MAGIC or hashlib.sha256(payload).digest() != digest:
         raise Corrupt("The entry is torn: its checksum does not match.")
     entry = _entry_reader(payload)
     try:

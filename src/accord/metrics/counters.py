@@ -24,7 +24,7 @@ from accord.ports.clock import Clock
 from accord.ports.reports import ParkablePoll, ReportResponse
 from accord.ports.store import Store
 
-_UNTIMED_STORE_METHODS = frozenset({"now", "feed", "referenced_blob_digests", "close"})
+_UNTIMED_STORE_METHODS = frozenset({"now", "subscribe", "referenced_blob_digests", "close"})
 """They only read a clock, or do their work after they return."""
 
 S = TypeVar("S", bound=Store)
@@ -76,7 +76,7 @@ class ReplicaMetrics:
         self._claims = create_counter(catalog.CLAIMS, registry)
         self._wait_seconds = create_histogram(catalog.REPLICA_WAIT_SECONDS, registry)
         self._run_seconds = create_histogram(catalog.REPLICA_RUN_SECONDS, registry)
-        self._outcomes = create_counter(catalog.REPLICAS, registry, Outcome)
+        self._outcomes = functools.cache(create_counter(catalog.REPLICAS, registry, Outcome).labels)
         self._failures = create_counter(catalog.REPLICA_FAILURES, registry, ErrorClass)
 
     def observe_change(self, before: Task, after: Task, now: float) -> None:
@@ -93,7 +93,7 @@ class ReplicaMetrics:
                 self._claims.inc()
                 self._wait_seconds.observe(now - old.ready_time)
         elif new.outcome is not None:
-            self._outcomes.labels(new.outcome).inc()
+            self._outcomes(new.outcome).inc()
             if new.result is not None:
                 self._run_seconds.observe(_run_seconds(new.result))
             elif new.error_class is not None:
@@ -112,14 +112,15 @@ class SlotMetrics:
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._run_seconds = create_histogram(catalog.EXECUTOR_RUN_SECONDS, registry)
-        self._verdicts = create_counter(catalog.EXECUTOR_VERDICTS, registry, Verdict)
+        verdicts = create_counter(catalog.EXECUTOR_VERDICTS, registry, Verdict)
+        self._verdicts = functools.cache(verdicts.labels)
         self._failures = create_counter(catalog.EXECUTOR_FAILURES, registry, ErrorClass)
 
     def observe_run(self, outcome: Result | Failure | None, seconds: float) -> None:
         """Count a run that occupied a slot for ``seconds``. ``outcome`` is None if it was cancelled."""
         self._run_seconds.observe(seconds)
         if isinstance(outcome, Result):
-            self._verdicts.labels(outcome.verdict).inc()
+            self._verdicts(outcome.verdict).inc()
         elif outcome is not None:
             self._failures.labels(outcome.error_class).inc()
 

@@ -17,6 +17,7 @@ from accord.core.model.replica import Outcome, Phase, ReplicaState
 from accord.core.model.result import ErrorClass, Verdict, inline_content
 from accord.core.model.spec import Source
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, ExecutorState, Isolation
+from accord.executor.spool import Spool
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import Command
 from tests.support.builders import make_compile_step, make_spec, make_step
@@ -527,8 +528,7 @@ def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     ids = [cluster.add(**make_program("say", str(n))) for n in range(6)]
     provider.wait_for(lambda s: len(s.runs) == 6)
     executor.stop()
-    spool = cluster.root / "e1" / "spool"
-    assert len(list(spool.glob("*.result"))) == 6
+    assert len(Spool(cluster.root / "e1" / "spool").restore()) == 6
     polls = cluster.line()
     _, second = cluster.executor(acts, polls=polls, pushes=replay)
     outputs = [cluster.done(task_id).replicas[0].result.execute.stdout.inline for task_id in ids]
@@ -560,7 +560,7 @@ def test_stop_during_an_outage_keeps_the_result_spooled(cluster):
     provider.wait_for(lambda s: runs_of(s, "/bin/echo") == 1)
     polls.away = True
     executor.stop()
-    assert len(list((cluster.root / "e1" / "spool").glob("*.result"))) == 1
+    assert len(Spool(cluster.root / "e1" / "spool").restore()) == 1
 
 
 def test_start_and_stop_may_come_twice_and_in_any_order(cluster):

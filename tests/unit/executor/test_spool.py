@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import hashlib
+import resource
+from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from accord.core.model.errors import Corrupt, Invalid
+from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest, RegistrationId, TaskId
 from accord.core.model.result import Content
-from accord.executor.spool import Spool, SpoolEntry, decode_entry
+from accord.core.model.serialization import encode
+from accord.executor.spool import Spool, SpoolEntry
 from accord.ports.reports import FinishedReplica
 from tests.support.builders import make_result, make_step_result, make_task_id
 
 
 def put(spool: Spool, finished: FinishedReplica, files: dict[Digest, Path]) -> SpoolEntry:
-    entry = spool.write(finished, files)
-    spool.track(entry)
+    entry = spool.prepare(finished, files)
+    spool.write(entry, encode(entry))
     return entry
 
 
@@ -28,6 +32,17 @@ def make_finished_replica(number: int = 1, replica: int = 0) -> FinishedReplica:
         registration=RegistrationId("s1"),
         end=make_result(),
     )
+
+
+def make_large_replica(number: int = 1) -> FinishedReplica:
+    """Return one whose entry needs a file of its own."""
+    result = msgspec.structs.replace(make_result(), dropped_output_files=("x" * 100,) * 200)
+    return msgspec.structs.replace(make_finished_replica(number), end=result)
+
+
+def restore(root: Path) -> list[FinishedReplica]:
+    with closing(Spool(root)) as spool:
+        return [entry.finished for entry in spool.restore()]
 
 
 def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, Path]]:
@@ -47,11 +62,13 @@ def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, 
 def test_entries_survive_a_restart(tmp_path):
     spool = Spool(tmp_path / "spool")
     put(spool, make_finished_replica(2), {})
+    put(spool, make_large_replica(3), {})
     put(spool, make_finished_replica(1), {})
     restored = Spool(tmp_path / "spool").restore()
     assert [entry.finished for entry in restored] == [
         make_finished_replica(1),
         make_finished_replica(2),
+        make_large_replica(3),
     ]
 
 
@@ -61,8 +78,52 @@ def test_removed_entry_leaves_no_files(tmp_path):
     entry = put(spool, finished, files)
     spool.remove(entry.key)
     spool.remove(entry.key)
-    assert Spool(tmp_path / "spool").restore() == []
+    spool.remove(put(spool, make_large_replica(2), {}).key)
+    assert [path.name for path in (tmp_path / "spool").iterdir()] == ["results"]
+    assert not (tmp_path / "spool" / "results").read_bytes().strip(b"\0")
+    spool.close()
     assert list((tmp_path / "spool").iterdir()) == []
+
+
+def test_space_of_removed_entries_is_reused(tmp_path):
+    spool = Spool(tmp_path)
+    kept = put(spool, make_finished_replica(1), {})
+    for number in range(2, 100):
+        spool.remove(put(spool, make_finished_replica(number), {}).key)
+    assert (tmp_path / "results").stat().st_size < 64 << 10
+    assert restore(tmp_path) == [kept.finished]
+
+
+def test_new_entries_do_not_overwrite_restored_ones(tmp_path):
+    spool = Spool(tmp_path)
+    first, *_ = (put(spool, make_finished_replica(number), {}) for number in (1, 2, 3))
+    spool.remove(first.key)
+    reopened = Spool(tmp_path)
+    reopened.restore()
+    for number in (4, 5):
+        put(reopened, make_finished_replica(number), {})
+    assert restore(tmp_path) == [make_finished_replica(number) for number in (2, 3, 4, 5)]
+
+
+def test_closing_before_a_restore_deletes_nothing(tmp_path):
+    put(Spool(tmp_path), make_finished_replica(), {})
+    Spool(tmp_path).close()
+    assert restore(tmp_path) == [make_finished_replica()]
+
+
+def test_failed_write_harms_no_other_entry(tmp_path):
+    spool = Spool(tmp_path)
+    put(spool, make_finished_replica(1), {})
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, ((16 << 10) + 100, limits[1]))
+    try:
+        with pytest.raises(OSError, match="too large"):
+            put(spool, make_finished_replica(2), {})
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    put(spool, make_finished_replica(3), {})
+    spool.remove((make_task_id(2), 0))
+    assert restore(tmp_path) == [make_finished_replica(1), make_finished_replica(3)]
 
 
 def test_long_outputs_are_kept_with_their_result(tmp_path):
@@ -75,29 +136,22 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
     assert reopened.file_path(entry.key, name).read_bytes() == b"y" * 100_000
 
 
-def test_every_torn_prefix_of_an_entry_is_set_aside_and_the_rest_is_delivered(tmp_path):
-    spool = Spool(tmp_path / "spool")
+@pytest.mark.parametrize("make_last", [make_finished_replica, make_large_replica])
+def test_torn_entry_is_dropped_and_the_rest_is_delivered(tmp_path, make_last):
+    spool = Spool(tmp_path)
     put(spool, make_finished_replica(1), {})
-    put(spool, make_finished_replica(2), {})
-    torn = tmp_path / "spool" / f"{make_task_id(1)}.0.result"
-    whole = torn.read_bytes()
-    for length in (0, 5, 40, len(whole) // 2, len(whole) - 1):
-        torn.write_bytes(whole[:length])
-        restored = Spool(tmp_path / "spool").restore()
-        assert [entry.finished for entry in restored] == [make_finished_replica(2)]
-        assert (tmp_path / "spool" / "torn" / torn.name).read_bytes() == whole[:length]
+    put(spool, make_last(2), {})
+    path = next(tmp_path.glob("*.result"), tmp_path / "results")
+    whole = path.read_bytes()
+    start = whole.rindex(b"ACCORD-RESULT")
+    flipped = whole[:-3] + bytes([whole[-3] ^ 1]) + whole[-2:]
+    for damaged in (*(whole[: start + n] for n in (0, 5, 40, 100)), whole[:-2], flipped):
+        path.write_bytes(damaged)
+        assert restore(tmp_path) == [make_finished_replica(1)]
+        assert [path.name for path in tmp_path.iterdir()] == ["results"]
 
 
-def test_a_flipped_bit_is_noticed(tmp_path):
-    spool = Spool(tmp_path / "spool")
-    put(spool, make_finished_replica(), {})
-    data = bytearray((tmp_path / "spool" / f"{make_task_id(1)}.0.result").read_bytes())
-    data[-3] ^= 1
-    with pytest.raises(Corrupt):
-        decode_entry(bytes(data))
-
-
-def test_an_entry_whose_file_is_missing_is_set_aside(tmp_path):
+def test_an_entry_whose_file_is_missing_is_dropped(tmp_path):
     spool = Spool(tmp_path / "spool")
     finished, files = with_file(spool, b"z" * 100_000)
     put(spool, finished, files)
@@ -113,14 +167,6 @@ def test_leftovers_of_a_killed_run_are_removed(tmp_path):
     (directory / "stdout").write_bytes(b"half")
     assert Spool(tmp_path / "spool").restore() == []
     assert list((tmp_path / "spool").iterdir()) == []
-
-
-def test_torn_entries_do_not_pile_up(tmp_path):
-    spool = Spool(tmp_path / "spool")
-    for number in range(30):
-        (tmp_path / "spool" / f"{make_task_id(number)}.0.result").write_bytes(b"?")
-    assert spool.restore() == []
-    assert len(list((tmp_path / "spool" / "torn").iterdir())) == 20
 
 
 def test_it_is_full_by_count_and_by_bytes(tmp_path):

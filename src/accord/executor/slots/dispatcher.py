@@ -67,10 +67,15 @@ class Dispatcher:
         # The finished job may have freed capacity for several, or this slot was woken to help.
         if self._queue.can_start_next() or self._offers:
             self._jobs.idle_slots.wake()
-        if self._jobs.demand.is_queue_low() and not self._jobs.is_refill_requested:
-            self._jobs.is_refill_requested = True
-            self._jobs.changed.notify_all()
         return activity
+
+    def record_start(self, activity: Activity) -> None:
+        """Note that a worker has its work. Only then are the pollers woken, which would delay it."""
+        with self._jobs.lock:
+            activity.has_started = True
+            if not self._jobs.is_refill_requested and self._jobs.demand.is_queue_low():
+                self._jobs.is_refill_requested = True
+                self._jobs.changed.notify_all()
 
     def _start_helper(self) -> Activity | None:
         job = next(filter(self._queue.can_help, self._offers), None)
@@ -148,7 +153,7 @@ class Dispatcher:
                 )
             job.streams.clear()
             self._jobs.record_outcome(job, finished, spooled)
-            if self._jobs.demand.vacant_slots():
+            if self._jobs.demand.vacant_slots() > self._jobs.requested_count:
                 self._jobs.changed.notify_all()
 
     def _release(self, activity: Activity, *, reusable: bool) -> None:

@@ -17,14 +17,13 @@ from typing import NamedTuple
 from accord import logs
 from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
-from accord.core.model.result import ErrorClass, Failure
+from accord.core.model.result import ErrorClass, Failure, Result
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from accord.executor.job import Activity, Job
 from accord.executor.job_table import JobTable
 from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
-from accord.executor.run.replica import RunOutcome
 from accord.executor.run.warm_worker import warm_key
 from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.spool import Spool, SpoolEntry
@@ -42,7 +41,6 @@ from accord.executor.workers.messages import (
 )
 from accord.executor.workers.progress import progress_delay
 from accord.executor.workers.shared import SharedCalls, SharedParts
-from accord.executor.workers.worker import spool_outcome
 from accord.sandbox.pool import IDLE_TTL_SECONDS
 
 WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
@@ -130,7 +128,7 @@ class Slot:
 
     def _run_job(self, activity: Activity) -> bool:
         """Run a job and record its outcome. Return whether the slot can be reused."""
-        job, spool = activity.job, self._parts.spool
+        job = activity.job
         confidential = starts_confidential(job.required_assignment.task)
         if self._warm_job is None and not self._enter_gate(activity, confidential=confidential):
             is_cancelled = activity.stop_reason is StopReason.CANCELLED
@@ -141,20 +139,27 @@ class Slot:
         if self._warm_job is None:
             self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
-            entry, is_spooled = spool_outcome(spool, RunOutcome(finished=job.failed_with(done)))
-            reusable = True
+            entry = SpoolEntry(finished=job.failed_with(done))
+            encoded, reusable = serialization.encode(entry), True
         else:
-            entry, is_spooled, reusable = (
-                _decode_entry(done.outcome),
-                done.is_spooled,
-                done.reusable,
-            )
-        if is_spooled:
-            spool.track(entry)
-        self._dispatcher.finish(
-            activity, entry.finished, entry if is_spooled else None, reusable=reusable
-        )
+            entry, encoded, reusable = _decode_entry(done.outcome), done.outcome, done.reusable
+        self._spool_entry(entry, encoded)
+        self._dispatcher.finish(activity, entry.finished, entry, reusable=reusable)
         return reusable
+
+    def _spool_entry(self, entry: SpoolEntry, encoded: bytes) -> None:
+        end, spool = entry.finished.end, self._parts.spool
+        if not isinstance(end, Result):
+            spool.drop_files(entry.key)
+        if end is None:  # no need to spool: the end of the registration implies it
+            return
+        try:
+            spool.write(entry, encoded)
+        except OSError as error:
+            _log.exception(
+                "A result could not be spooled; it is kept in memory",
+                extra={"action": "spool_failed", "task": entry.key[0], "reason": error.strerror},
+            )
 
     def _enter_gate(self, activity: Activity, *, confidential: bool) -> bool:
         exposure = exposure_of(activity.job.required_assignment.task, confidential=confidential)
@@ -238,6 +243,7 @@ class Slot:
         job = activity.job
         with self._jobs.lock:
             activity.bind(worker)
+            self._dispatcher.record_start(activity)
         try:
             while not isinstance(message := receive(worker.work, WorkDone), WorkDone):
                 if isinstance(message, Progress):

@@ -15,6 +15,7 @@ from accord.executor.workers.messages import (
     Interrupt,
     Loan,
     StopWarmWorker,
+    receive,
     send,
 )
 
@@ -63,7 +64,7 @@ class WorkerHandle:
         """Kill the program that the last work left alive. Return False if that cannot be confirmed."""
         with suppress(EOFError, OSError):
             send(self.work, StopWarmWorker())
-            return self.work.poll(STOP_TIMEOUT_SECONDS) and bool(self.work.recv().value)
+            return self.work.poll(STOP_TIMEOUT_SECONDS) and bool(receive(self.work).value)
         return False
 
     def request_loan(self, request: Borrow | GiveBack) -> Loan:

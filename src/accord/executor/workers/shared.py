@@ -20,7 +20,7 @@ from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
 from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
 from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
-from accord.executor.workers.messages import Call, Reply, send
+from accord.executor.workers.messages import Call, Reply, receive, send
 
 
 class SharedParts(NamedTuple):
@@ -60,7 +60,7 @@ class SharedCalls:
         except Exception as error:  # noqa: BLE001 - it is raised in the worker
             cause = error.__cause__
             reply = Reply(error=error, cause=cause if isinstance(cause, OSError) else None)
-        self._connection.send(reply)
+        send(self._connection, reply)
         if call.method == "open_live_input" and reply.error is None:
             reduction.send_handle(self._connection, reply.value, os.getpid())
 
@@ -139,7 +139,7 @@ class ExecutorLink:
     def _call(self, method: str, *args: Any) -> Any:
         with self._call_lock:
             self.send(Call(method, args))
-            reply: Reply = self._connection.recv()
+            reply: Reply = receive(self._connection)
         if reply.error is not None:
             raise reply.error from reply.cause
         return reply.value

@@ -1,4 +1,4 @@
-"""A slot's worker: runs what its slot sends, and writes the result to the spool.
+"""A slot's worker: runs what its slot sends, and returns the result.
 
 The main thread runs the work. Others receive interrupts, lend test cases and send progress meanwhile.
 """
@@ -13,7 +13,7 @@ import msgspec
 
 from accord import logs
 from accord.core.model import serialization
-from accord.core.model.result import ErrorClass, Failure, Result
+from accord.core.model.result import ErrorClass, Failure
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache
 from accord.executor.cache.inputs import InputFetcher
@@ -137,17 +137,16 @@ class Worker:
             control=self._control_for(work.sequence) or RunControl(),
         )
         if work.chunk is not None:
-            encoded, is_spooled = serialization.encode(run_chunk(run, work.chunk)), False
+            encoded = serialization.encode(run_chunk(run, work.chunk))
         else:
             run.observer = self._progress
             self._progress.begin(work)
             outcome = run_replica(run, self._warm if warm_key(assignment.task) else None)
             self._progress.end()
-            entry, is_spooled = spool_outcome(self._spool, outcome)
-            encoded = serialization.encode(entry)
+            encoded = _encode_entry(self._spool, outcome)
         reusable = run.cleanup_error is None
         used_items = self._link.pop_used_items()
-        return WorkDone(encoded, is_spooled, reusable, used_items, self._warm.has_worker)
+        return WorkDone(encoded, reusable, used_items, self._warm.has_worker)
 
     def _receive_interrupts(self) -> None:
         try:
@@ -176,33 +175,24 @@ class Worker:
             self._connections.loans.send(Loan(chunk, lender.has_pending))
 
 
-def spool_outcome(spool: Spool, outcome: RunOutcome) -> tuple[SpoolEntry, bool]:
-    """Write an outcome to the spool. Return what to report, and whether it is on disk.
-
-    If the disk fails, a result that needs no files is reported from memory, and any other as a failure.
-    """
+def _encode_entry(spool: Spool, outcome: RunOutcome) -> bytes:
+    """Return the encoded ``SpoolEntry`` of an outcome, or that of a failure if there cannot be one."""
     finished = outcome.finished
-    key = finished.task, finished.number
-    if not isinstance(finished.end, Result):
-        spool.drop_files(key)
-    if finished.end is None:  # no need to spool: the end of the registration implies it
-        return SpoolEntry(finished=finished), False
     try:
-        return spool.write(finished, outcome.files), True
+        return serialization.encode(spool.prepare(finished, outcome.files))
     except OSError as error:
         _log.exception(
-            "A result could not be spooled; it is kept in memory",
+            "The output of a result could not be spooled; reporting the replica as failed",
             extra={"action": "spool_failed", "task": finished.task, "reason": error.strerror},
         )
-        if outcome.files:
-            message = f"The executor could not keep the output on its disk: {error.strerror}."
-            failure = Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=True)
-            finished = msgspec.structs.replace(finished, end=failure)
+        message = f"The executor could not keep the output on its disk: {error.strerror}."
+        failure = Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=True)
     except (UnicodeEncodeError, TypeError, OverflowError) as error:
         _log.exception(
             "A result cannot be encoded; reporting the replica as failed",
             extra={"action": "slot_failed", "task": finished.task},
         )
-        message = f"The executor failed unexpectedly: {type(error).__name__}: {error}"
-        finished = msgspec.structs.replace(finished, end=internal_failure(message))
-    return SpoolEntry(finished=finished), False
+        failure = internal_failure(
+            f"The executor failed unexpectedly: {type(error).__name__}: {error}"
+        )
+    return serialization.encode(SpoolEntry(finished=msgspec.structs.replace(finished, end=failure)))
