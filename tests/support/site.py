@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
+from werkzeug.wsgi import ClosingIterator
 
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.course_model import CourseChange
@@ -123,6 +124,17 @@ class Executor:
         self._report(poll=False, finished=(finished,))
 
 
+class ClosingClient(FlaskClient):
+    """Closes a complete response as a WSGI server does, which writes the access log. Streams stay open."""
+
+    def run_wsgi_app(self, environ: Any, buffered: bool = False) -> Any:
+        body, status, headers = super().run_wsgi_app(environ, buffered)
+        if "Content-Length" in headers and isinstance(body, ClosingIterator):
+            with closing(body):
+                return list(body), status, headers
+        return body, status, headers
+
+
 class Site:
     """One gateway with its judicator."""
 
@@ -139,6 +151,7 @@ class Site:
         self.store = store
         self.settings = settings
         self.app = make_app(judicator, settings, SystemClock(), SystemIds(), APPS if apps else ())
+        self.app.test_client_class = ClosingClient
         self.client: FlaskClient = self.app.test_client()
         self.executor = Executor(judicator)
 

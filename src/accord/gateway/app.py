@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from flask import Response, request
 from flask_bootstrap import Bootstrap5
@@ -94,6 +94,10 @@ class GatewayApp(OpenAPI):
     request_class = parsing.Request
     url_rule_class = LazyRule
     jinja_options = {"undefined": StrictUndefined}  # noqa: RUF012  # Flask declares it so
+
+    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
+        """Skip Flask's inspection of every view and hook on every request: none is a coroutine."""
+        return func
 
     def generate_spec_json(self) -> None:
         """Build the schemas on the first request for the OpenAPI document, to keep startup fast."""

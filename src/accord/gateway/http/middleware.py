@@ -98,9 +98,19 @@ def _after_request(response: Response) -> Response:
     _add_cors_headers(current_request, response, services.settings.gateway)
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]
-    _log_request(current_request, response, user or request_state.get("login_user"), seconds)
-    if "metrics" in unwrap_proxy(current_app).blueprints:
-        _record_metrics(current_request, status, seconds)
+    user = user or request_state.get("login_user")
+    created = request_state.get("changed_object")
+    has_metrics = "metrics" in unwrap_proxy(current_app).blueprints
+
+    def record_request() -> None:
+        _log_request(current_request, response, user, created, seconds)
+        if has_metrics:
+            _record_metrics(current_request, status, seconds)
+
+    if response.is_sequence:  # the client need not wait for the log
+        response.call_on_close(record_request)
+    else:  # a stream may last for hours
+        record_request()
     return response
 
 
@@ -136,7 +146,9 @@ def _add_cors_headers(request: Request, response: Response, settings: GatewaySet
 # route: these may contain a user's program.
 
 
-def _log_request(request: Request, response: Response, user: str | None, seconds: float) -> None:
+def _log_request(
+    request: Request, response: Response, user: str | None, created: str | None, seconds: float
+) -> None:
     rule, status = request.url_rule, response.status_code
     forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
     # Boot's health check asks for a static file every few seconds.
@@ -149,7 +161,7 @@ def _log_request(request: Request, response: Response, user: str | None, seconds
             "method": _method_label(request),
             "route": rule.rule if rule else None,
             "task": (request.view_args or {}).get("task_id") if status < 400 else None,
-            "object": _changed_object(request, response),
+            "object": _changed_object(request, response, created),
             "user": user,
             "client": request.remote_addr,
             # The nearest proxy appends the last entry. The client can invent the others.
@@ -165,14 +177,14 @@ def _method_label(request: Request) -> str:
     return request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
 
 
-def _changed_object(request: Request, response: Response) -> str | None:
+def _changed_object(request: Request, response: Response, created: str | None) -> str | None:
     """Return the path of what a successful request created, or else of what it changed."""
     if response.status_code >= 400:
         return None
     if response.status_code == 201 and response.location:
         return response.location
-    if created := unwrap_proxy(g).get("changed_object"):
-        return str(created)
+    if created:
+        return created
     if request.method in SAFE_METHODS:
         return None
     # A form without an id in its URL redirects to what it created.
