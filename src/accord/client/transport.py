@@ -308,7 +308,7 @@ def wait_until_done(
 
 def new_idempotency_key() -> str:
     """Return a random idempotency key."""
-    return base64.b32encode(os.urandom(20)).decode()
+    return os.urandom(16).hex()
 
 
 def paginate(
