@@ -59,38 +59,35 @@ def run_echo(client: Client, number: int) -> None:
     assert task.stdout == f"{number}\n", task
 
 
-def measure_client_rate(url: str) -> float:
+def measure_client_rate(url: str, count: int = TASKS) -> float:
     """Return tasks per second when concurrent clients each submit and await single tasks."""
     clients = [Client(url) for _ in range(CLIENTS)]
     with ThreadPoolExecutor(CLIENTS) as pool:
         start = time.perf_counter()
-        list(pool.map(lambda n: run_echo(clients[n % CLIENTS], n), range(TASKS)))
+        list(pool.map(lambda n: run_echo(clients[n % CLIENTS], n), range(count)))
         elapsed = time.perf_counter() - start
     for client in clients:
         client.close()
-    return TASKS / elapsed
+    return count / elapsed
 
 
-def measure_batch_rate(url: str) -> float:
+def measure_batch_rate(url: str, count: int = ECHO_BATCH_SIZE) -> float:
     """Return tasks per second for one batch, from submission until all output has been read."""
     with Client(url) as client:
         start = time.perf_counter()
-        tasks = [
-            {"execute": {"command": ["/bin/echo", str(number)]}}
-            for number in range(ECHO_BATCH_SIZE)
-        ]
+        tasks = [{"execute": {"command": ["/bin/echo", str(number)]}} for number in range(count)]
         batch = client.wait_batch(client.create_batch(tasks=tasks).id)
         outputs = [result["stdout"] for result in client.batch_results(batch.id)]
         elapsed = time.perf_counter() - start
-    assert outputs == [f"{number}\n" for number in range(ECHO_BATCH_SIZE)], batch
-    return ECHO_BATCH_SIZE / elapsed
+    assert outputs == [f"{number}\n" for number in range(count)], batch
+    return count / elapsed
 
 
-def measure_latencies_ms(url: str) -> list[float]:
+def measure_latencies_ms(url: str, count: int = LATENCY_SAMPLES) -> list[float]:
     """Return the sorted submit-to-result latencies of tasks run one at a time."""
     latencies = []
     with Client(url) as client:
-        for number in range(LATENCY_SAMPLES):
+        for number in range(count):
             start = time.perf_counter()
             run_echo(client, number)
             latencies.append(1000 * (time.perf_counter() - start))
