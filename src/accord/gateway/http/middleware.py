@@ -99,11 +99,12 @@ def _after_request(response: Response) -> Response:
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]
     user = user or request_state.get("login_user")
-    created = request_state.get("changed_object")
+    changed = _changed_object(current_request, response)
     has_metrics = "metrics" in unwrap_proxy(current_app).blueprints
 
+    # It must not refer to the response: that cycle would keep both bodies until a garbage collection.
     def record_request() -> None:
-        _log_request(current_request, response, user, created, seconds)
+        _log_request(current_request, status, user, changed, seconds)
         if has_metrics:
             _record_metrics(current_request, status, seconds)
 
@@ -147,9 +148,9 @@ def _add_cors_headers(request: Request, response: Response, settings: GatewaySet
 
 
 def _log_request(
-    request: Request, response: Response, user: str | None, created: str | None, seconds: float
+    request: Request, status: int, user: str | None, changed: str | None, seconds: float
 ) -> None:
-    rule, status = request.url_rule, response.status_code
+    rule = request.url_rule
     forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
     # Boot's health check asks for a static file every few seconds.
     is_routine = request.method == "GET" and (request.endpoint or "").endswith("static")
@@ -161,7 +162,7 @@ def _log_request(
             "method": _method_label(request),
             "route": rule.rule if rule else None,
             "task": (request.view_args or {}).get("task_id") if status < 400 else None,
-            "object": _changed_object(request, response, created),
+            "object": changed,
             "user": user,
             "client": request.remote_addr,
             # The nearest proxy appends the last entry. The client can invent the others.
@@ -177,14 +178,14 @@ def _method_label(request: Request) -> str:
     return request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
 
 
-def _changed_object(request: Request, response: Response, created: str | None) -> str | None:
+def _changed_object(request: Request, response: Response) -> str | None:
     """Return the path of what a successful request created, or else of what it changed."""
     if response.status_code >= 400:
         return None
     if response.status_code == 201 and response.location:
         return response.location
-    if created:
-        return created
+    if created := unwrap_proxy(g).get("changed_object"):
+        return str(created)
     if request.method in SAFE_METHODS:
         return None
     # A form without an id in its URL redirects to what it created.

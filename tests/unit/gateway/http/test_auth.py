@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import json
 import re
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+import flask
 import pytest
 
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import TaskId, TokenId, UserName
 from accord.core.model.user import Role, Token
 from accord.gateway.http.auth import TOKEN_COOKIE, TokenCache
+from accord.gateway.http.parsing import unwrap_proxy
 from tests.support.builders import make_result, make_step_result
 from tests.support.clock import FakeClock
 from tests.support.site import BASE_URL, Site, open_site
@@ -649,6 +653,22 @@ def test_client_cannot_choose_the_length_of_an_access_log_entry(
     auth_site.call(long, f"/{long}?{long}", headers={"X-Forwarded-For": long})
     (entry,) = (vars(record) for record in caplog.records if record.msg == "Request completed")
     assert len(str(entry)) < 2000
+
+
+def test_access_log_keeps_no_request_or_response_in_memory(auth_site: Site) -> None:
+    references: list[weakref.ref[object]] = []
+
+    def remember(_: object, response: object) -> None:
+        references.extend((weakref.ref(response), weakref.ref(unwrap_proxy(flask.request))))
+
+    token = auth_site.token("alice", Role.SUBMITTER)
+    gc.disable()
+    try:
+        with flask.request_finished.connected_to(remember, auth_site.app):
+            auth_site.submit(token, **DOCUMENT)
+        assert [reference() for reference in references] == [None, None]
+    finally:
+        gc.enable()
 
 
 def test_health_shows_the_load_of_the_proxy(auth_site: Site) -> None:
