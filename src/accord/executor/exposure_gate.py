@@ -77,7 +77,7 @@ class ExposureGate:
 
     def _try_claim_at_once(self, exposure: Exposure, now: float) -> bool:
         """Return whether nobody waits and nothing conflicts. If not, ``_publish`` must withdraw the claim."""
-        if self._waiting:
+        if self._waiting or self._is_board_failing:  # an admitted run's claim may be missing
             return False
         if exposure not in self._admitted:
             if any(are_conflicting(exposure, other) for other in self._admitted):

@@ -133,9 +133,10 @@ class JobTable:
         """
         with self.lock:
             new_count = sum(self._assign(assignment) for assignment in assignments)
-            for helper in self.queue.helpers_to_preempt():
+            preempted = self.queue.helpers_to_preempt()
+            for helper in preempted:
                 helper.cancel(StopReason.HANDED_BACK)
-            if self.queue.has_backlog:
+            if self.queue.has_backlog or (preempted and self.queue.waiting):
                 self.schedule_push(self.queue.waiting[0].since + self.demand.prefetch_timeout)
         return new_count
 

@@ -53,12 +53,13 @@ class RecordFile:
 
     def close(self) -> None:
         """Close the file, and delete it if all records are free. Idempotent."""
-        if self._fd is not None:
-            os.close(self._fd)
-            self._fd = None
-        if self._free_numbers and not self._used_bytes:
-            self._free_numbers.clear()
-            self._path.unlink(missing_ok=True)
+        fd, self._fd = self._fd, None
+        with suppress(OSError):  # a failing disk must not interrupt a shutdown
+            if fd is not None:
+                os.close(fd)
+            if self._free_numbers and not self._used_bytes:
+                self._free_numbers.clear()
+                self._path.unlink()
 
     def _write(self, number: int, data: bytes) -> None:
         if self._fd is None:

@@ -2,8 +2,8 @@
 
 Start reading here. A task arrives in a poll response (``report_loop``). A slot takes it from the
 ``job_table`` and hands it to its worker process (``workers``), which runs it in a sandbox (``run.replica``,
-``sandbox.linux``) and writes the result to disk (``spool``). The ``Uploader`` sends large outputs first, and
-a push delivers the rest.
+``sandbox.linux``). The slot writes the result to disk (``spool``). The ``Uploader`` sends large outputs
+first, and a push delivers the rest.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class SpoolEntry(msgspec.Struct, frozen=True, kw_only=True):
 class Spool:
     """The directory of finished results. Thread-safe. Request no more work while it ``is_full``.
 
-    Slot workers use only ``replica_directory``, ``prepare`` and ``drop_files``.
+    Slot workers use only ``replica_directory`` and ``prepare``.
     """
 
     def __init__(self, root: Path, max_entries: int = 1_000, max_bytes: int = 2 << 30) -> None:

@@ -3,8 +3,8 @@
 All state can be reloaded from the store, so any judicator on the same store can serve any call. Each call
 goes to the handler that inherits its Protocol; see ``ports.calls``.
 
-Background threads dispatch the store's change feed (``state.long_poll``), and run the periodic jobs of the
-leader (``leader``) and of every judicator (``housekeeping``). All changes to stored tasks go through
+The store's change feed wakes long polls (``state.long_poll``). Background threads run the periodic jobs of
+the leader (``leader``) and of every judicator (``housekeeping``). All changes to stored tasks go through
 ``TaskUpdater``.
 """
 
@@ -266,7 +266,7 @@ class JudicatorService(JudicatorStub):
         self.served = JudicatorEndpoint(channel, channel.calls, context.sessions)
 
     def start(self) -> None:
-        """Start the background threads, the change feed first so that no later write is missed."""
+        """Subscribe to the change feed, so that no later write is missed, and start the threads."""
         with self._lock:
             if self._started or self._stopped:
                 return

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -153,6 +155,18 @@ def test_claim_lasts_until_the_last_equal_run_leaves(
         first.leave(holder)
         admitted.append(second.enter(GatePass(), hidden("sam"), at_once))
     assert admitted == [False, True]
+
+
+def test_claim_is_published_once_the_disk_has_space_again(
+    make_gate: Callable[[str], ExposureGate],
+) -> None:
+    first, second = make_gate("a"), make_gate("a")
+    at_once = threading.Event()
+    at_once.set()
+    with patch("os.pwrite", side_effect=OSError(errno.ENOSPC, "No space left")):
+        assert first.enter(GatePass(), visible("sam"), at_once)
+    assert first.enter(GatePass(), visible("sam"), at_once)
+    assert not second.enter(GatePass(), hidden("sam"), at_once)
 
 
 def test_board_that_others_can_change_is_rejected(tmp_path: Path) -> None:

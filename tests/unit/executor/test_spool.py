@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
-import resource
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -114,13 +115,9 @@ def test_closing_before_a_restore_deletes_nothing(tmp_path):
 def test_failed_write_harms_no_other_entry(tmp_path):
     spool = Spool(tmp_path)
     put(spool, make_finished_replica(1), {})
-    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, ((16 << 10) + 100, limits[1]))
-    try:
-        with pytest.raises(OSError, match="too large"):
-            put(spool, make_finished_replica(2), {})
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    disk_full = OSError(errno.ENOSPC, "No space left")
+    with patch("os.pwrite", side_effect=disk_full), pytest.raises(OSError, match="No space"):
+        put(spool, make_finished_replica(2), {})
     put(spool, make_finished_replica(3), {})
     spool.remove((make_task_id(2), 0))
     assert restore(tmp_path) == [make_finished_replica(1), make_finished_replica(3)]
