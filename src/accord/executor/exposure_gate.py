@@ -1,4 +1,4 @@
-"""Keeps hidden test cases and visible runs apart in time, by the rules of ``core.grading.exposure``."""
+"""Keeps hidden test cases and other runs apart in time, by the rules of ``core.grading.exposure``."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class ExposureGate:
     def _revoke(self, holder: GatePass) -> None:
         exposure, holder.exposure = holder.exposure, None
         if exposure is not None:
-            if exposure.is_confidential:
+            if exposure.secret:
                 _reset_device_times()
             self._admitted[exposure] -= 1
             if not self._admitted[exposure]:

@@ -245,7 +245,7 @@ class SandboxProvider(Protocol):
         imported before the program starts.
 
         A ``confidential`` sandbox is for hidden test cases. It is never reused as any other kind, and its
-        file locks have no effect, because other sandboxes could read them. With a cgroup, closing it
+        programs cannot pin pages in memory. With a cgroup, closing it
         evicts the pages that it brought into the page cache.
 
         With an ``image``, programs own its files. Their changes are private, count against ``disk``, and

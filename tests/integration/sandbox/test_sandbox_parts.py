@@ -137,11 +137,20 @@ def test_filter_checks_syscall_arguments(machine):
 def test_page_cache_cannot_be_queried_or_steered(machine):
     ordinary, audit = seccomp.build_filter(machine), machine.audit_arch
     confidential = seccomp.build_filter(machine, confidential=True)
+    madvise = machine.number_of("madvise")
     for advice in range(26):
         expected = SKIP if advice in (3, 20, 21) else ALLOW
-        assert run_filter(confidential, audit, machine.madvise, 0, 0, advice) == expected
-        assert run_filter(ordinary, audit, machine.madvise, 0, 0, advice) == ALLOW
-    assert run_filter(confidential, audit, machine.readahead) == SKIP
+        assert run_filter(confidential, audit, madvise, 0, 0, advice) == expected
+        assert run_filter(ordinary, audit, madvise, 0, 0, advice) == ALLOW
+    for name, arguments, error in (
+        *((name, (), 0) for name in ("readahead", "mlock", "mlock2", "mlockall")),
+        *((name, (), errno.EINVAL) for name in ("sendfile", "splice", "vmsplice")),
+        ("mmap", (0, 4096, 1, 0x2001), errno.EPERM),  # MAP_LOCKED
+        ("setsockopt", (3, 1, 60), errno.EINVAL),  # SO_ZEROCOPY
+    ):
+        call = machine.number_of(name)
+        assert run_filter(confidential, audit, call, *arguments) == SKIP | error
+        assert run_filter(ordinary, audit, call, *arguments) == ALLOW
     refused = run_filter(ordinary, audit, machine.preadv2, 0, 0, 0, 0, 0, 8)  # RWF_NOWAIT
     assert refused == SKIP | errno.EOPNOTSUPP
 

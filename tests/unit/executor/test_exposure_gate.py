@@ -1,4 +1,4 @@
-"""Hidden test cases and visible runs never overlap, and others do not wait for them."""
+"""Hidden test cases and other runs never overlap, and others do not wait for them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from accord.core.grading.exposure import Exposure, are_conflicting, exposure_of,
 from accord.core.model.ids import UserName
 from accord.core.model.result import EMPTY_CONTENT
 from accord.core.model.spec import CasePackRef
-from accord.core.model.user import AUDIT_USER
+from accord.core.model.user import AUDIT_USER, LOCAL_USER
 from accord.executor import exposure_gate
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate, GatePass
@@ -45,7 +45,12 @@ def hidden(user: str, **changes: object) -> Exposure:
         (hidden("sam"), visible("sam"), True),
         (hidden("sam"), visible("bob"), False),
         (hidden("sam"), hidden("sam"), False),
-        (hidden("sam"), hidden("sam", problem="other", show="differences"), True),
+        (hidden("sam"), hidden("sam", problem="other", show="score"), True),
+        (hidden("sam"), hidden("sam", version=2), True),
+        (hidden("sam"), hidden("bob", problem="other"), False),
+        (hidden("sam", exam=True), hidden("bob", problem="other"), True),
+        (hidden("sam", exam=True), hidden("bob", problem="other", exam=True), True),
+        *((hidden("sam", exam=True), visible(u), True) for u in ("tina", LOCAL_USER, AUDIT_USER)),
         (hidden("sam", exam=True), visible("bob"), True),
         (hidden("sam", exam=True), hidden("bob", exam=True), False),
         (hidden(AUDIT_USER), visible("bob"), True),
@@ -55,10 +60,9 @@ def test_which_runs_conflict(first: Exposure, second: Exposure, expected: bool) 
     assert are_conflicting(first, second) is are_conflicting(second, first) is expected
 
 
-def test_users_who_may_read_the_tests_never_wait() -> None:
+def test_users_who_may_read_the_tests_run_like_ordinary_tasks() -> None:
     for teacher in (hidden("tina", exam=True), hidden("theo", exam=True, reader="theo")):
-        for other in (visible(teacher.user), visible("sam"), hidden("sam", exam=True)):
-            assert not are_conflicting(teacher, other)
+        assert teacher == visible(teacher.user)
 
 
 def test_waiting_hidden_case_is_not_overtaken() -> None:

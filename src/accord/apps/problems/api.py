@@ -190,9 +190,7 @@ class ProblemOut(ApiDocument):
         description="The maximum number of submissions per user; null if unlimited."
     )
     scoring_submission: str = Field(description="The submission whose score counts: best or last.")
-    exam: bool = Field(
-        description="Whether hidden test cases run apart from all students' programs."
-    )
+    exam: bool = Field(description="Whether hidden test cases run apart from all other programs.")
     audience: dict[str, Any] | None = Field(
         description="The users who may see the problem; null for submitters."
     )

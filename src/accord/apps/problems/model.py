@@ -108,8 +108,8 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
     """The submission whose score counts."""
     exam: bool = False
-    """Never run hidden test cases while another student's program with visible output runs on the same
-    machine. This keeps students from leaking them to each other, and costs throughput. An exam runs only
+    """Run nothing else on a machine while it runs this problem's hidden test cases, whoever submitted it.
+    This keeps students from leaking them to each other, and costs throughput. An exam runs only
     on executors with cgroups, unless ``requires.isolation`` is set.
     """
     stop_at_failure: bool = False

@@ -119,7 +119,7 @@ def _run_released_cases(run: Run, workspace: Workspace, plan: CasePlan, queue: C
 
 
 def _switch_to_confidential(run: Run, workspace: Workspace) -> None:
-    """Wait until no visible run could learn of the hidden test cases. Raises Stopped."""
+    """Wait until no other run could learn of the hidden test cases. Raises Stopped."""
     workspace.clean_up()  # the compiler's
     if not run.observer.wait_for_privacy():
         run.started = False  # only the samples ran, and repeating them is free

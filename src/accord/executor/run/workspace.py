@@ -13,6 +13,7 @@ import msgspec
 
 from accord import logs
 from accord.core.grading.cases import limits_per_run
+from accord.core.grading.exposure import exposure_of
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.languages import HELPER_DIR, PRESETS
@@ -144,9 +145,8 @@ class Workspace:
             mounts.append(self._environment)
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
-        pack = self._run.assignment.task.spec.case_pack
-        if user and pack and self._run.is_confidential:
-            user = f"{user} {pack.problem}"  # another problem may show more of its output
+        if user and self._run.is_confidential:
+            user += " " + exposure_of(self._run.assignment.task, confidential=True).secret
         with snapshot.open("rb", buffering=0) if snapshot else nullcontext() as file:
             self._sandbox = context.sandbox_provider.open(
                 self._slot,

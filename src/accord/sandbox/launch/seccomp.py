@@ -17,7 +17,7 @@ from accord.sandbox.launch.syscalls import ALLOWED_CALLS
 _BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
 _BPF_AND = 0x54
 _OFFSET_NR, _OFFSET_ARCH = 0, 4
-_OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2, _OFFSET_ARG5 = 16, 24, 32, 56
+_OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2, _OFFSET_ARG3, _OFFSET_ARG5 = 16, 24, 32, 40, 56
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
 _RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
     0x8000_0000,
@@ -45,8 +45,13 @@ _DENIED_FCNTLS = (1024, 1026, 1036, 1040)
 """F_SETLEASE and F_SETDELEG delay everyone who opens the file. F_NOTIFY reveals accesses to a directory.
 F_SET_RW_HINT stores a value that the next test case could read.
 """
-_LOCK_FCNTLS = (6, 7, 37, 38)
-"""F_SETLK, F_SETLKW, F_OFD_SETLK and F_OFD_SETLKW."""
+_CONFIDENTIAL_LABELS = {
+    **{name: name for name in ("madvise", "mmap", "setsockopt")},
+    **dict.fromkeys(("readahead", "mlock", "mlock2", "mlockall"), "skip"),
+    **dict.fromkeys(("sendfile", "splice", "vmsplice"), "einval"),  # libraries then copy
+}
+"""The calls that can keep a page from being evicted, and where the filter sends them."""
+_MAP_LOCKED, _SO_ZEROCOPY = 0x2000, 60
 _PAGE_CACHE_ADVICE = (3, 20, 21)
 """MADV_WILLNEED, MADV_COLD and MADV_PAGEOUT."""
 _RWF_NOWAIT = 8
@@ -72,11 +77,8 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     socketpair: int
     ioctl: int
     fcntl: int
-    flock: int
     futex: int
     fadvise64: int
-    madvise: int
-    readahead: int
     preadv2: int
     allowed_calls: tuple[int, ...]
     denied_calls: tuple[int, ...]
@@ -89,6 +91,11 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     """Calls that change file owners, attributes and times, which Landlock does not restrict."""
     fsetxattr: int
     """Denied with a different errno: ``cp -p`` ignores the failure only if ACLs appear unsupported."""
+
+    def number_of(self, name: str) -> int:
+        """Return the number of an allowed call that both architectures have."""
+        x86_64, aarch64 = ALLOWED_CALLS[name]
+        return x86_64 if self.has_x32_abi or aarch64 is None else aarch64
 
 
 _COMMON_DENIED_CALLS = (
@@ -109,11 +116,8 @@ X86_64 = Architecture(
     socketpair=53,
     ioctl=16,
     fcntl=72,
-    flock=73,
     futex=202,
     fadvise64=221,
-    madvise=28,
-    readahead=187,
     preadv2=327,
     allowed_calls=tuple(number for number, _ in ALLOWED_CALLS.values()),
     denied_calls=(
@@ -160,11 +164,8 @@ AARCH64 = Architecture(
     socketpair=199,
     ioctl=29,
     fcntl=25,
-    flock=32,
     futex=98,
     fadvise64=223,
-    madvise=233,
-    readahead=213,
     preadv2=286,
     allowed_calls=tuple(number for _, number in ALLOWED_CALLS.values() if number is not None),
     denied_calls=(
@@ -212,9 +213,8 @@ def build_filter(
     Without ``allow_unmapped_memory``, memfd_create, shmget and msgget fail with ENOSYS, because only a
     cgroup can measure their memory. Programs fall back to files.
 
-    With ``confidential``, file locks are granted but not taken. All sandboxes share the files in /usr, so
-    any of them could read data from the offsets of locks there. Advice to evict or prefetch pages is ignored
-    too: a page that is still being read when the program ends could not be evicted.
+    With ``confidential``, a program can neither prefetch pages, nor lock them, nor put them into a pipe or
+    socket. Such pages would survive their eviction, and could carry a hidden test case to a later run.
     """
     asm = _Assembler()
     # Other ABIs use other call numbers, and would bypass the rules below.
@@ -233,14 +233,13 @@ def build_filter(
         arch.socket: "socket",
         arch.socketpair: "socket" if has_namespaces else "socketpair",
         arch.ioctl: "ioctl",
-        arch.fcntl: "fcntl_without_locks" if confidential else "fcntl",
-        arch.flock: "skip" if confidential else "allow",
+        arch.fcntl: "fcntl",
         # Only advice. By evicting pages of /usr, a program could leave a message for a later one.
         arch.fadvise64: "skip",
-        arch.madvise: "madvise" if confidential else "allow",
-        arch.readahead: "skip" if confidential else "allow",
         arch.preadv2: "preadv2",
     }
+    if confidential:
+        labels |= {arch.number_of(name): label for name, label in _CONFIDENTIAL_LABELS.items()}
     if not has_namespaces:
         labels |= dict.fromkeys(arch.ipc_calls, "enosys")
         labels |= dict.fromkeys(arch.metadata_calls, "eperm") | {arch.fsetxattr: "einval"}
@@ -320,10 +319,14 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.ret(_RET_ALLOW)
     asm.label("eopnotsupp")  # as on a file system without the flag
     asm.ret(_RET_ERRNO | errno.EOPNOTSUPP)
-    asm.label("fcntl_without_locks")
-    asm.load(_OFFSET_ARG1)
-    for command in _LOCK_FCNTLS:
-        asm.jump_if_equal(command, "skip")
+    asm.label("mmap")
+    asm.load(_OFFSET_ARG3)
+    asm.jump(_BPF_JSET, _MAP_LOCKED, "eperm")
+    asm.ret(_RET_ALLOW)
+    asm.label("setsockopt")
+    asm.load(_OFFSET_ARG2)
+    asm.jump_if_equal(_SO_ZEROCOPY, "einval")
+    asm.ret(_RET_ALLOW)
     asm.label("fcntl")
     asm.load(_OFFSET_ARG1)
     for command in _DENIED_FCNTLS:

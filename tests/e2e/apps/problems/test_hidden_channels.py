@@ -32,18 +32,6 @@ else:
         futex(1, 1)
         time.sleep(0.01)
 """
-BY_LOCK = """
-import fcntl, os, struct, time
-fd, end = os.open("/usr/lib/os-release", os.O_RDONLY), time.time() + 2
-if input() != "listen":
-    fcntl.lockf(fd, fcntl.LOCK_SH, 1, 4242)
-    time.sleep(1)
-    raise SystemExit
-query = struct.pack("hhqqi", fcntl.F_WRLCK, 0, 4242, 1, 0)
-while (free := fcntl.fcntl(fd, fcntl.F_GETLK, query)[0] == fcntl.F_UNLCK) and time.time() < end:
-    time.sleep(0.01)
-print("nothing" if free else "leaked")
-"""
 BY_LEFTOVER = """
 import os
 if input() == "listen":
@@ -153,9 +141,15 @@ def test_warm_worker_is_dead_before_hidden_cases_start(server, users):
     assert sam.run(language="python", **worker).stdout == "nothing\n"
 
 
-def test_locks_of_hidden_cases_are_invisible_to_other_users(server, users):
-    problem = put_problem(server, "by-lock", sample=False)
-    assert output_beside(users["bob"], users["sam"], problem, BY_LOCK) == "nothing\n"
+def test_exam_does_not_run_beside_the_hidden_cases_of_another_problem(server, users):
+    sam, exam = users["sam"], put_problem(server, "by-problem", sample=False, exam=True)
+    cases = [{"stdin": "listen", "expected": "nothing"}]
+    document = {"audience": {"everyone": True}, "groups": [{"cases": cases}]}
+    httpx.put(f"{server.url}/api/v1/problems/ear", json=document, timeout=60).raise_for_status()
+    listener = sam.submit_to("ear", language="python", source=BY_FUTEX)
+    poll_until(lambda: sam.get(listener.id).status != "pending", 60)
+    sam.wait(sam.submit_to(exam, language="python", source=BY_FUTEX).id, timeout=90)
+    assert sam.wait(listener.id, timeout=90).verdict == "ok"
 
 
 def test_sandbox_of_a_hidden_case_is_not_reused_for_visible_output(server, users):
