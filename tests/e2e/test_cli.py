@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 
+import psutil
 import pytest
 
 from tests.support.command_line import accord, run_accord, start_accord
@@ -140,6 +141,21 @@ def test_arguments_reach_the_program_as_they_are(server):
     source = "import sys, json; print(json.dumps(sys.argv[1:]))"
     result = run(server, source, "-a", "a b", "-a", "--x", "-a", "ü$(id)")
     assert json.loads(result.stdout) == ["a b", "--x", "ü$(id)"]
+
+
+def test_running_command_shows_no_token_in_the_process_list(server, tmp_path):
+    created = accord(None, "token", "create", "--user", "listed", "--data", str(server.data))
+    token = created.stdout.decode().strip()
+    source = tmp_path / "main.py"
+    source.write_text("import time; print('up', flush=True); time.sleep(300)")
+    options = ("--stdin", os.devnull, "--wall", "300", "--token", token)
+    with start_accord(server, "run", str(source), *options) as process:
+        assert process.stdout
+        assert process.stdout.readline() == b"up\n"
+        shown = psutil.Process(process.pid).cmdline()
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=30)
+    assert shown[-2:] == ["--token", "*" * len(token)]
 
 
 def test_ctrl_c_cancels_the_task(server, tmp_path):

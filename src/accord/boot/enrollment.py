@@ -383,7 +383,7 @@ def _missing_token_message(settings: Settings, *, had_certificate: bool) -> str:
     role = settings.node.role
     join_hint = (
         f"create a token on the machine of a judicator (accord token create --node {role}) and "
-        "start this node with --node-join TOKEN"
+        "start this node with ACCORD_NODE_JOIN=TOKEN"
     )
     if had_certificate:
         return (

@@ -7,6 +7,7 @@ import sys
 from typing import NoReturn
 
 from accord.cli.errors import EXIT_UNAVAILABLE, print_error, run_with_error_handling
+from accord.cli.process_list import hide_secret_arguments
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 
 
@@ -21,6 +22,7 @@ def main() -> NoReturn:
         from accord.entrypoints.serve import serve
 
         sys.exit(serve(sys.argv[2:]))
+    hide_secret_arguments()
     from accord.entrypoints.cli import run
 
     sys.exit(run_with_error_handling(run))

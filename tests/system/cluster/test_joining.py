@@ -19,6 +19,7 @@ from accord.cli.admin.launcher import find_free_ports
 from accord.cli.connection import is_reachable
 from accord.client import Client, spec
 from accord.core.cluster import join_token
+from tests.support.command_line import accord
 from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
@@ -122,10 +123,14 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
     first = machines[0]
     template = spec(ECHO_PROGRAM, language="python", stdin=LARGE_INPUT, args=["{n}"])
     with Client(laptop.url) as client:
-        for machine in machines:
-            machine.start(laptop.join)
+        assert not join_token.decode_unverified(laptop.join).reusable
+        first.start(laptop.join)
+        created = accord(None, "token", "create", "--node", "executor", "--data", str(laptop.data))
+        machines[1].start(created.stdout.decode().strip())
         poll_until(lambda: count_online(client) == 3, 240, description="three machines work")
         assert not first.is_listening()
+        assert first.process is not None
+        assert laptop.join not in psutil.Process(first.process.pid).cmdline()
         batch = client.create_batch(template=template, parameters={"n": {"range": [0, TASK_COUNT]}})
 
         def tasks_by_executor() -> Counter[str]:

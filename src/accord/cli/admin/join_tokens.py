@@ -72,7 +72,7 @@ def print_join_token(
     reusable: bool,
     json: bool,
 ) -> None:
-    """Print a join token for a node of ``role``, or for any executor of ``owner``.
+    """Print a join token for a node of ``role``, or for an executor of ``owner``.
 
     Needs the certificate authority, but not a running cluster.
     """
@@ -90,7 +90,7 @@ def print_join_token(
             raise CliError("Machines of others can only be executors.", EXIT_USAGE)
         ids.validate_name(owner, "public")
         token = _new_join_token(
-            PUBLIC_ROLE, ttl or 30 * _DAY_SECONDS, addresses, reusable=True, owner=owner
+            PUBLIC_ROLE, ttl or 30 * _DAY_SECONDS, addresses, reusable=reusable, owner=owner
         )
     else:
         token = _new_join_token(role, ttl or _HOUR_SECONDS, addresses, reusable=reusable)
@@ -102,11 +102,9 @@ def print_join_token(
         print(text)
 
 
-def create_executor_join_token(
-    settings: Settings, ttl: float = _DAY_SECONDS, *, reusable: bool
-) -> str:
-    """Return a token that lets an executor join the judicator with these settings for ``ttl`` seconds."""
-    token = _new_join_token(EXECUTOR, ttl, _judicator_addresses(settings), reusable=reusable)
+def create_executor_join_token(settings: Settings, ttl: float = _DAY_SECONDS) -> str:
+    """Return a token that lets one executor join the judicator with these settings for ``ttl`` seconds."""
+    token = _new_join_token(EXECUTOR, ttl, _judicator_addresses(settings), reusable=False)
     return load_authority(node_directory(settings)).sign_join_token(token)
 
 

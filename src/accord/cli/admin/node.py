@@ -62,7 +62,7 @@ def judicator(context: Context) -> None:
 def executor(context: Context) -> None:
     """Run an executor until Ctrl-C. Every setting is an option.
 
-    Example: accord node executor --node-join TOKEN --executor-tags gpu
+    Example: ACCORD_NODE_JOIN=TOKEN accord node executor --executor-tags gpu
     """
     _run_node_command("executor", executor.__doc__, context)
 
@@ -71,7 +71,7 @@ def executor(context: Context) -> None:
 def gateway(context: Context) -> None:
     """Run a gateway with the website and the API until Ctrl-C. Every setting is an option.
 
-    Example: accord node gateway --node-join TOKEN --gateway-host 0.0.0.0
+    Example: ACCORD_NODE_JOIN=TOKEN accord node gateway --gateway-host 0.0.0.0
     """
     _run_node_command("gateway", gateway.__doc__, context)
 
@@ -136,7 +136,7 @@ def join(context: Context) -> None:
     The token is needed only for the first start. Every setting of an executor is an option.
 
     Examples:
-      accord join TOKEN
+      ACCORD_NODE_JOIN=TOKEN accord join
 
       accord join --executor-slots 2
     """
@@ -145,7 +145,9 @@ def join(context: Context) -> None:
         setting_values: dict[str, Any],
         token: Annotated[
             str | None,
-            Argument(help="The join token, or a file with it. accord up --join prints one."),
+            Argument(
+                help="A file with the join token, or the token. ACCORD_NODE_JOIN is safer for a token."
+            ),
         ] = None,
         data: Data = None,
         config: Config = None,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json as json_
+import shlex
 import subprocess
 import threading
 from pathlib import Path
@@ -153,7 +154,7 @@ def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
     if launcher.settings.judicator.join:
         from accord.cli.admin.join_tokens import create_executor_join_token
 
-        token = create_executor_join_token(launcher.settings, reusable=True)
+        token = create_executor_join_token(launcher.settings)
     if json:
         info = {
             "url": url,
@@ -176,7 +177,10 @@ def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
         print(f"Debug service: {debug}", flush=True)
     if token:
         print(
-            f"To add a machine, run this on it in the next 24 hours:\naccord join {token}",
+            "To add one machine, run this on it in the next 24 hours:\n"
+            f"ACCORD_NODE_JOIN={token} accord join\n"
+            f"For each further one, create a token: accord token create --node executor "
+            f"--data {shlex.quote(data)}",
             flush=True,
         )
 

@@ -54,7 +54,7 @@ def create(
         str | None,
         Option(
             metavar="OWNER",
-            help="Create a join token for the machines of a volunteer named OWNER. They run only public "
+            help="Create a join token for a machine of a volunteer named OWNER. It runs only public "
             "tasks.",
         ),
     ] = None,
