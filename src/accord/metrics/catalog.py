@@ -86,7 +86,8 @@ JUDICATOR_REACHABLE = _gateway_metric(
 )
 TASKS = _gateway_metric(
     "accord_tasks",
-    "Stored tasks by status. Tasks that are being compiled count as `running`.",
+    "Stored tasks by status. Tasks that are being compiled count as `running`. "
+    "Only administrators get the statuses that are verdicts.",
     "status",
 )
 QUEUE_TASKS = _gateway_metric(
@@ -225,7 +226,9 @@ EXECUTOR_RUN_SECONDS = _executor_metric(
     bounds=_RUN_BUCKETS_SECONDS,
 )
 EXECUTOR_VERDICTS = _executor_metric(
-    "accord_executor_verdicts_total", "Replicas that ran here, by verdict.", "verdict"
+    "accord_executor_verdicts_total",
+    "Replicas that ran here, by verdict. That of a submission to a problem is `hidden`.",
+    "verdict",
 )
 EXECUTOR_FAILURES = _executor_metric(
     "accord_executor_failures_total",

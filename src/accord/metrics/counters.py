@@ -116,11 +116,13 @@ class SlotMetrics:
         self._verdicts = functools.cache(verdicts.labels)
         self._failures = create_counter(catalog.EXECUTOR_FAILURES, registry, ErrorClass)
 
-    def observe_run(self, outcome: Result | Failure | None, seconds: float) -> None:
+    def observe_run(
+        self, outcome: Result | Failure | None, seconds: float, *, is_submission: bool = False
+    ) -> None:
         """Count a run that occupied a slot for ``seconds``. ``outcome`` is None if it was cancelled."""
         self._run_seconds.observe(seconds)
         if isinstance(outcome, Result):
-            self._verdicts(outcome.verdict).inc()
+            self._verdicts("hidden" if is_submission else outcome.verdict).inc()
         elif outcome is not None:
             self._failures.labels(outcome.error_class).inc()
 

@@ -65,7 +65,8 @@ class TokenChecker:
         if now < self._valid_until.get(digest, now):
             return True
         try:
-            is_valid = self._find_token(digest) is not None
+            token = self._find_token(digest)
+            is_valid = token is not None and token.can_see_machines
         except AccordError:
             is_valid = digest in self._valid_until
         if is_valid:

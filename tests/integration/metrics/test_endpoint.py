@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 import httpx
+import msgspec
 import pytest
 from prometheus_client import CollectorRegistry
 
@@ -78,6 +79,11 @@ def test_public_endpoint_requires_a_token() -> None:
         responses = [get(endpoint, **h).status_code for h in ({}, {"Authorization": "Bearer bad"})]
         assert responses == [401, 401]
         assert get(endpoint, Authorization="Bearer good", Host="node7").status_code == 200
+
+
+def test_token_of_a_course_reads_no_metrics() -> None:
+    student = msgspec.structs.replace(TOKEN, course="algo")
+    assert not TokenChecker(lambda _: student, FakeClock()).is_valid("good")
 
 
 def test_known_token_stays_valid_while_no_judicator_responds() -> None:

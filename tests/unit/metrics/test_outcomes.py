@@ -135,6 +135,7 @@ def test_an_executor_counts_verdicts_and_failures(harness: JudicatorHarness) -> 
     runs = SlotMetrics(registry)
     runs.observe_run(make_result(), 2.0)
     runs.observe_run(make_result(verdict=Verdict.TIME_LIMIT), 3.0)
+    runs.observe_run(make_result(), 0.0, is_submission=True)
     runs.observe_run(BROKEN, 0.5)
     runs.observe_run(None, 1.0)  # it was cancelled
     metrics = scrape(registry)
@@ -142,6 +143,7 @@ def test_an_executor_counts_verdicts_and_failures(harness: JudicatorHarness) -> 
     assert {name: value for name, value in metrics.items() if value and "_total" in name} == {
         "accord_executor_verdicts_total ok": 1,
         "accord_executor_verdicts_total time_limit": 1,
+        "accord_executor_verdicts_total hidden": 1,
         "accord_executor_failures_total resource_fail": 1,
     }
 

@@ -25,6 +25,8 @@ class RunOutcome(enum.StrEnum):
     CANCELLED = "cancelled"
     FAILED = "failed"
     """The program failed."""
+    JUDGED = "judged"
+    """A submission to a problem got a verdict. Every user sees the runs, and a contest may hide it."""
     FAULT = "fault"
     """The infrastructure failed, and the task is retried."""
 

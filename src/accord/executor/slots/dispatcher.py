@@ -7,6 +7,7 @@ from pathlib import Path
 
 from prometheus_client import CollectorRegistry
 
+from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.replica import Phase
 from accord.core.model.result import Result
 from accord.core.scheduling.executor import MAX_BULK_PREFETCH_SECONDS
@@ -143,7 +144,10 @@ class Dispatcher:
         with self._jobs.lock:
             self._release(activity, reusable=reusable)
             now = self._last_finished_at = self._clock.monotonic()
-            self._run_metrics.observe_run(finished.end, now - job.since)
+            is_submission = has_hidden_cases(job.required_assignment.task)
+            self._run_metrics.observe_run(
+                finished.end, now - job.since, is_submission=is_submission
+            )
             if isinstance(finished.end, Result):
                 self._jobs.demand.prefetch.record_run(now - job.since)
             if self._queue.waiting:  # more results will follow: batch them into one push

@@ -12,7 +12,7 @@ from flask import Blueprint, Response, request
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
-from accord.core.lifecycle.status import Status
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.errors import AccordError
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import redact_requirements
@@ -58,8 +58,12 @@ def cluster_samples(judicator: Judicator) -> list[Sample]:
 
 def _stats_samples(stats: ClusterStats) -> list[Sample]:
     tasks, executors = stats.tasks, stats.executors
+    # The counts of verdicts would reveal each submission's while a scoreboard is frozen.
+    shown = (
+        {*Status} if current_caller().admin else {*OPEN_STATUSES, Status.FAILED, Status.CANCELLED}
+    )
     return [
-        *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in Status if s != Status.COMPILING),
+        *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in sorted(shown - {Status.COMPILING})),
         *(
             Sample(catalog.QUEUE_TASKS, count, (needs,))
             for needs, count in redact_requirements(stats.pending).items()

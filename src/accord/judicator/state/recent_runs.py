@@ -12,6 +12,7 @@ from operator import attrgetter
 
 import msgspec
 
+from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.ids import ExecutorName
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import Verdict
@@ -111,7 +112,7 @@ class RecentRunTracker:
             begin=now - seconds,
             seconds=seconds,
             end=now,
-            outcome=_run_kind(replica),
+            outcome=_run_kind(task, replica),
             task=task.id,
             user=task.user,
         )
@@ -215,7 +216,9 @@ def _is_in_progress(replica: Replica) -> bool:
     return replica.state is ReplicaState.IN_PROGRESS
 
 
-def _run_kind(replica: Replica) -> RunOutcome:
+def _run_kind(task: Task, replica: Replica) -> RunOutcome:
+    if replica.result is not None and has_hidden_cases(task):
+        return RunOutcome.JUDGED
     if replica.result is not None:
         return RunOutcome.SUCCESS if replica.result.verdict is Verdict.OK else RunOutcome.FAILED
     return _KIND_BY_OUTCOME.get(replica.outcome, RunOutcome.FAULT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ from accord.apps.problems.course_model import Contest
 from accord.apps.problems.deadlines import Adjustments
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
+from accord.core.model.user import Role
 from tests.support.site import Site
 from tests.unit.apps.problems.test_api import PROBLEMS, finish_with_points, submit
 from tests.unit.apps.problems.test_course_api import COURSES, update_course
@@ -130,6 +132,18 @@ def test_only_teachers_see_through_the_freeze_until_they_lift_it(course: Course)
     assert course.site.post("/courses/algo/unfreeze", token=course.sam).status_code == 403
     course.site.post("/courses/algo/unfreeze", token=course.tina)
     assert sees_solution(course.sam) == {True}
+
+
+def test_shared_statistics_reveal_no_verdict_of_a_submission(course: Course) -> None:
+    submit(course.site, course.zoe)
+    finish_with_points(course.site, 100)
+    token = course.site.token("rival", Role.SUBMITTER)
+    for period in ("minute", "hour"):
+        page = course.site.get(f"/?period={period}", token=token, headers=ACCEPT_HTML).text
+        assert re.findall(r'<rect class="ended-(\w+)" x=', page) == ["judged"]
+    metrics = course.site.get("/metrics", token=token).text
+    assert 'accord_tasks{status="pending"}' in metrics
+    assert not re.search("success|wrong_answer|run_failed", metrics)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,13 @@ import msgspec
 
 from accord.core.scheduling.activity import COARSE_COUNT_SECONDS, Activity, RunOutcome
 
-_STACK_ORDER = (RunOutcome.SUCCESS, RunOutcome.CANCELLED, RunOutcome.FAILED, RunOutcome.FAULT)
+_STACK_ORDER = (
+    RunOutcome.SUCCESS,
+    RunOutcome.JUDGED,
+    RunOutcome.CANCELLED,
+    RunOutcome.FAILED,
+    RunOutcome.FAULT,
+)
 """From the bottom up."""
 _MIN_SEGMENT_PERCENT = 1.5
 """One failure among thousands of runs must still be visible."""

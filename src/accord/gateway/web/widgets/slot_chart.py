@@ -22,6 +22,7 @@ from accord.gateway.http.overview import ClusterOverview
 
 _DRAW_ORDER = (
     RunOutcome.SUCCESS,
+    RunOutcome.JUDGED,
     RunOutcome.CANCELLED,
     RunOutcome.FAILED,
     RunOutcome.FAULT,
