@@ -6,6 +6,7 @@ Each service runs in its own session, so that Ctrl-C reaches only Boot, which co
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import re
@@ -18,6 +19,7 @@ from typing import IO
 
 import msgspec
 
+from accord import disk
 from accord.boot.pidfile import ProcessIdentity, identify_process
 from accord.logs import format_log_time
 from accord.ports.clock import Clock
@@ -35,7 +37,10 @@ a network error, and when it stops a busy worker.
 
 
 class RotatingLog:
-    """A log file that rotates at ``max_bytes``: it becomes ``.1``, ``.1`` becomes ``.2``, and so on."""
+    """A log file that rotates at ``max_bytes``: it becomes ``.1``, ``.1`` becomes ``.2``, and so on.
+
+    Lines that cannot be written are dropped, and the next one that can is preceded by their number.
+    """
 
     def __init__(self, path: Path, max_bytes: int = 16 << 20, backup_count: int = 3) -> None:
         self._path = path
@@ -43,15 +48,33 @@ class RotatingLog:
         self._backup_count = backup_count
         self._lock = threading.Lock()
         self._file = path.open("ab", buffering=0)
+        self._is_closed = False
+        self._is_torn = False
+        self._dropped_count = 0
 
     def write(self, line: bytes) -> None:
-        """Append a line. The newline is added here."""
+        """Append a line. The newline is added here. Never raises OSError."""
         with self._lock:
-            if self._file.closed:
+            if self._is_closed:
                 return
-            if self._file.tell() + len(line) >= self._max_bytes:
-                self._rotate()
-            self._file.write(line + b"\n")
+            try:
+                if self._dropped_count:
+                    self._append(_describe_gap(line, self._dropped_count))
+                    self._dropped_count = 0
+                self._append(line)
+            except OSError:
+                self._dropped_count += 1
+
+    def _append(self, line: bytes) -> None:
+        if not self._file.closed and self._file.tell() + len(line) >= self._max_bytes:
+            self._rotate()
+        if self._file.closed:
+            self._file = self._path.open("ab", buffering=0)
+        data = b"\n" * self._is_torn + line + b"\n"
+        space = disk.measure(self._file.fileno())
+        if space.free < space.floor:  # unlike a new file, a line needs no inode
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        self._is_torn = self._file.write(data) < len(data)
 
     def _rotate(self) -> None:
         self._file.close()
@@ -60,7 +83,6 @@ class RotatingLog:
             if older.exists():
                 older.replace(self._backup_path(number + 1))
         self._path.replace(self._backup_path(1))
-        self._file = self._path.open("ab", buffering=0)
 
     def _backup_path(self, number: int) -> Path:
         return self._path.with_name(f"{self._path.name}.{number}")
@@ -68,7 +90,17 @@ class RotatingLog:
     def close(self) -> None:
         """Close the file; later lines are dropped. Idempotent."""
         with self._lock:
+            self._is_closed = True
             self._file.close()
+
+
+def _describe_gap(next_line: bytes, count: int) -> bytes:
+    entry = json.loads(next_line) if _is_json_object(next_line) else {}
+    message = "Log lines were dropped, because the disk was full or failed"
+    fields = {"level": "warning", "message": message, "action": "lines_dropped", "lines": count}
+    return json.dumps(
+        {"time": entry.get("time"), "service": entry.get("service"), **fields}
+    ).encode()
 
 
 def to_json_line(line: bytes, service: str, now: float) -> bytes:

@@ -146,7 +146,10 @@ class ServiceMonitor:
                 return None
             self.service.prepare()
             process = ServiceProcess(self.service, self._record_output, self._clock, self.wake)
-            self._layout.pid_file(self.service.name).write(process.identity)
+            try:
+                self._layout.pid_file(self.service.name).write(process.identity)
+            except OSError as error:  # the service runs, so it must not be started a second time
+                self._warn(f"{self.service.name} has no pid file: {error.strerror}", "no_pid_file")
         finally:
             lock.release()
         _log.info(

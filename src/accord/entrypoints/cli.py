@@ -43,6 +43,8 @@ _PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
 """What the apps add to ``accord doctor``."""
+APP_BLOB_ROOTS = {"a problem": "accord.apps.problems.handler:problem_blobs"}
+"""What lists the blobs that the apps need, for ``accord backup`` and ``accord verify-store``."""
 
 KERNEL_COMMANDS = (
     Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
@@ -66,8 +68,11 @@ KERNEL_COMMANDS = (
     Command(_SERVER, "health", "accord.cli.admin.up:health"),
     Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),
     Command(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),
-    Command(_SERVER, "backup", "accord.cli.admin.backup:backup"),
+    Command(_SERVER, "backup", "accord.cli.admin.backup:backup", {"obj": APP_BLOB_ROOTS}),
     Command(_SERVER, "restore", "accord.cli.admin.backup:restore"),
+    Command(
+        _SERVER, "verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
+    ),
     Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
     Command(_SERVER, "version", "accord.entrypoints.cli:show_version"),
     Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),

@@ -38,6 +38,7 @@ from accord.ports.store import ExpiringMap, Store
 from accord.rpc.discovery import connect_to
 from accord.rpc.server import MAX_CONNECTIONS, RpcServer, ServerTls
 from accord.stores.factory import (
+    TERM_FILE_NAME,
     etcd_client,
     mongo_client,
     open_blobs,
@@ -201,7 +202,7 @@ def _stop_on_restore(is_restoring: Callable[[], bool], stop: threading.Event) ->
 
 def _open_standalone_backends(settings: Settings) -> _Backends:
     registry, store = (
-        open_registry(settings, store_path(settings).parent / "term"),
+        open_registry(settings, store_path(settings).parent / TERM_FILE_NAME),
         open_store(settings),
     )
     tls = None

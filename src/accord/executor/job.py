@@ -83,6 +83,12 @@ class Job:
         self.finished: FinishedReplica | None = None
         self.spooled: SpoolEntry | None = None
         self.uploaded_at: float | None = None
+        self.is_cancelled = False
+        """True if it was cancelled while its outputs waited for their upload."""
+        self.no_space_since: float | None = None
+        """When (monotonic) the store first had no room for its outputs."""
+        self.upload_at = 0.0
+        """The earliest time (monotonic) for the next attempt to upload them."""
         self.refusals = 0
         self.retry_at = 0.0
 

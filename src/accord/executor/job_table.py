@@ -62,7 +62,7 @@ class JobTable:
     uploader, and ``job_done`` those waiting for jobs to end. Hold it to use ``queue``, ``demand``,
     ``outgoing`` or a job.
 
-    No work is requested while ``spool_full`` returns True.
+    No work is requested or started while ``spool_full`` returns True.
     """
 
     def __init__(
@@ -102,8 +102,24 @@ class JobTable:
         return self.closed_event.is_set()
 
     def _is_paused(self) -> bool:
-        self._spool_was_full = self._spool_full()
-        return self.draining or self.closed or self._spool_was_full
+        return self.draining or self.closed or self._is_spool_full()
+
+    def _is_spool_full(self) -> bool:
+        is_full = self._spool_full()
+        self._spool_was_full |= is_full
+        return is_full
+
+    def can_start_next(self) -> bool:
+        """Return whether a free slot may start the first waiting job. Requires the lock."""
+        return self.queue.can_start_next() and not self._is_spool_full()
+
+    def resume_if_spool_has_room(self) -> None:
+        """Wake the pollers and slots that a full spool has paused."""
+        with self.lock:
+            if self._spool_was_full and not self._spool_full():
+                self._spool_was_full = False
+                self.changed.notify_all()
+                self.idle_slots.wake(len(self.queue.waiting))
 
     def all_jobs(self) -> list[Job]:
         with self.lock:
@@ -136,7 +152,9 @@ class JobTable:
             preempted = self.queue.helpers_to_preempt()
             for helper in preempted:
                 helper.cancel(StopReason.HANDED_BACK)
-            if self.queue.has_backlog or (preempted and self.queue.waiting):
+            if self.queue.has_backlog or (
+                self.queue.waiting and (preempted or self._spool_was_full)
+            ):
                 self.schedule_push(self.queue.waiting[0].since + self.demand.prefetch_timeout)
         return new_count
 
@@ -167,6 +185,10 @@ class JobTable:
             if (*key, registration) in self._settled:
                 return False
             job = self._jobs[key] = Job(key, registration)
+        elif job.needs_upload and not job.is_cancelled:
+            job.is_cancelled = True  # the uploader deletes its files and reports it
+            self.upload_ready.notify()
+            return True
         elif job.finished is not None or (job.activity and job.activity.stop_reason):
             return False
         self._stop(job, StopReason.CANCELLED)
@@ -220,8 +242,7 @@ class JobTable:
                     self._settled[(*key, job.registration)] = None
             while len(self._settled) > MAX_SETTLED_KEYS:
                 self._settled.popitem(last=False)
-            if self._spool_was_full:  # the spool may have space again
-                self.changed.notify_all()
+            self.resume_if_spool_has_room()
             self.job_done.notify_all()
 
     # -- shutdown ------------------------------------------------------------------------

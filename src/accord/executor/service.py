@@ -13,12 +13,15 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from accord import logs
 from accord.config import Settings
-from accord.core.model.errors import AccordError, Corrupt, SandboxError
+from accord.core.model.errors import AccordError, Corrupt, SandboxError, StorageFull, TooLarge
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
+from accord.core.model.result import ErrorClass, Failure
 from accord.core.scheduling.executor import Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
@@ -51,10 +54,15 @@ from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import ExecutorCalls
+from accord.ports.reports import ExecutorCalls, FinishedReplica
 from accord.ports.sandbox import SandboxProvider
 
 UPLOAD_CHUNK_BYTES = 1 << 20
+NO_SPACE_RETRY_SECONDS = 2.0
+NO_SPACE_TIMEOUT_SECONDS = 45.0
+"""A result that the store has no room for is dropped after this long, because the spool itself may be what
+fills the disk. By then the judicator has deleted its leftovers.
+"""
 
 
 class Uploader:
@@ -67,7 +75,7 @@ class Uploader:
         self._jobs = jobs
         self._spool = spool
         self._clock = clock
-        self._ids = ids
+        self._name_prefix = ids.random_string()
         self._backoff = Backoff(ids.jitter)
 
     def run(self) -> None:
@@ -77,6 +85,8 @@ class Uploader:
                 self._backoff.reset()
             except (Corrupt, OSError) as error:
                 self._fail_damaged_result(job, error)
+            except (StorageFull, TooLarge) as error:
+                self._postpone_or_drop(job, error)
             except AccordError as error:
                 _log.warning(
                     "An output upload failed and will be retried",
@@ -87,28 +97,51 @@ class Uploader:
     def _wait_for_job(self) -> Job | None:
         with self._jobs.upload_ready:
             while not self._jobs.closed:
-                job = next((j for j in self._jobs.outgoing.values() if j.needs_upload), None)
-                if job is not None:
+                waiting = (j for j in self._jobs.outgoing.values() if j.needs_upload)
+                job = min(waiting, key=lambda j: (not j.is_cancelled, j.upload_at), default=None)
+                delay = None if job is None else job.upload_at - self._clock.monotonic()
+                if job is not None and (job.is_cancelled or (delay or 0.0) <= 0):
                     return job
-                self._clock.wait(self._jobs.upload_ready, None)
+                self._clock.wait(self._jobs.upload_ready, delay)
         return None
 
     def _upload_files(self, job: Job) -> None:
         files = job.spooled.blob_files if job.spooled else {}
         for digest, name in files.items():
-            self._upload_blob(digest, self._spool.file_path(job.key, name))
+            self._upload_blob(job, digest, self._spool.file_path(job.key, name))
+        if job.is_cancelled:
+            killed = replace(job.ended_unstarted(killed=True), started=True)
+            self._replace_result(job, killed)
+            return
         with self._jobs.changed:
             job.uploaded_at = self._clock.monotonic()
             self._jobs.push_ready.notify()
 
-    def _upload_blob(self, digest: Digest, path: Path) -> None:
-        upload_id = self._ids.new_token()[1]
+    def _upload_blob(self, job: Job, digest: Digest, path: Path) -> None:
+        upload_id = f"{self._name_prefix}-{digest}"  # a retry reuses the space of the last attempt
         offset = 0
         for chunk in read_file_chunks(path, UPLOAD_CHUNK_BYTES):
+            if job.is_cancelled:
+                return
             self._judicator.write_blob(upload_id, offset, chunk)
             offset += len(chunk)
         if offset == 0 or self._judicator.commit_blob(upload_id)[0] != digest:
             raise Corrupt("A stored output was damaged on the disk of the executor.")
+
+    def _postpone_or_drop(self, job: Job, error: AccordError) -> None:
+        """Let the other results go first. They may be smaller."""
+        now = self._clock.monotonic()
+        if job.no_space_since is None:
+            job.no_space_since = now
+        job.upload_at = now + NO_SPACE_RETRY_SECONDS
+        if isinstance(error, TooLarge) or now - job.no_space_since >= NO_SPACE_TIMEOUT_SECONDS:
+            _log.warning(
+                "The store has no room for an output; its replica fails",
+                extra={"action": "result_dropped", "task": job.key[0], "reason": error.message},
+            )
+            message = f"The output could not be stored. {error.message}"
+            failure = Failure(error_class=ErrorClass.NO_SPACE, message=message, started=True)
+            self._replace_result(job, job.failed_with(failure))
 
     def _fail_damaged_result(self, job: Job, error: Exception) -> None:
         _log.error(
@@ -116,9 +149,12 @@ class Uploader:
             extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
         )
         message = "The executor's disk damaged the result before it was stored."
+        self._replace_result(job, job.failed_with(internal_failure(message)))
+
+    def _replace_result(self, job: Job, finished: FinishedReplica) -> None:
         self._spool.remove(job.key)
         with self._jobs.lock:
-            self._jobs.record_outcome(job, job.failed_with(internal_failure(message)))
+            self._jobs.record_outcome(job, finished)
 
 
 KILL_TIMEOUT_SECONDS = 10.0
@@ -128,6 +164,7 @@ DELIVERY_TIMEOUT_SECONDS = 5.0
 HUNG_JOIN_TIMEOUT_SECONDS = 1.0
 """Per thread. Short, because some threads never exit while reports hang."""
 _THREAD_RESTART_DELAY_SECONDS = 1.0
+_DISK_CHECK_INTERVAL_SECONDS = 1.0
 
 _log = logs.get_logger("executor")
 
@@ -201,6 +238,7 @@ class ExecutorService:
         self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
+        self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
 
     @property
     def failure(self) -> str | None:
@@ -335,20 +373,22 @@ class ExecutorService:
         ledger, calls = CacheIndex(self._data / "cache", settings.cache_bytes), SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
         inputs = InputFetcher(self._pushes, cache, calls, clock, self._ids)
+        environments = EnvironmentCache(
+            self._data / "environments",
+            settings.environment_bytes,
+            provider,
+            inputs,
+            clock,
+            settings.first_uid,
+        )
+        self._caches = ledger, environments
         return SharedParts(
             blobs=self._pushes,
             live_input=LiveInputFeeder(self._pushes, clock, self._ids),
             ledger=ledger,
             calls=calls,
             libraries=LibraryCache(self._data / "libraries", provider, clock),
-            environments=EnvironmentCache(
-                self._data / "environments",
-                settings.environment_bytes,
-                provider,
-                inputs,
-                clock,
-                settings.first_uid,
-            ),
+            environments=environments,
         )
 
     def _start_threads(self, state: RegistrationState) -> None:
@@ -376,6 +416,21 @@ class ExecutorService:
         self._start_thread("push", pusher.run)
         self._start_thread("uploads", uploader.run)
         self._start_thread("watchdog", lambda: state.watchdog.run(self._jobs.closed_event))
+        self._start_thread("disk", self._watch_disk)
+
+    def _watch_disk(self) -> None:
+        """Shrink the caches when the disk is short of space, and take no work while it is full."""
+        while not self._clock.wait_event(self._jobs.closed_event, _DISK_CHECK_INTERVAL_SECONDS):
+            for cache in self._caches:
+                cache.shrink()
+            was_full = self._spool.is_disk_full
+            self._spool.measure_disk()
+            if self._spool.is_disk_full != was_full:
+                message = (
+                    "The disk has room again" if was_full else "The disk is full; no task starts"
+                )
+                _log.warning(message, extra={"action": "disk_freed" if was_full else "disk_full"})
+            self._jobs.resume_if_spool_has_room()
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(

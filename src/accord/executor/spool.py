@@ -19,12 +19,13 @@ from pathlib import Path
 
 import msgspec
 
-from accord import logs
+from accord import disk, logs
 from accord.core.model import serialization
 from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
+from accord.core.model.user import RESERVE_INODES
 from accord.executor.record_file import RecordFile
 from accord.ports.reports import FinishedReplica
 from accord.sandbox.guest.unzip import write_all
@@ -36,6 +37,8 @@ _ENTRY_SUFFIX = ".result"
 _RECORD_FILE_NAME = "results"
 _RECORD_BYTES = 16 << 10
 """Creating and deleting a file for each smaller entry would take a twentieth of a short task's CPU time."""
+_DISK_SIZE_DIVISOR = 16
+"""The spool is full at 1/N of its disk. On a single machine, storing a result needs twice its size again."""
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 
 ReplicaKey = tuple[TaskId, int]
@@ -59,7 +62,7 @@ class SpoolEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Spool:
-    """The directory of finished results. Thread-safe. Request no more work while it ``is_full``.
+    """The directory of finished results. Thread-safe. Start no more work while it ``is_full``.
 
     Slot workers use only ``replica_directory`` and ``prepare``.
     """
@@ -67,7 +70,6 @@ class Spool:
     def __init__(self, root: Path, max_entries: int = 1_000, max_bytes: int = 2 << 30) -> None:
         self._root = root
         self._max_entries = max_entries
-        self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._records = RecordFile(root / _RECORD_FILE_NAME, _RECORD_BYTES)
         self._record_numbers: dict[ReplicaKey, int] = {}
@@ -76,11 +78,20 @@ class Spool:
         """Bytes of the files of each entry."""
         self._total_bytes = 0
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._max_bytes = min(max_bytes, disk.measure(root).size // _DISK_SIZE_DIVISOR or max_bytes)
+        self.is_disk_full = False
+        """As of the last ``measure_disk``."""
 
     @property
     def is_full(self) -> bool:
-        """True if the limit on entries or bytes is reached."""
-        return len(self._sizes) >= self._max_entries or self._total_bytes >= self._max_bytes
+        """True if the limit on entries or bytes is reached, or the disk is full."""
+        is_at_limit = len(self._sizes) >= self._max_entries or self._total_bytes >= self._max_bytes
+        return is_at_limit or self.is_disk_full
+
+    def measure_disk(self) -> None:
+        """Update ``is_disk_full``. Runs need some room above the floor, at which their writes fail."""
+        space = disk.measure(self._root)
+        self.is_disk_full = space.free < 2 * space.floor or space.lacks_inodes(RESERVE_INODES // 2)
 
     def replica_directory(self, key: ReplicaKey) -> Path:
         """Return the directory for a replica's files. Raises Invalid if the task ID is malformed."""
@@ -349,6 +360,7 @@ class OutputCapture:
         if self._fd is None:
             self._memory += data
         else:
+            disk.require_room(self._fd, len(data))
             write_all(self._fd, data)
         self._digest.update(data)
         self._size += len(data)

@@ -56,14 +56,15 @@ class JudicatorContext:
         )
         self.metrics_registry = CollectorRegistry()
         replica_metrics = ReplicaMetrics(self.metrics_registry, self.recent_runs.observe_change)
+        self.storage = StorageQuota(store, blobs, clock, settings)
         self.task_updater = TaskUpdater(
             store, blobs, policy, replica_metrics.observe_change, self.executors.benchmarks
         )
+        self.task_updater.on_grant = self.storage.record_result
         self.arrival_loop = BackgroundLoop("arrivals", self._flush_arrivals, clock)
         self.sessions = SessionRegistry(
             store, self.executors, settings.lease, self.reputation.reset, self.arrival_loop.wake
         )
-        self.storage = StorageQuota(store, blobs, clock, settings)
         self.submissions = SubmissionGate()
         self.polls = PollRegistry(clock)
         self.watchers = WatchRegistry(clock)

@@ -102,7 +102,7 @@ class DiscardStaleUploads:
     """Discards unfinished uploads that were abandoned."""
 
     name = "discard_stale_uploads"
-    interval_seconds = 60.0
+    interval_seconds = 5.0
 
     def __init__(self, uploads: UploadSpool) -> None:
         self._uploads = uploads

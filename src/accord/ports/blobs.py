@@ -23,8 +23,9 @@ class BlobStore(Protocol):
     ) -> tuple[Digest, int]:
         """Stream bytes into the store durably, and return their digest and size.
 
-        Grants ``user`` access. Storing an existing blob renews its grace period. Raises Invalid if the
-        digest is not the ``expected`` one. Nothing is left behind in that case, or if the iterator raises.
+        Grants ``user`` access. Storing an existing blob renews its grace period, and repairs it if it is
+        damaged. Raises Invalid if the digest is not the ``expected`` one, or DiskFull. Nothing is left
+        behind in these cases, or if the iterator raises.
         """
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
@@ -33,7 +34,8 @@ class BlobStore(Protocol):
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         """Return the blob's size in bytes, or None if it does not exist or the user has no access.
 
-        Renews its grace period if it was last written more than ``RENEWED`` seconds ago.
+        A blob that a read has found damaged counts as absent, so that clients upload it again. Renews the
+        grace period if the blob was last written more than ``RENEW_INTERVAL_SECONDS`` ago.
         """
 
     def users(self, digest: Digest) -> list[UserName]:
@@ -54,8 +56,12 @@ class BlobStore(Protocol):
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         """Yield at most ``size`` bytes from offset ``start``, in chunks of at most 1 MiB.
 
-        Raises NotFound when called, not at the first chunk.
+        Raises NotFound when called, not at the first chunk. Raises Corrupt instead of yielding a damaged
+        byte; once it has, every read of the blob raises until it is repaired.
         """
+
+    def verify(self, digest: Digest) -> None:
+        """Read the whole blob and check it against its digest. Raises NotFound or Corrupt."""
 
     def size(self, digest: Digest) -> int | None:
         """Return the blob's size in bytes, or None if it does not exist."""

@@ -435,7 +435,8 @@ class Store(
         """Stream a snapshot of all records, in the order of ``RecordKind``, in bounded memory.
 
         The snapshot is taken at the first record. It omits progress, live output, and counters, which can
-        be derived from the tasks. Raises Unavailable if the snapshot expires before the end.
+        be derived from the tasks. Raises Unavailable if the snapshot expires before the end. If the
+        database is damaged, yields what it can and then raises Corrupt.
         """
 
     def close(self) -> None:

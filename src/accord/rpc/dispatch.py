@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from accord import logs
-from accord.core.model.errors import AccordError, Invalid
+from accord import disk, logs
+from accord.core.model.errors import AccordError, DiskFull, Invalid
 from accord.ports.calls import Channel
 from accord.ports.reports import PollParked, Report
 from accord.rpc import binary, methods, tracing
@@ -99,7 +99,8 @@ def _invoke(
         on_error(error)
         extra = {"action": "call_failed", "method": method.name}
         _log.exception("A call failed unexpectedly", extra=extra)
-        return method.encode_error(header.sequence, AccordError())
+        answer = DiskFull() if disk.is_full_error(error) else AccordError()
+        return method.encode_error(header.sequence, answer)
 
 
 def _encode_result(method: MethodCodec, sequence: int, result: Any) -> bytes:

@@ -6,13 +6,12 @@ The file is a gzipped tar archive, so standard tools can inspect it:
     records/000000001.msgpack   tasks, then all other records, a few thousand per member
     users/DIGEST                the users who may reference the next blob, one per line (optional)
     blobs/DIGEST                the blob's content
-    end.json                    record and blob counts, and a digest of everything before it
+    end.json                    record and blob counts, what is lacking, and a digest of everything before it
 
-Records come from one snapshot. Blobs are copied afterwards, so a blob whose task was deleted in between
-may be missing. That is harmless: the task is due for deletion after a restore too.
+Records come from one snapshot, and blobs are copied afterwards. Whatever is damaged or missing is left out
+and listed in ``end.json``, with the tasks that need it.
 
-Memory use stays at a few megabytes for a store of any size. An archive without ``end.json``, or with a
-digest mismatch, is rejected and nothing is restored.
+An archive without ``end.json``, or with a digest mismatch, is rejected and nothing is restored.
 """
 
 from __future__ import annotations
@@ -26,15 +25,17 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from io import BytesIO
 from pathlib import Path
+from types import MappingProxyType
 from typing import IO, Any, cast
 
 import msgspec
 
 from accord.core.lifecycle.batch import Batch
-from accord.core.model.errors import Corrupt, NotFound
-from accord.core.model.ids import RegistrationId, UserName
+from accord.core.model.errors import Corrupt
+from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.serialization import FORMAT_VERSION, Decoder, encode
 from accord.core.model.task import Task
 from accord.core.model.user import Token, User
@@ -42,7 +43,9 @@ from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.blobs import BlobStore
 from accord.ports.store import KeyValue, Record, RecordKind, Store
+from accord.stores.checked_blobs import hash_blob
 from accord.stores.common import chunk_by_size
+from accord.stores.damage import BlobRoots, Damage, StoreScan
 
 RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
@@ -83,6 +86,7 @@ class BackupContents(msgspec.Struct, frozen=True, kw_only=True):
     """Total size of the blobs."""
     digest: str
     """SHA-256 of names, sizes and content of all members before this one."""
+    lacks: Damage = Damage()
 
 
 class _RecordChunk(msgspec.Struct, frozen=True):
@@ -95,9 +99,15 @@ _header_decoder = msgspec.json.Decoder(BackupHeader)
 _contents_decoder = msgspec.json.Decoder(BackupContents)
 
 
-def write_backup(store: Store, blobs: BlobStore, out: IO[bytes], version: str) -> BackupContents:
-    """Stream a backup to ``out``. Raises Corrupt if a blob is damaged."""
-    created = store.now()
+def write_backup(
+    store: Store,
+    blobs: BlobStore,
+    out: IO[bytes],
+    version: str,
+    roots: BlobRoots = MappingProxyType({}),
+) -> BackupContents:
+    """Stream a backup to ``out``. The caller must look at what it ``lacks``."""
+    created, scan = store.now(), StoreScan(store, roots)
     with (
         gzip.GzipFile("", "wb", _GZIP_LEVEL, out, created) as compressed,
         closing(_ArchiveWriter(cast("IO[bytes]", compressed), created)) as archive,
@@ -110,14 +120,19 @@ def write_backup(store: Store, blobs: BlobStore, out: IO[bytes], version: str) -
         )
         record_counts: Counter[str] = Counter()
         chunks = chunk_by_size(
-            store.dump(), lambda record: len(record.document), RECORDS_MEMBER_BYTES
+            scan.records(), lambda record: len(record.document), RECORDS_MEMBER_BYTES
         )
         for number, chunk in enumerate(chunks, start=1):
             record_counts.update(kind.value for kind, _ in chunk)
             archive.add(f"{_RECORDS_PREFIX}{number:09}.msgpack", encode(_RecordChunk(chunk)))
-        number, size = _write_blobs(blobs, archive)
+        for digest in blobs.digests():
+            scan.check_blob(digest, partial(archive.add_blob, blobs))
         contents = BackupContents(
-            records=dict(record_counts), blobs=number, bytes=size, digest=archive.digest.hexdigest()
+            records=dict(record_counts),
+            blobs=archive.blob_count,
+            bytes=archive.blob_bytes,
+            digest=archive.digest.hexdigest(),
+            lacks=scan.finish(),
         )
         archive.add(_TRAILER_NAME, msgspec.json.encode(contents))
     return contents
@@ -130,6 +145,21 @@ class _ArchiveWriter:
         self._tar: Any = tarfile.open(fileobj=out, mode="w|", format=tarfile.GNU_FORMAT)  # noqa: SIM115  # see close
         self._mtime = mtime
         self.digest = hashlib.sha256()
+        self.blob_count = self.blob_bytes = 0
+
+    def add_blob(self, blobs: BlobStore, digest: Digest) -> None:
+        """Add a blob and its users. Raises NotFound or Corrupt, and then adds nothing."""
+        with tempfile.SpooledTemporaryFile(max_size=_MAX_IN_MEMORY_BLOB_BYTES) as spool:
+            found, (size, _) = hash_blob(blobs.read(digest), spool.write)
+            if found != digest:
+                raise Corrupt
+            spool.seek(0)
+            if users := blobs.users(digest):
+                self.add(_USERS_PREFIX + digest, "\n".join(users).encode())
+            self.digest.update(bytes.fromhex(digest))
+            self.add_file(_BLOBS_PREFIX + digest, size, spool)
+        self.blob_count += 1
+        self.blob_bytes += size
 
     def add(self, name: str, content: bytes) -> None:
         self.digest.update(content)
@@ -150,34 +180,6 @@ class _ArchiveWriter:
 def _digest_separator(name: str, size: int) -> bytes:
     """Return the bytes that are hashed after a member's content."""
     return f"\n{name} {size}\n".encode()
-
-
-def _write_blobs(blobs: BlobStore, archive: _ArchiveWriter) -> tuple[int, int]:
-    count = total_bytes = 0
-    for digest in blobs.digests():
-        # Buffer first, so that a blob deleted during the read leaves no truncated member.
-        with tempfile.SpooledTemporaryFile(max_size=_MAX_IN_MEMORY_BLOB_BYTES) as spool:
-            hasher = hashlib.sha256()
-            try:
-                for chunk in blobs.read(digest):
-                    hasher.update(chunk)
-                    spool.write(chunk)
-            except NotFound:
-                continue
-            if hasher.hexdigest() != digest:
-                raise Corrupt(
-                    f"Blob {digest} is damaged, so the backup was aborted. Check the disk. If no task "
-                    "needs the blob, delete it.",
-                    digest=digest,
-                )
-            size = spool.tell()
-            spool.seek(0)
-            if users := blobs.users(digest):
-                archive.add(_USERS_PREFIX + digest, "\n".join(users).encode())
-            archive.digest.update(hasher.digest())
-            archive.add_file(_BLOBS_PREFIX + digest, size, spool)
-        count, total_bytes = count + 1, total_bytes + size
-    return count, total_bytes
 
 
 def verify_backup(path: Path) -> tuple[BackupHeader, BackupContents]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -46,16 +45,6 @@ def idle_since(batch: Batch) -> float | None:
         # Shifted, so that one index and one cutoff serve every timeout.
         return batch.last_added_at + batch.idle_timeout - SUBMISSION_IDLE_TIMEOUT_SECONDS
     return batch.last_added_at if batch.closed is None and not batch.stays_open else None
-
-
-def copy_blob(chunks: Iterable[bytes], write: Callable[[bytes], None]) -> tuple[Digest, int]:
-    """Pass each chunk to ``write``. Return the digest of the whole and its size in bytes."""
-    hasher, size = hashlib.sha256(), 0
-    for chunk in chunks:
-        hasher.update(chunk)
-        size += len(chunk)
-        write(chunk)
-    return Digest(hasher.hexdigest()), size
 
 
 def select_unmarked(candidates: Iterable[str], marked: Iterable[Digest]) -> set[str]:

@@ -13,19 +13,49 @@ from pathlib import Path
 import gridfs
 import pytest
 
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import Digest
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs
 from tests.support.mongodb_server import ReplicaSet
-from tests.support.suites.blobs_suite import GRACE_SECONDS, MIB, BlobsSuite, digest_of
+from tests.support.suites.blobs_suite import ANN, GRACE_SECONDS, MIB, BlobsSuite, digest_of
 
 
 class TestMemoryBlobs(BlobsSuite):
     def open_blobs(self, clock):
         return MemoryBlobs(clock)
+
+
+class DamageSuite(BlobsSuite):
+    """For the stores whose bytes can be damaged."""
+
+    def overwrite_end(self, digest: Digest, data: bytes) -> None:
+        """Replace the last four stored bytes."""
+        raise NotImplementedError
+
+    @pytest.mark.parametrize("size", [100, 2 * MIB + 100])
+    @pytest.mark.parametrize("end", [b"ZZZZ", b""], ids=["changed", "truncated"])
+    def test_damage_is_never_read_and_an_upload_repairs_it(self, size, end):
+        data = os.urandom(size)
+        digest, _ = self.blobs.put([data], ANN)
+        assert b"".join(self.blobs.read(digest)) == data
+        self.overwrite_end(digest, end)
+        for start in (size - 10, 0):  # once it is known, even the intact start is refused
+            with pytest.raises(Corrupt, match=digest):
+                next(self.blobs.read(digest, start, 10))
+        with pytest.raises(Corrupt):
+            self.blobs.verify(digest)
+        assert self.blobs.size_for(digest, ANN) is None
+        self.blobs.put([data])
+        assert b"".join(self.blobs.read(digest)) == data
+        assert self.blobs.size_for(digest, ANN) == size
+
+    def test_an_upload_repairs_damage_that_nobody_has_noticed(self):
+        data = os.urandom(MIB + 100)
+        self.overwrite_end(self.put(data), b"ZZZZ")
+        self.blobs.verify(self.put(data))
 
 
 class RacingPutBlobs(FileBlobStore):
@@ -38,7 +68,7 @@ class RacingPutBlobs(FileBlobStore):
             yield
 
 
-class TestFileBlobs(BlobsSuite):
+class TestFileBlobs(DamageSuite):
     def setup_method(self):
         self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
         super().setup_method()
@@ -48,6 +78,17 @@ class TestFileBlobs(BlobsSuite):
 
     def open_blobs(self, clock):
         return FileBlobStore(self.directory / "blobs", clock)
+
+    def overwrite_end(self, digest, data):
+        path = self.directory / "blobs" / digest[:2] / digest[2:4] / digest
+        path.write_bytes(path.read_bytes()[:-4] + data)
+
+    def test_damaged_checksums_do_not_condemn_a_good_blob(self):
+        data = os.urandom(MIB)
+        digest = self.put(data)
+        path = self.directory / "blobs" / "checksums" / digest
+        path.write_bytes(path.read_bytes()[:-4] + b"ZZZZ")
+        assert b"".join(self.blobs.read(digest)) == data
 
     def files(self):
         root = self.directory / "blobs"
@@ -163,7 +204,7 @@ for number in range(1_000_000):
                 assert digest_of(data) == Path(path).name
 
 
-class TestGridBlobs(BlobsSuite):
+class TestGridBlobs(DamageSuite):
     """On a real replica set, by the test's clock."""
 
     replica_set: ReplicaSet
@@ -183,6 +224,11 @@ class TestGridBlobs(BlobsSuite):
 
     def open_blobs(self, clock):
         return GridFsBlobStore(self.replica_set.client, clock, "store", server_time=clock.now)
+
+    def overwrite_end(self, digest, data):
+        last = self.collection("chunks").find_one({"files_id": digest}, sort=[("n", -1)])
+        change = {"$set": {"data": last["data"][:-4] + data}}
+        self.collection("chunks").update_one({"_id": last["_id"]}, change)
 
     def documents(self):
         return {n: self.collection(n).count_documents({}) for n in ("files", "chunks", "uploads")}

@@ -639,3 +639,10 @@ def test_stored_secret_never_appears_in_logs_or_errors(store, caplog):
     logged = caplog.text + caught.value.message + str(caught.value.fields)
     for encoding in (secret.decode(), secret.hex(), repr(secret)):
         assert encoding not in logged
+
+
+def test_an_empty_database_file_is_refused(tmp_path):
+    (tmp_path / "accord.db").touch()
+    with pytest.raises(Corrupt, match="is empty"):
+        SqliteStore(tmp_path / "accord.db", FakeClock())
+    assert not (tmp_path / "accord.db").stat().st_size

@@ -82,6 +82,10 @@ class MemoryBlobs:
         end = len(data) if size is None else min(start + size, len(data))
         return (data[at : min(at + CHUNK_BYTES, end)] for at in range(start, end, CHUNK_BYTES))
 
+    def verify(self, digest: Digest) -> None:
+        """Raises NotFound. Memory is never damaged."""
+        self.read(digest)
+
     def size(self, digest: Digest) -> int | None:
         """Return the size in bytes. Raises Invalid for a malformed digest."""
         with self._lock:

@@ -60,6 +60,13 @@ def can_run_task(client: Client) -> bool:
     return client.run("echo 1", language="bash").status == "success"
 
 
+def is_accepted(client: Client) -> bool:
+    try:
+        return can_run_task(client)
+    except StorageFull:
+        return False
+
+
 def test_full_quota_blocks_only_its_user_and_purging_frees_it(tmp_path):
     data = tmp_path / "data"
     data.mkdir()
@@ -125,11 +132,33 @@ def test_tasks_finish_and_can_be_cancelled_and_purged_on_a_full_disk(small_disk)
             assert client.cancel(task_id).status == "cancelled"
         for task_id in ids:
             client.purge(task_id)
+        poll_until(lambda: is_accepted(client), 90.0, description="new tasks are accepted again")
 
-        def accepted() -> bool:
-            try:
-                return can_run_task(client)
-            except StorageFull:
-                return False
 
-        poll_until(accepted, 90.0, description="new tasks are accepted again")
+def test_large_outputs_leave_room_to_cancel_and_purge(small_disk):
+    task = {"execute": {"command": "head -c 15M /dev/urandom"}, "limits": {"output": 16 * MIB}}
+    with (
+        serving(small_disk / "data", ACCORD_JUDICATOR_USER_STORAGE=str(1 << 40)) as server,
+        Client(server.url) as client,
+    ):
+        batches = f"{server.url}/api/v1/batches"
+        batch = requests.post(batches, json={"tasks": [task] * 30}, timeout=60).json()["id"]
+        poll_until(lambda: shutil.disk_usage(small_disk).free < 40 * MIB, 60.0, "the disk fills")
+        assert requests.delete(f"{batches}/{batch}", timeout=60).ok
+        assert requests.get(f"{batches}/{batch}?wait=50", timeout=60).json()["done"]
+        client.purge_batch(batch)
+        poll_until(lambda: shutil.disk_usage(small_disk).free > 100 * MIB, 60.0, "space is freed")
+        poll_until(lambda: is_accepted(client), 30.0, "tasks run again")
+
+
+def test_a_disk_without_inodes_is_full(small_disk):
+    with serving(small_disk / "data") as server, Client(server.url) as client:
+        done = client.run("echo 1", language="bash")
+        stats = os.statvfs(small_disk)
+        options = f"remount,nr_inodes={stats.f_files - stats.f_ffree + 5}"
+        subprocess.run(["mount", "-o", options, small_disk], check=True)
+        with pytest.raises(StorageFull):
+            client.submit("cat", language="bash", stdin=os.urandom(MIB))
+        client.purge(done.id)
+        subprocess.run(["mount", "-o", "remount,nr_inodes=9000", small_disk], check=True)
+        poll_until(lambda: is_accepted(client), 60.0, "tasks run again")

@@ -7,9 +7,11 @@ import tarfile
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import ExecutorName, TokenId, UserName
+from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import FORMAT_VERSION
 from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
@@ -144,14 +146,41 @@ def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
     backup.verify_backup(tmp_path / "f")
 
 
-def test_corrupt_blob_fails_the_backup(parts, tmp_path):
+def task_reading(number, content):
+    made = task(number)
+    return replace(made, spec=replace(made.spec, execute=replace(made.spec.execute, stdin=content)))
+
+
+def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     store, blobs = parts
-    digest = next(blobs.digests())
-    blobs._blobs[digest] = (b"rotten", 0.0)
-    with (tmp_path / "f").open("wb") as out, pytest.raises(Corrupt, match=digest):
-        backup.write_backup(store, blobs, out, "1")
-    with pytest.raises(Corrupt, match="is truncated"):
-        backup.verify_backup(tmp_path / "f")
+    rotten, gone = (Content(digest=blobs.put([data])[0], size=1) for data in (b"a", b"b"))
+    flipped = replace(inline_content(b"c"), inline=b"d")
+    readers = [task_reading(2000 + n, c) for n, c in enumerate((rotten, rotten, gone, flipped))]
+    store.add(readers)
+    blobs._blobs[rotten.digest] = (b"rotten", 0.0)
+    del blobs._blobs[gone.digest]
+    with (tmp_path / "f").open("wb") as out:
+        backup.write_backup(store, blobs, out, "1", {"a problem": lambda _: [gone.digest]})
+    contents = backup.verify_backup(tmp_path / "f")[1]
+    names = [f"task {reader.id}" for reader in readers]
+    assert (contents.blobs, contents.lacks.is_found) == (5, True)
+    assert {file.sha256: (file.state, file.used_by) for file in contents.lacks.files} == {
+        rotten.digest: ("damaged", (names[0], names[1])),
+        gone.digest: ("missing", (names[2], "a problem")),
+    }
+    assert contents.lacks.records == (f"An input or output inside {names[3]} is damaged.",)
+
+
+def test_blob_of_a_task_purged_during_the_backup_is_listed_but_is_no_damage(parts, monkeypatch):
+    store, blobs = parts
+    reader = task_reading(2000, replace(inline_content(b"swept"), inline=None))
+    store.add([reader])
+    monkeypatch.setattr(blobs, "digests", lambda: store.purge([reader.id]) * [])
+    lacks = backup.write_backup(store, blobs, io.BytesIO(), "1").lacks
+    assert [(file.state, file.used_by) for file in lacks.files] == [
+        ("deleted", (f"task {reader.id}",))
+    ]
+    assert not lacks.is_found
 
 
 def test_archive_layout_is_self_describing(file):

@@ -1,30 +1,88 @@
-"""``accord backup`` and ``accord restore``: save and restore a server's data as a single file."""
+"""``accord backup``, ``restore`` and ``verify-store``: save, restore and check a server's data."""
 
 from __future__ import annotations
 
 import os
+import pkgutil
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated
 
+import typer
+from msgspec import to_builtins
 from typer import Argument, Option
 
 from accord import __version__
 from accord.cli.connection import data_dir_layout, load_server_settings
+from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
-from accord.cli.output import print_json
+from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.config import Settings
 from accord.ports.store import Store
 
 if TYPE_CHECKING:
     from accord.stores.backup import BackupContents
+    from accord.stores.damage import BlobRoots, Damage
+
+
+_REPAIR_ADVICE = (
+    "Check the disk. To repair a file, upload it again. Otherwise purge the tasks that use it, or restore "
+    "an earlier backup."
+)
+_MAX_PRINTED_USERS = 20
+"""For each file. ``--json`` lists all."""
+
+
+def _load_blob_roots(context: typer.Context) -> BlobRoots:
+    """Return the kernel's roots, and the apps', which ``context.obj`` names as ``module:function``."""
+    from accord.judicator.handlers.environments import environment_blobs
+
+    app_roots = {name: pkgutil.resolve_name(target) for name, target in context.obj.items()}
+    return {"an environment": environment_blobs, **app_roots}
+
+
+def _print_damage(damage: Damage, file: IO[str]) -> None:
+    lines = list(damage.records)
+    for lost in damage.files:
+        users = ", ".join(lost.used_by[:_MAX_PRINTED_USERS]) or "no task"
+        if (more := len(lost.used_by) - _MAX_PRINTED_USERS) > 0:
+            users += f" and {more:,} more"
+        state = "was purged during the scan" if lost.state == "deleted" else f"is {lost.state}"
+        lines.append(f"File {lost.sha256} {state}. Used by: {users}")
+    for line in lines:
+        print(escape_unprintable(line), file=file)
+
+
+def verify_store(
+    context: typer.Context, json: Json = False, data: Data = None, config: Config = None
+) -> None:
+    """Read all data of a server, and name the tasks whose data is damaged or missing.
+
+    The server keeps running. In a cluster, run this on the machine of a judicator. The exit code is 1
+    if anything is damaged or missing.
+    """
+    from accord.stores.damage import find_damage
+    from accord.stores.factory import open_storage
+
+    with open_storage(load_server_settings(config, data)) as (store, blobs):
+        record_count, file_count, damage = find_damage(store, blobs, _load_blob_roots(context))
+    if json:
+        print_json({"records": record_count, "files": file_count, "lacks": to_builtins(damage)})
+    elif damage.is_found:
+        _print_damage(damage, sys.stdout)
+    else:
+        print(f"The store is intact: {record_count:,} records and {file_count:,} files")
+    if damage.is_found:
+        raise CliError(f"The store is damaged. {_REPAIR_ADVICE}")
 
 
 def backup(
+    context: typer.Context,
     file: Annotated[str, Argument(metavar="FILE", help="The file to write, or - for stdout.")],
     json: Json = False,
     data: Data = None,
@@ -34,6 +92,9 @@ def backup(
 
     It includes tasks and their files, batches, users, tokens, executors, and the attestation key.
     The server keeps running.
+
+    If data is damaged or missing, the rest is saved, the backup lists what it lacks, and the exit code
+    is 1. Such a backup does not replace an existing FILE: it is written to FILE.incomplete.
 
     The file contains secrets, so keep it in a safe place. In a cluster, run this on the machine of a
     judicator. It saves the whole cluster.
@@ -47,37 +108,46 @@ def backup(
     from accord.stores.factory import open_storage
 
     settings = load_server_settings(config, data)
-    with ExitStack() as stack:
-        store, blobs = stack.enter_context(open_storage(settings))
-        out = (
-            sys.stdout.buffer
-            if file == "-"
-            else stack.enter_context(_atomic_private_file(Path(file)))
+    with open_storage(settings) as (store, blobs):
+        write = partial(
+            write_backup, store, blobs, version=__version__, roots=_load_blob_roots(context)
         )
-        contents = write_backup(store, blobs, out, __version__)
+        if file == "-":
+            contents = write(sys.stdout.buffer)
+        else:
+            file, contents = _write_private_file(file, write)
     if file == "-":
-        return
-    if json:
-        print_json({"file": file, **_content_counts(contents)})
+        _print_damage(contents.lacks, sys.stderr)
+    elif json:
+        print_json(
+            {"file": file, **_content_counts(contents), "lacks": to_builtins(contents.lacks)}
+        )
     else:
         print(f"{file} contains {_describe_contents(contents)}")
+        _print_damage(contents.lacks, sys.stdout)
+    if contents.lacks.is_found:
+        raise CliError(f"The backup is incomplete, because the store is damaged. {_REPAIR_ADVICE}")
 
 
-@contextmanager
-def _atomic_private_file(path: Path) -> Iterator[IO[bytes]]:
-    """Write a file with mode 0600 under a temporary name, then fsync and rename it."""
-    partial_path = path.with_name(path.name + ".part")
+def _write_private_file(
+    name: str, write: Callable[[IO[bytes]], BackupContents]
+) -> tuple[str, BackupContents]:
+    """Write a backup with mode 0600 under a temporary name, then fsync and rename it. Return its name."""
+    partial_path = Path(f"{name}.part")
     partial_path.unlink(missing_ok=True)
     try:
         with os.fdopen(
             os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
         ) as out:
-            yield out
+            contents = write(out)
             out.flush()
             os.fsync(out.fileno())
-        partial_path.replace(path)
+        if contents.lacks.is_found and Path(name).exists():  # it may hold the only good copy
+            name += ".incomplete"
+        partial_path.replace(name)
     finally:
         partial_path.unlink(missing_ok=True)
+    return name, contents
 
 
 def _content_counts(contents: BackupContents) -> dict[str, int]:
@@ -142,11 +212,16 @@ def restore(
                 "created": created,
                 "restored": not check,
                 **_content_counts(contents),
+                "lacks": to_builtins(contents.lacks),
             }
         )
     else:
-        outcome = "is complete and contains" if check else "is restored:"
+        state = "incomplete" if contents.lacks.is_found else "complete"
+        outcome = f"is {state} and contains" if check else "is restored:"
         print(f"{file} of {created} {outcome} {_describe_contents(contents)}")
+        _print_damage(contents.lacks, sys.stdout)
+    if check and contents.lacks.is_found:
+        raise CliError("The backup lacks what is listed above. The rest can be restored.")
 
 
 def _copy_node_records_to_etcd(settings: Settings, store: Store) -> None:

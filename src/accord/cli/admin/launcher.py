@@ -32,6 +32,7 @@ from accord.clock import BackgroundLoop, SystemClock
 from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
+from accord.stores.sqlite.database import Ballast
 
 if TYPE_CHECKING:
     from accord.boot.enrollment import NodeCertificateManager
@@ -109,6 +110,7 @@ class Launcher:
 
         Raises AlreadyRunning.
         """
+        Ballast(self.layout.root / "store").release_if_full()
         with self.layout.claim():
             logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
             try:

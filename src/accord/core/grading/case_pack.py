@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -142,10 +143,17 @@ class PackReader:
         return content.digest in self._offsets
 
     def chunks(self, content: Content) -> Iterator[bytes]:
-        """Yield the bytes of a content in this pack. Raises Corrupt if they do not match its digest."""
-        return _verify_chunks(
-            content, self._read_chunks(self._offsets[content.digest], content.size)
-        )
+        """Yield the bytes of a content in this pack. Raises Corrupt if they do not match its digest.
+
+        They are checked before the first is yielded, because a comparison stops at the first difference.
+        """
+        offset = self._offsets[content.digest]
+        checked = _verify_chunks(content, self._read_chunks(offset, content.size))
+        if content.size <= _CHUNK_BYTES:
+            yield from list(checked)
+        else:
+            deque(checked, maxlen=0)
+            yield from self._read_chunks(offset, content.size)
 
     def read_range(self, content: Content, offset: int, size: int) -> bytes:
         """Return at most ``size`` bytes (capped at 1 MiB) of a content in this pack, from ``offset``."""

@@ -112,10 +112,18 @@ class Unavailable(AccordError):
     retryable = True
 
 
+class DiskFull(StorageFull, Unavailable):
+    """The disk of the server is full. Free up disk space, or delete done tasks: accord purge --done"""
+
+
 class Corrupt(AccordError):
     """Stored or received data cannot be read. The server logs have the details."""
 
     code = "corrupt"
+
+
+class DamagedInput(Corrupt):
+    """An input file of the task is damaged or missing on the server. Upload it again, then retry the task."""
 
 
 class SandboxError(AccordError):

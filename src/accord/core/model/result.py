@@ -30,6 +30,11 @@ def inline_content(data: bytes) -> Content:
     return Content(digest=digest, size=len(data), inline=data)
 
 
+def is_damaged(content: Content) -> bool:
+    """Return whether it has inline bytes that do not match its digest. SQLite has no checksums."""
+    return content.inline is not None and inline_content(content.inline) != content
+
+
 EMPTY_CONTENT = inline_content(b"")
 
 
@@ -61,7 +66,9 @@ class ErrorClass(enum.StrEnum):
     STARVED = "starved"
     """The machine was too busy for a verdict. This is no error of the executor or the task."""
     NO_SPACE = "no_space"
-    """The task's environment did not fit on the machine's disk. This is no error of the executor."""
+    """The task's environment or output did not fit on a disk. This is no error of the executor."""
+    DAMAGED_INPUT = "damaged_input"
+    """The server's copy of an input file is damaged or missing. This is no error of the executor."""
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
 

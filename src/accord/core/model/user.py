@@ -98,6 +98,11 @@ MIN_CHARGED_FILE_BYTES = 16 << 10
 DEFAULT_RESERVE_DIVISOR = 20
 MAX_DEFAULT_RESERVE_BYTES = 1 << 30
 """The default reserve is the disk size divided by ``DEFAULT_RESERVE_DIVISOR``, up to this limit."""
+FLOOR_DIVISOR = 64
+MAX_FLOOR_BYTES = 32 << 20
+"""The floor is the disk size divided by ``FLOOR_DIVISOR``, up to this limit."""
+FLOOR_INODES = 50
+RESERVE_INODES = 200
 QUOTA_WARNING_RATIO = 0.8
 QUOTA_HOLD_RATIO = 1.25
 """Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent."""
@@ -110,8 +115,22 @@ class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
     free: int
     """Includes free space inside the store's own files."""
     size: int
+    free_inodes: int | None = None
+    """None if the file system has no limit, or it is unknown."""
 
-    def reserve(self, configured: int) -> int:
+    @property
+    def floor(self) -> int:
+        """The bytes that only the database may use, so that cancel and purge still work."""
+        return min(self.size // FLOOR_DIVISOR, MAX_FLOOR_BYTES)
+
+    def lacks_inodes(self, count: int) -> bool:
+        return self.free_inodes is not None and self.free_inodes < count
+
+    def has_room(self, size: int = 0) -> bool:
+        """Return whether a file of ``size`` bytes leaves the floor free."""
+        return self.free - size >= self.floor and not self.lacks_inodes(FLOOR_INODES)
+
+    def reserve(self, configured: int = 0) -> int:
         """Return the bytes that new tasks must leave free: ``configured``, or the default if that is 0."""
         return configured or min(self.size // DEFAULT_RESERVE_DIVISOR, MAX_DEFAULT_RESERVE_BYTES)
 
@@ -177,13 +196,20 @@ class Storage(msgspec.Struct, frozen=True, kw_only=True):
 
 def disk_hold_reason(space: DiskSpace, reserve: int) -> str:
     """Return why no tasks are sent if half the reserve is used up, otherwise an empty string."""
-    if space.free >= reserve // 2:
+    if space.free >= reserve // 2 and not space.lacks_inodes(RESERVE_INODES // 2):
         return ""
     return "The disk of the server is full. It stays pending until space is freed."
 
 
 def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
     """Raise StorageFull if ``extra_bytes`` would cut into the reserve."""
+    if space.lacks_inodes(RESERVE_INODES):
+        raise StorageFull(
+            f"The disk of the server is nearly full: {space.free_inodes} inodes are free. New tasks are "
+            "rejected until files are deleted. Free up inodes, or delete done tasks: accord purge --done",
+            free=space.free,
+            reserve=reserve,
+        )
     if space.free - extra_bytes < reserve:
         raise StorageFull(
             f"The disk of the server is nearly full: {format_size(max(0, space.free))} are free, and "

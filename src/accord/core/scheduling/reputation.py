@@ -586,6 +586,7 @@ def _is_executor_error(replica: Replica) -> bool:
     return replica.outcome is Outcome.CLIENT_ERROR and replica.error_class not in (
         ErrorClass.BAD_INPUT,
         ErrorClass.CHECKER_FAIL,
+        ErrorClass.DAMAGED_INPUT,
         ErrorClass.NO_SPACE,
         ErrorClass.STARVED,
     )

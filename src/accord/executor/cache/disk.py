@@ -19,7 +19,8 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from accord import logs
+from accord import disk, logs
+from accord.core.model.user import RESERVE_INODES
 from accord.ports.clock import Clock
 from accord.sandbox.guest.unzip import write_all
 
@@ -30,6 +31,8 @@ LARGE_ITEM_BYTES = 8 << 20
 _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
 """An item may fill at most 1/N of the cache, so that it cannot evict all others."""
+_DISK_SIZE_DIVISOR = 8
+"""The cache may fill at most 1/N of its disk."""
 
 _log = logs.get_logger("executor.cache")
 
@@ -68,13 +71,13 @@ class CacheIndex:
 
     def __init__(self, root: Path, max_bytes: int) -> None:
         self._root = root
-        self._max_bytes = max(0, max_bytes)
         self._lock = threading.Lock()
         self._sizes: OrderedDict[str, int] = OrderedDict()
         self._reserved: dict[str, int] = {}
         self._verified: dict[str, int] = {}
         self._total_bytes = 0
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._max_bytes = _cap_to_disk(root, max_bytes)
         self._restore()
 
     @property
@@ -89,13 +92,29 @@ class CacheIndex:
 
     def reserve(self, temp_name: str, size: int) -> bool:
         with self._lock:
-            while self._total_bytes + size > self._max_bytes and self._sizes:
-                self._remove(next(iter(self._sizes)))
-            if self._total_bytes + size > self._max_bytes:
-                return False  # the remaining space is reserved by concurrent writers
+            if not self._make_room(size):
+                return False
             self._total_bytes += size
             self._reserved[temp_name] = self._reserved.get(temp_name, 0) + size
             return True
+
+    def shrink(self) -> None:
+        """Evict items while the disk is short of space."""
+        with self._lock:
+            self._make_room(0)
+
+    def _make_room(self, size: int) -> bool:
+        """Evict until ``size`` bytes fit. The cache gives way before the disk reserve rejects new tasks."""
+        while True:
+            space = disk.measure(self._root)
+            is_short = space.free - size < 2 * space.reserve() or space.lacks_inodes(
+                2 * RESERVE_INODES
+            )
+            if self._total_bytes + size <= self._max_bytes and not (space.size and is_short):
+                return True
+            if not self._sizes:
+                return False
+            self._remove(next(iter(self._sizes)))
 
     def commit(self, temp_name: str, name: str) -> None:
         with self._lock:
@@ -141,6 +160,10 @@ class CacheIndex:
             self._remove(next(iter(self._sizes)))
 
 
+def _cap_to_disk(root: Path, max_bytes: int) -> int:
+    return max(0, min(max_bytes, disk.measure(root).size // _DISK_SIZE_DIVISOR or max_bytes))
+
+
 class DiskCache:
     """Reads and writes cached items. Thread-safe. A ``max_bytes`` of 0 disables caching.
 
@@ -149,8 +172,8 @@ class DiskCache:
 
     def __init__(self, root: Path, max_bytes: int, ledger: CacheLedger | None = None) -> None:
         self._root = root
-        self._max_bytes = max(0, max_bytes)
         self._ledger = ledger or CacheIndex(root, max_bytes)
+        self._max_bytes = _cap_to_disk(root, max_bytes)
 
     @property
     def max_item_bytes(self) -> int:

@@ -30,6 +30,7 @@ from accord.core.model.result import Content
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
+from accord.disk import is_full_error
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import (
@@ -190,7 +191,7 @@ class EnvironmentCache:
                 self._remember_error(error_key, error.message)
                 raise
             except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                if not is_full_error(error):
                     raise
                 raise NoSpace(
                     f"The executor's disk has no room for the environment {requested.name}: "
@@ -286,6 +287,11 @@ class EnvironmentCache:
         free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
         lacking_inodes = inodes + _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
+
+    def shrink(self) -> None:
+        """Delete idle layers if that gives the disk its reserve back."""
+        with suppress(OSError), self._reserve(DiskNeed(0)):  # they would not be enough
+            pass
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:
         while self._count_bytes() + incoming_bytes > self._max_bytes and self._evict_oldest():

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from accord.core.grading.case_pack import PackReader
-from accord.core.model.errors import AccordError, Corrupt, Unavailable
+from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
-from accord.core.model.result import Content
+from accord.core.model.result import Content, is_damaged
 from accord.executor.cache.disk import CallGroup, DiskCache, Stopped, read_fd_chunks
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import InputReadCalls
@@ -83,10 +83,19 @@ class InputFetcher:
         set.
         """
         if content.inline is not None:
+            if is_damaged(content):
+                raise DamagedInput
             yield content.inline
             return
         if pack is not None and content in pack:
-            yield from pack.chunks(content)
+            try:
+                yield from pack.chunks(content)
+            except Corrupt:
+                with self._lock:  # the next run downloads it again
+                    for digest in [d for d, open_pack in self._packs.items() if open_pack is pack]:
+                        del self._packs[digest]
+                        self._cache.drop(f"blob-{digest}")
+                raise
             return
         fd = self._open_cached(content, stop)
         if fd is None:
@@ -139,8 +148,10 @@ class InputFetcher:
             except Unavailable:
                 self._clock.wait_event(stop, backoff.next())
                 continue
+            except Corrupt as error:
+                raise DamagedInput from error
             if not chunk:
-                raise Corrupt("An input file is damaged: its digest is wrong.")
+                raise DamagedInput
             return chunk
         raise Stopped
 

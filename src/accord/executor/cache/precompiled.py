@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord import logs
+from accord import disk, logs
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
@@ -221,6 +221,9 @@ class LibraryCache:
                 sandbox.close()
         except (OSError, SandboxError) as error:
             output.extend(str(error).encode())
+            shutil.rmtree(staging, ignore_errors=True)
+            if disk.is_full_error(error):  # it will pass, so a later run tries again
+                return
         if not stop.is_set():  # after a stop, the next run retries
             self._failed.add(directory.name)
             reason = output[-1000:].decode(errors="replace")
@@ -294,7 +297,7 @@ def export_files(sandbox: Sandbox, directory: Path, max_files: int, max_bytes: i
         target.parent.mkdir(parents=True, exist_ok=True)
         with target.open("wb") as file:
             first_chunk = next(item.chunks, b"")
-            file.writelines(itertools.chain([first_chunk], item.chunks))
+            file.writelines(disk.while_room(target, itertools.chain([first_chunk], item.chunks)))
             total += file.tell()
         target.chmod(0o755 if looks_executable(first_chunk) else 0o644)
     for path in (directory, *filter(Path.is_dir, directory.rglob("*"))):

@@ -5,10 +5,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Iterator
 
-from accord import logs
+from accord import disk, logs
 from accord.core.model.errors import (
     CheckerFailed,
     Corrupt,
+    DamagedInput,
     Invalid,
     NoSpace,
     NotFound,
@@ -19,9 +20,7 @@ from accord.core.model.result import ErrorClass, Failure
 from accord.executor.cache.disk import Stopped
 from accord.executor.run.context import Run
 
-_RESOURCE_ERRNOS = frozenset(
-    {errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
-)
+_RESOURCE_ERRNOS = frozenset({errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN})
 
 _log = logs.get_logger("executor.run")
 
@@ -57,6 +56,10 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
         return ErrorClass.BAD_INPUT, error.message
     if isinstance(error, NoSpace):
         return ErrorClass.NO_SPACE, error.message
+    if any(map(disk.is_full_error, _exception_chain(error))):
+        return ErrorClass.NO_SPACE, "The executor's disk is full."
+    if isinstance(error, DamagedInput):
+        return ErrorClass.DAMAGED_INPUT, error.message
     if isinstance(error, MemoryError):
         return ErrorClass.RESOURCE_FAIL, "The executor has too little memory."
     resource_error = next(
@@ -73,7 +76,7 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
             f"The executor ran out of a resource: {resource_error.strerror}.",
         )
     if isinstance(error, NotFound):
-        return ErrorClass.INTERNAL_FAIL, "An input file of the task no longer exists."
+        return ErrorClass.DAMAGED_INPUT, DamagedInput().message
     if isinstance(error, Stopped):
         return ErrorClass.INTERNAL_FAIL, "The run was stopped."
     if isinstance(error, Starved):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from accord import disk
 from accord.core.model.ids import Digest
 from accord.core.model.replica import Phase
 from accord.core.model.result import EMPTY_CONTENT, Content, StepResult
@@ -75,7 +76,7 @@ class Outputs:
         path = self._run.directory / (self._prefix + name)
         digest, size = hashlib.sha256(), 0
         with path.open("wb") as file:
-            for chunk in chunks:
+            for chunk in disk.while_room(file.fileno(), chunks):
                 file.write(chunk)
                 digest.update(chunk)
                 size += len(chunk)

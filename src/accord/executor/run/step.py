@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
 
-from accord import syscalls
+from accord import disk, syscalls
 from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
 from accord.core.model.masking import SecretMasker
 from accord.core.model.result import StepResult, Verdict
@@ -73,7 +73,7 @@ def open_anonymous_file(size: int, chunks: Iterable[bytes], temp_dir: Path) -> I
         fd, path = tempfile.mkstemp(prefix="stdin-", dir=temp_dir)
         Path(path).unlink()
     try:
-        for chunk in chunks:
+        for chunk in chunks if in_memory else disk.while_room(fd, chunks):
             write_all(fd, chunk)
         if in_memory:
             syscalls.seal(fd)

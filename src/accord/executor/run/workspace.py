@@ -23,6 +23,7 @@ from accord.core.model.spec import Spec, Step, env_of, secrets_of
 from accord.core.model.task import quorum_of
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import toolchain_language
+from accord.disk import while_room
 from accord.executor.cache.disk import SharedCall
 from accord.executor.cache.environments import UnpackedEnvironment
 from accord.executor.cache.precompiled import read_support_file
@@ -234,7 +235,9 @@ class Workspace:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         fd, temp_path = tempfile.mkstemp(dir=path.parent)  # slots may save a checker concurrently
         with os.fdopen(fd, "wb") as file:
-            file.writelines(self.sandbox.save(_MAX_SNAPSHOT_FILES, self._disk_bytes))
+            file.writelines(
+                while_room(fd, self.sandbox.save(_MAX_SNAPSHOT_FILES, self._disk_bytes))
+            )
         Path(temp_path).rename(path)
 
     def _compile_with_cache(self, step: Step, outputs: Outputs) -> StepOutcome:

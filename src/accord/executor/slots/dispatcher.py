@@ -47,7 +47,7 @@ class Dispatcher:
         deadline = math.inf if timeout is None else self._clock.monotonic() + timeout
         with self._jobs.lock:
             while not self._jobs.closed:
-                if self._queue.can_start_next():
+                if self._jobs.can_start_next():
                     return self._start_next()
                 now, wake_at = self._clock.monotonic(), deadline
                 if self._offers:

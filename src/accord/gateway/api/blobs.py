@@ -7,6 +7,7 @@ An interrupted upload is kept for an hour. ``HEAD`` reports how much has arrived
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from flask import Response, request
@@ -14,7 +15,7 @@ from pydantic import BaseModel, Field
 from werkzeug.exceptions import BadRequest
 from werkzeug.http import parse_content_range_header
 
-from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import Role
 from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
@@ -75,20 +76,18 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     """
     digest, caller, judicator = Digest(path.sha256), current_caller(), current_services().judicator
     size = judicator.blob_size(digest, "" if caller.admin else caller.user)
-    if size is None:
-        response = error_response(404, NotFound.code, "You have no such blob. Upload it by PUT.")
-        response.headers[UPLOAD_OFFSET_HEADER] = str(
-            judicator.upload_size(_upload_name(caller.user, digest))
-        )
-        return response
-    return download_response(
-        Download(
-            name=digest,
-            size=size,
-            etag=digest,
-            read=lambda start, size: judicator.read_blob(digest, start, size),
-        )
+    if size is not None:
+        read = partial(judicator.read_blob, digest)
+        try:
+            return download_response(Download(name=digest, size=size, etag=digest, read=read))
+        except Corrupt:
+            if request.method != "HEAD":  # which asks whether an upload is needed
+                raise
+    response = error_response(404, NotFound.code, "You have no such blob. Upload it by PUT.")
+    response.headers[UPLOAD_OFFSET_HEADER] = str(
+        judicator.upload_size(_upload_name(caller.user, digest))
     )
+    return response
 
 
 @api.put(

@@ -21,7 +21,7 @@ from werkzeug.exceptions import RequestedRangeNotSatisfiable
 
 from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.lifecycle.status import is_done
-from accord.core.model.errors import NotDone, NotFound, TooLarge
+from accord.core.model.errors import AccordError, NotDone, NotFound, TooLarge
 from accord.core.model.replica import Replica
 from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
@@ -267,7 +267,7 @@ def download_response(file: Download) -> Response:
     """Respond with the whole file, the requested range, or 304 Not Modified."""
     try:
         response = _build_response(file)
-    except (RequestedRangeNotSatisfiable, NotFound):
+    except (RequestedRangeNotSatisfiable, AccordError):
         if file.close:
             file.close()
         raise
@@ -282,7 +282,7 @@ def _build_response(file: Download) -> Response:
     bounds = _requested_range(file)
     start, end = bounds or (0, file.size)
     if start < end:
-        file.read(start, 1)  # a deleted blob must fail before the response starts
+        file.read(start, 1)  # a deleted or damaged blob must fail before the response starts
     body = iter_chunks(file.read, start, end - start)
     response = Response(body, 206 if bounds else 200, content_type=file.media_type)
     if bounds:

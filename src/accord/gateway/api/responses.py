@@ -28,7 +28,7 @@ from accord.core.lifecycle.status import (
     reason_of,
     result_of,
 )
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import Axis, RangeAxis, TableAxis
@@ -41,6 +41,7 @@ from accord.core.model.result import (
     Result,
     StackFrame,
     StepResult,
+    is_damaged,
 )
 from accord.core.model.serialization import to_builtins
 from accord.core.model.spec import SECRET_MASK, Case, CasePackRef, Secret, Spec
@@ -706,27 +707,29 @@ class BatchPageOut(BaseModel):
 
 def read_content(judicator: Judicator, content: Content, start: int, size: int) -> bytes:
     """Read up to ``size`` bytes (at most 1 MiB) at offset ``start``. Raises NotFound if the file was
-    deleted.
+    deleted, and Corrupt if it is damaged.
     """
     if content.inline is not None:
+        if not start and is_damaged(content):
+            raise Corrupt("This file is damaged. Run 'accord verify-store' on the server.")
         return content.inline[start : start + size]
     try:
         return judicator.read_blob(content.digest, start, size)
     except NotFound as error:
         raise NotFound(
             "This file was deleted. Files of done tasks are kept for a limited time "
-            "(policy.delete_delay).",
+            "(policy.delete_delay). If it should still exist, run 'accord verify-store' on the server.",
             digest=content.digest,
         ) from error
 
 
 def read_prefix(judicator: Judicator, content: Content, size: int) -> bytes:
-    """Read the first ``size`` bytes (at most 1 MiB). A deleted file gives b"", so its task can still be
-    shown.
+    """Read the first ``size`` bytes (at most 1 MiB). A deleted or damaged file gives b"", so its task can
+    still be shown.
     """
     try:
         return read_content(judicator, content, 0, size)
-    except NotFound:
+    except (NotFound, Corrupt):
         return b""
 
 

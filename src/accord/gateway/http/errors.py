@@ -18,8 +18,8 @@ from werkzeug.exceptions import (
     RequestEntityTooLarge,
 )
 
-from accord import logs
-from accord.core.model.errors import AccordError, Invalid, NotSupported, errors_by_code
+from accord import disk, logs
+from accord.core.model.errors import AccordError, DiskFull, Invalid, NotSupported, errors_by_code
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.routing import LazyApiBlueprint
 from accord.gateway.http.urls import site_path
@@ -247,6 +247,8 @@ def _http_error_detail(error: HTTPException) -> str:
 
 
 def _handle_unexpected_error(error: Exception) -> Response:
+    if disk.is_full_error(error):  # large requests are buffered in temporary files
+        return _handle_accord_error(DiskFull())
     # The message of an unexpected error may contain user data, so only its type and location
     # are logged.
     frame = error.__traceback__

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from accord.core.model.ids import Digest
 from accord.judicator.handlers.environments import environment_blobs
-from accord.judicator.state.storage_quota import ScanBackoff
+from accord.judicator.state.storage_quota import LEFTOVER_TTL_SECONDS, ScanBackoff
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.store import Store
@@ -27,6 +27,7 @@ class SweepBlobs:
         clock: Clock,
         grace: float,
         get_roots: Callable[[], Iterable[Digest]],
+        is_short_of_space: Callable[[], bool] = lambda: False,
     ) -> None:
         self.interval_seconds = MIN_SWEEP_INTERVAL_SECONDS
         self._max_interval = max(60.0, grace / 12)
@@ -36,13 +37,20 @@ class SweepBlobs:
         self._clock = clock
         self._grace = grace
         self._get_roots = get_roots
+        self._is_short_of_space = is_short_of_space
 
     def run(self, now: float) -> int:
         """Sweep all blobs. Returns 0, because nothing is left over."""
         started_at = self._clock.monotonic()
-        roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
-        referenced = itertools.chain(roots, self._store.referenced_blob_digests())
-        self._blobs.sweep(referenced, now, self._grace)
+        self._blobs.sweep(self._referenced(), now, self._grace)
+        if self._is_short_of_space():
+            # Outputs whose result was cancelled or dropped belong to no user, so no purge frees them.
+            owned = filter(self._blobs.users, self._blobs.digests())
+            self._blobs.sweep(itertools.chain(self._referenced(), owned), now, LEFTOVER_TTL_SECONDS)
         pause = self._backoff.record_scan(self._clock.monotonic() - started_at)
         self.interval_seconds = min(max(MIN_SWEEP_INTERVAL_SECONDS, pause), self._max_interval)
         return 0
+
+    def _referenced(self) -> Iterable[Digest]:
+        roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
+        return itertools.chain(roots, self._store.referenced_blob_digests())

@@ -67,7 +67,14 @@ class LeaderJobs:
             RecountBatches(store),
             PurgeOldTasks(store, context.policy),
             PruneDepartedExecutors(context),
-            SweepBlobs(store, blobs, context.clock, settings.blob_grace, blob_roots),
+            SweepBlobs(
+                store,
+                blobs,
+                context.clock,
+                settings.blob_grace,
+                blob_roots,
+                lambda: context.storage.is_short_of_space,
+            ),
         )
         self.batch_jobs = self._make_runner(
             dependencies,

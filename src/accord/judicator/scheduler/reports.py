@@ -29,7 +29,7 @@ from accord.core.lifecycle.events import (
 )
 from accord.core.lifecycle.transitioner import extended_deadline
 from accord.core.model.comparison import parse_result
-from accord.core.model.errors import NotRegistered, Superseded, Unavailable
+from accord.core.model.errors import DiskFull, NotRegistered, Superseded, Unavailable
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import (
     ComparisonRun,
@@ -45,7 +45,7 @@ from accord.core.model.result import (
     Failure,
     Result,
     Verdict,
-    inline_content,
+    is_damaged,
 )
 from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
@@ -383,6 +383,7 @@ class ReportIntake:
         max_stream_bytes: int,
     ) -> None:
         self._blobs = context.blobs
+        self._storage = context.storage
         self._max_stream_bytes = max_stream_bytes
         self._executors = context.executors
         self._on_output_obsolete = on_output_obsolete
@@ -401,7 +402,11 @@ class ReportIntake:
             return (), True
         self._store_progress(report.progress, session, now)
         is_output_stored = self._store_output(report.output, session)
-        acknowledged = self._store_completions(report.executor, report.finished, now)
+        try:
+            acknowledged = self._store_completions(report.executor, report.finished, now)
+        except DiskFull:  # a result that does not fit must not delay a cancellation
+            small = [run for run in report.finished if not isinstance(run.end, Result)]
+            acknowledged = self._store_completions(report.executor, small, now)
         for finished in acknowledged:
             if isinstance(finished.end, Result):
                 self._on_output_obsolete(finished.task, finished.number, now)
@@ -487,7 +492,7 @@ class ReportIntake:
             if item.inline is None:
                 if self._blobs.size(item.digest) != item.size:
                     return f"there is no blob {item.digest} of {item.size} bytes"
-            elif item is not EMPTY_CONTENT and inline_content(item.inline) != item:
+            elif item is not EMPTY_CONTENT and is_damaged(item):
                 return f"{item.size} bytes do not match the digest {item.digest}"
         return ""
 
@@ -517,6 +522,9 @@ class ReportIntake:
         accepted = self._filter_own_runs(valid, session)
         if not accepted:
             return True
+        if self._storage.disk_problem:  # the reserve is for results
+            return False
+        self._storage.record_disk_write(sum(len(chunk.data) for chunk in accepted))
         try:
             self._store.append_output(accepted)
         except Unavailable as error:

@@ -9,14 +9,16 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import math
+import os
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from accord import disk
 from accord.config import JudicatorSettings
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, Unavailable
+from accord.core.model.errors import DiskFull, Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, TaskId, UserName
 from accord.core.model.task import NewTask, Task, referenced_blobs
 from accord.core.model.user import (
@@ -41,6 +43,10 @@ RESCAN_BACKOFF_FACTOR = 100.0
 PURGED_BLOB_TTL_SECONDS = 10.0
 """The blobs of a purged task stay this long, because a task that references them may be in flight."""
 MAX_LISTED_USERS = 1_000
+RESULT_RESERVE_DIVISOR = 4
+"""Results may use the disk reserve except for 1/N of it."""
+SHORTAGE_SECONDS = 120.0
+"""After a result did not fit, the disk counts as short of space for this long."""
 NO_USER = UserName("")
 """The key for usage that belongs to no user."""
 
@@ -120,6 +126,7 @@ class StorageQuota(StorageCalls):
         self._counted_blobs: set[tuple[UserName, Digest]] = set()
         """The blobs counted since the last full scan."""
         self._measured_at = self._next_scan_at = -math.inf
+        self._short_until = -math.inf
         self._scan_backoff = ScanBackoff()
         self._hold_reasons: dict[UserName, str] = {}
         """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everyone."""
@@ -205,10 +212,9 @@ class StorageQuota(StorageCalls):
     def check_capacity(self, user: UserName, new_bytes: int = 0, *, spooled_bytes: int = 0) -> None:
         """Raise StorageFull if ``new_bytes`` exceed the user's quota or the free disk space.
 
-        ``spooled_bytes`` is the part of the same upload that has already arrived.
+        ``spooled_bytes`` is the part of the same upload that has already arrived. ``NO_USER`` uploads
+        results, which have no quota and may use most of the reserve.
         """
-        if user == NO_USER:
-            return
         try:
             self._check_capacity(user, new_bytes, spooled_bytes)
         except StorageFull:
@@ -219,11 +225,33 @@ class StorageQuota(StorageCalls):
     def _check_capacity(self, user: UserName, new_bytes: int, spooled_bytes: int) -> None:
         if self._space is None:
             return
-        other_upload_bytes = self.get_upload_usage().get(user, 0) - spooled_bytes
-        self._usage_of(user, {user: other_upload_bytes}).check(spooled_bytes + new_bytes)
         # The commit copies the whole upload.
-        written = self._disk_bytes.get(NO_USER) + spooled_bytes
-        check_space(self._space, self._reserve_bytes(self._space), written + new_bytes)
+        needed = self._disk_bytes.get(NO_USER) + spooled_bytes + new_bytes
+        reserve = self._reserve_bytes(self._space)
+        if user != NO_USER:
+            other_upload_bytes = self.get_upload_usage().get(user, 0) - spooled_bytes
+            self._usage_of(user, {user: other_upload_bytes}).check(spooled_bytes + new_bytes)
+            check_space(self._space, reserve, needed)
+        elif self._space.free - needed < reserve // RESULT_RESERVE_DIVISOR:
+            raise DiskFull
+
+    @property
+    def disk_problem(self) -> str:
+        """Why the disk accepts no new tasks, or an empty string if it does."""
+        try:
+            if self._space is not None:
+                check_space(self._space, self._reserve_bytes(self._space), 0)
+        except StorageFull as error:
+            return error.message
+        return ""
+
+    def record_shortage(self) -> None:
+        self._short_until = self._clock.monotonic() + SHORTAGE_SECONDS
+
+    @property
+    def is_short_of_space(self) -> bool:
+        """True if leftovers, which are normally kept for a while, should be deleted now."""
+        return bool(self.disk_problem) or self._clock.monotonic() < self._short_until
 
     def has_capacity(self, user: UserName) -> bool:
         try:
@@ -267,6 +295,12 @@ class StorageQuota(StorageCalls):
             self._counted_blobs.add((user, digest))
             self._file_bytes.add(user, max(size, MIN_CHARGED_FILE_BYTES))
 
+    def record_result(self, user: UserName, digest: Digest, size: int) -> None:
+        """Charge a result's blob at once. A batch could fill a disk before the next measurement."""
+        self.record_blob(user, digest, size)
+        if self._space is not None and (reason := self._usage_of(user, {}).hold_reason):
+            self._hold_reasons = {**self._hold_reasons, user: reason}
+
     def backdated_release_time(self, now: float) -> float:
         """Return the timestamp to pass to ``Blobs.release``, so that the grace period ends shortly.
 
@@ -297,6 +331,8 @@ MAX_OPEN_UPLOADS_PER_OWNER = 100
 MAX_REMEMBERED_COMMITS = 10_000
 """Commits are remembered so that a caller whose response was lost can repeat the call."""
 UPLOAD_IDLE_TTL_SECONDS = 3600.0
+LEFTOVER_TTL_SECONDS = 30.0
+"""How long a disk that is short of space keeps an idle upload, or an output that no result names."""
 _USER_OWNER_PREFIX = "user/"
 """Other owners upload results, which no user quota applies to."""
 
@@ -356,15 +392,27 @@ class UploadSpool(UploadCalls, BlobCalls):
                 raise _gap_error(0 if entry.is_discarded else entry.size, offset)
             new_bytes = offset + len(data) - entry.size
             self._check_spool_space(entry, new_bytes)
-            try:
+            with self._discard_if_full(upload, entry):
                 self._storage.check_capacity(
                     _owner_to_user(entry.owner), new_bytes, spooled_bytes=entry.size
                 )
-            except StorageFull:
-                self._discard(upload, entry)
-                raise
-            entry.size = _write_chunk(entry.path, offset, data)
+                disk.require_room(
+                    self._directory, new_bytes
+                )  # a cluster's store is on another disk
+                entry.size = _write_chunk(entry.path, offset, data)
         self._storage.record_disk_write(len(data))
+
+    @contextlib.contextmanager
+    def _discard_if_full(self, name: str, upload: _Upload) -> Iterator[None]:
+        """Free an upload's space if it cannot be completed. Raises StorageFull then."""
+        try:
+            yield
+        except (StorageFull, OSError) as error:
+            self._discard(name, upload)
+            if isinstance(error, DiskFull) or disk.is_full_error(error):
+                self._storage.record_shortage()
+                raise DiskFull from error
+            raise
 
     def upload_size(self, upload: str) -> int:
         entry = self._find_upload(upload)
@@ -380,9 +428,10 @@ class UploadSpool(UploadCalls, BlobCalls):
             if entry.is_discarded:
                 return self._committed_blob(upload)
             try:
-                blob = self._blobs.put(
-                    _read_chunks(entry.path), UserName(user) or None, expected_digest
-                )
+                with self._discard_if_full(upload, entry):
+                    blob = self._blobs.put(
+                        _read_chunks(entry.path), UserName(user) or None, expected_digest
+                    )
             except Invalid:  # digest mismatch: a retry cannot succeed
                 self._discard(upload, entry)
                 raise
@@ -427,8 +476,10 @@ class UploadSpool(UploadCalls, BlobCalls):
         return usage
 
     def discard_stale(self) -> int:
-        """Discard the uploads that have been idle for an hour, and return their number."""
-        cutoff = self._clock.monotonic() - UPLOAD_IDLE_TTL_SECONDS
+        """Discard the uploads that have been idle for too long, and return their number."""
+        is_short = self._storage.is_short_of_space
+        ttl = LEFTOVER_TTL_SECONDS if is_short else UPLOAD_IDLE_TTL_SECONDS
+        cutoff = self._clock.monotonic() - ttl
         with self._lock:
             stale = {n: u for n, u in self._open_uploads.items() if u.last_write_at <= cutoff}
         return sum(self._discard_if_idle(name, upload, cutoff) for name, upload in stale.items())
@@ -469,7 +520,6 @@ class UploadSpool(UploadCalls, BlobCalls):
                 _upload_owner(name), path, self._clock.monotonic()
             )
             self._committed.pop(name, None)
-            path.touch(mode=0o600)
             return upload
 
     def _uploads_in_same_pool(self, owner: str) -> list[_Upload]:
@@ -535,7 +585,7 @@ def _write_chunk(path: Path, offset: int, data: bytes) -> int:
     """Write a chunk and return the file size. A repeat is harmless; different data truncates the file
     there.
     """
-    with path.open("r+b") as file:
+    with os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
         file.seek(offset)
         existing = file.read(len(data))
         if not data.startswith(existing):

@@ -16,7 +16,7 @@ from accord.core.grading.redaction import redact_without_cases
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
 from accord.core.model.errors import InvalidTransition, NotFound, Unavailable
-from accord.core.model.ids import Digest, ExecutorName, TaskId
+from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Replica, ReplicaState, Stage
 from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
@@ -75,6 +75,8 @@ class TaskUpdater:
         self._on_change = on_change
         """Called for each stored change, with the task before and after it and the time."""
         self._benchmarks = benchmarks
+        self.on_grant: Callable[[UserName, Digest, int], None] = lambda *_: None
+        """Called with the user, the digest and the size of each blob of a new result."""
 
     def apply_event(self, task_id: TaskId, event: Event) -> UpdateResult:
         """Apply one event to one task. Raises NotFound, or Unavailable if every attempt conflicted."""
@@ -170,6 +172,7 @@ class TaskUpdater:
                 for content in replica.result.contents():
                     if content.inline is None:
                         self._blobs.allow(content.digest, after.user)
+                        self.on_grant(after.user, content.digest, content.size)
 
     def decide(
         self, task: Task, events: Sequence[Event], now: float

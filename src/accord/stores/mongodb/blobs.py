@@ -17,13 +17,15 @@ from typing import IO
 from pymongo import IndexModel, UpdateOne
 from pymongo.client_session import ClientSession
 
+from accord import disk
 from accord.core.model import ids
-from accord.core.model.errors import Corrupt, NotFound, Unavailable
+from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
-from accord.ports.blobs import RENEW_INTERVAL_SECONDS, BlobStore
+from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
-from accord.stores.common import chunk_by_size, copy_blob, select_unmarked
+from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
+from accord.stores.common import chunk_by_size, select_unmarked
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import (
     DATABASE_NAME,
@@ -35,14 +37,12 @@ from accord.stores.mongodb.database import (
 )
 from accord.stores.mongodb.server_time import create_cluster_clock
 
-CHUNK_BYTES = 512 << 10
-"""Must not change: offsets into stored blobs are computed from it."""
 CHUNKS_PER_WRITE = 4
 SWEEP_BYTES_PER_TRANSACTION = 64 << 20
 PAGE_SIZE = 1000
 
 
-class GridFsBlobStore(BlobStore):
+class GridFsBlobStore(CheckedBlobStore):
     """Blobs in GridFS. ``server_time`` overrides the clock by which they age. Methods raise Unavailable."""
 
     def __init__(
@@ -66,13 +66,21 @@ class GridFsBlobStore(BlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        with tempfile.SpooledTemporaryFile(max_size=CHUNK_BYTES) as spool:
-            digest, size = copy_blob(chunks, partial(_write_chunk, spool))
+        with tempfile.SpooledTemporaryFile(max_size=BLOCK_BYTES) as spool:
+            digest, info = hash_blob(chunks, partial(_write_chunk, spool))
             ids.check_digest(digest, expected)
             self._time.sync_if_due()
-            while not (self._try_renew(digest, user) or self._try_store(digest, size, spool, user)):
-                pass  # lost a race with a sweep or another put
-        return digest, size
+            while not self._try_renew(digest, user):
+                if self._try_store(digest, info, spool, user):
+                    return digest, info.size
+            if not self._is_intact(digest):
+                self._repair(digest, info, spool)
+        return digest, info.size
+
+    def _repair(self, digest: Digest, info: BlobInfo, spool: IO[bytes]) -> None:
+        self._write_chunks(digest, spool)
+        change = {"$set": {"length": info.size, "checksums": info.checksums}}
+        self._database.write(lambda: self._files.update_one({"_id": digest}, change))
 
     def _try_renew(self, digest: Digest, user: UserName | None) -> bool:
         """If the blob exists, reset its age, grant the user access and return True."""
@@ -89,9 +97,9 @@ class GridFsBlobStore(BlobStore):
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         query = {"_id": ids.parse_digest(digest), "users": user}
         file = self._database.read(
-            lambda: self._files.find_one(query, {"length": 1, "touched_at": 1})
+            lambda: self._files.find_one(query, {"length": 1, "touched_at": 1, "checksums": 1})
         )
-        if file is None:
+        if file is None or not self._is_intact(digest, _blob_info(file)):
             return None
         if file["touched_at"] < self._time.now() - RENEW_INTERVAL_SECONDS:
             return self.allow(digest, user)
@@ -126,28 +134,32 @@ class GridFsBlobStore(BlobStore):
             self._database.write(lambda: self._files.bulk_write(changes, ordered=False))
 
     def _try_store(
-        self, digest: Digest, size: int, spool: IO[bytes], user: UserName | None
+        self, digest: Digest, info: BlobInfo, spool: IO[bytes], user: UserName | None
     ) -> bool:
         """Store the blob. Return False if a sweep or another put interfered."""
         now = self._time.now()
         file = {
             "_id": digest,
-            "length": size,
-            "chunkSize": CHUNK_BYTES,
+            "length": info.size,
+            "checksums": info.checksums,
+            "chunkSize": BLOCK_BYTES,
             "uploadDate": datetime.fromtimestamp(now, UTC),
             "touched_at": now,
             "users": [user] if user else [],
         }
-        if size <= CHUNK_BYTES:
+        if info.size <= BLOCK_BYTES:
             return self._try_publish(file, list(_chunk_documents(digest, spool)))
         registration = {"$max": {"touched_at": now}}
         self._database.write(
             lambda: self._uploads.update_one({"_id": digest}, registration, upsert=True)
         )
-        chunks = _chunk_documents(digest, spool)
-        while writes := [_insert_if_absent(chunk) for chunk in islice(chunks, CHUNKS_PER_WRITE)]:
-            self._database.write(lambda writes=writes: self._chunks.bulk_write(writes))  # type: ignore[misc]  # binds the loop variable
+        self._write_chunks(digest, spool)
         return self._try_publish(file, [])
+
+    def _write_chunks(self, digest: Digest, spool: IO[bytes]) -> None:
+        chunks = _chunk_documents(digest, spool)
+        while writes := [_upsert_chunk(chunk) for chunk in islice(chunks, CHUNKS_PER_WRITE)]:
+            self._database.write(lambda writes=writes: self._chunks.bulk_write(writes))  # type: ignore[misc]  # binds the loop variable
 
     def _try_publish(self, file: Document, chunks: Sequence[Document]) -> bool:
         """Insert the file document and ``chunks`` atomically. Return False if a sweep or another put
@@ -160,6 +172,8 @@ class GridFsBlobStore(BlobStore):
                 if not registration.deleted_count:
                     return False
             if chunks:
+                # Chunks without a file document are left over from damage, and would block the insert.
+                self._chunks.delete_many({"files_id": file["_id"]}, session=session)
                 insert_documents(self._chunks, chunks, session)
             insert_documents(self._files, [file], session)
             return True
@@ -169,25 +183,18 @@ class GridFsBlobStore(BlobStore):
         except DuplicateKey:
             return False
 
-    def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
-        length = self.size(digest)
-        if length is None:
-            raise NotFound(f"There is no blob {digest}.", digest=digest)
-        stop = length if size is None else min(length, start + size)
-        return self._read_range(digest, start, stop)
+    def _load_info(self, digest: Digest) -> BlobInfo | None:
+        query, fields = {"_id": ids.parse_digest(digest)}, {"length": 1, "checksums": 1}
+        file = self._database.read(lambda: self._files.find_one(query, fields))
+        return _blob_info(file) if file else None
 
-    def _read_range(self, digest: Digest, start: int, stop: int) -> Iterator[bytes]:
-        while start < stop:
-            chunk_index, skipped = divmod(start, CHUNK_BYTES)
-            query = {"files_id": digest, "n": chunk_index}
-            chunk = self._database.read(lambda query=query: self._chunks.find_one(query))  # type: ignore[misc]  # binds the loop variable
-            if chunk is None:
-                raise NotFound(f"The blob {digest} was removed while it was read.", digest=digest)
-            data = bytes(chunk["data"])[skipped : skipped + stop - start]
-            if not data:
-                raise Corrupt(f"A chunk of blob {digest} is missing.", digest=digest)
-            start += len(data)
-            yield data
+    def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
+        change = {"$set": {"checksums": info.checksums}}
+        self._database.write(lambda: self._files.update_one({"_id": digest}, change))
+
+    def _read_block(self, digest: Digest, index: int) -> bytes:
+        chunk = self._database.read(lambda: self._chunks.find_one({"files_id": digest, "n": index}))
+        return bytes(chunk["data"]) if chunk else b""
 
     def size(self, digest: Digest) -> int | None:
         query = {"_id": ids.parse_digest(digest)}
@@ -205,7 +212,7 @@ class GridFsBlobStore(BlobStore):
         candidates = {file["_id"]: file for file in self._scan(self._files, expired)}
         unmarked = (candidates[digest] for digest in sorted(select_unmarked(candidates, marked)))
         groups = chunk_by_size(
-            unmarked, lambda file: int(file["length"]) + CHUNK_BYTES, SWEEP_BYTES_PER_TRANSACTION
+            unmarked, lambda file: int(file["length"]) + BLOCK_BYTES, SWEEP_BYTES_PER_TRANSACTION
         )
         return sum(self._remove_expired(files, expired) for files in groups)
 
@@ -247,19 +254,27 @@ class GridFsBlobStore(BlobStore):
         return self._database.transact(work)
 
 
+def _blob_info(file: Document) -> BlobInfo:
+    return BlobInfo(int(file["length"]), bytes(file.get("checksums", b"")))
+
+
 def _write_chunk(spool: IO[bytes], chunk: bytes) -> None:
     try:
+        if spool.tell() + len(chunk) > BLOCK_BYTES:
+            disk.require_room(spool.fileno(), len(chunk))
         spool.write(chunk)
     except OSError as error:
+        if disk.is_full_error(error):
+            raise DiskFull from error
         raise Unavailable(f"Cannot buffer the blob on local disk: {error.strerror}.") from error
 
 
 def _chunk_documents(digest: Digest, spool: IO[bytes]) -> Iterator[Document]:
     spool.seek(0)
-    for number, data in enumerate(iter(lambda: spool.read(CHUNK_BYTES), b"")):
+    for number, data in enumerate(iter(lambda: spool.read(BLOCK_BYTES), b"")):
         yield {"files_id": digest, "n": number, "data": data}
 
 
-def _insert_if_absent(chunk: Document) -> UpdateOne:
+def _upsert_chunk(chunk: Document) -> UpdateOne:
     query = {"files_id": chunk["files_id"], "n": chunk["n"]}
-    return UpdateOne(query, {"$setOnInsert": {"data": chunk["data"]}}, upsert=True)
+    return UpdateOne(query, {"$set": {"data": chunk["data"]}}, upsert=True)

@@ -1,13 +1,14 @@
 """A content-addressed blob store on the file system.
 
 A blob is stored at ``ab/cd/DIGEST``. An empty grant file ``DIGEST.USER`` beside it lets that user
-reference it. Blobs are written to ``tmp/``, fsynced and then renamed. A put locks its temporary file, so
-that a sweep can tell it from one left by a crash. Renaming, renewing and deleting a blob require the file
-``lock``.
+reference it, and a blob of several blocks also has ``checksums/DIGEST``. Blobs are written to ``tmp/``,
+fsynced and then renamed. A put locks its temporary file, so that a sweep can tell it from one left by a
+crash. Renaming, renewing and deleting a blob require the file ``lock``.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import tempfile
@@ -17,18 +18,18 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
+from accord import disk
 from accord.core.model import ids
-from accord.core.model.errors import NotFound, Unavailable
+from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
-from accord.ports.blobs import RENEW_INTERVAL_SECONDS, BlobStore
+from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
-from accord.stores.common import copy_blob, select_unmarked
+from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
+from accord.stores.common import select_unmarked
 
-CHUNK_BYTES = 1 << 20
 
-
-class FileBlobStore(BlobStore):
+class FileBlobStore(CheckedBlobStore):
     """Stores blobs under ``root``, which is created if missing. A blob's age is its file's mtime."""
 
     def __init__(self, root: Path, clock: Clock) -> None:
@@ -46,30 +47,37 @@ class FileBlobStore(BlobStore):
         temporary = Path(name)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-            digest, size = copy_blob(chunks, partial(_write_all, descriptor))
+            digest, info = hash_blob(chunks, partial(_write_all, descriptor))
             ids.check_digest(digest, expected)
             with _translate_os_errors():
-                self._publish(temporary, descriptor, self._path(digest), user)
+                self._publish(temporary, descriptor, digest, info, user)
         finally:
             temporary.unlink(missing_ok=True)
             os.close(descriptor)
-        return digest, size
+        return digest, info.size
 
-    def _publish(self, temporary: Path, descriptor: int, path: Path, user: UserName | None) -> None:
-        """Move the temporary file into place, or renew the blob if it already exists."""
+    def _publish(
+        self,
+        temporary: Path,
+        descriptor: int,
+        digest: Digest,
+        info: BlobInfo,
+        user: UserName | None,
+    ) -> None:
+        """Move the temporary file into place. It replaces an existing blob, which may be damaged."""
+        path = self._path(digest)
+        os.fsync(descriptor)  # slow, so do it before taking the lock
         if not path.exists():
-            os.fsync(descriptor)  # slow, so do it before taking the lock
             self._make_directory(path.parent)
         with self._lock():
-            try:
-                self._renew(path)
-            except FileNotFoundError:
-                self._touch(descriptor)
-                os.fsync(descriptor)
-                temporary.rename(path)
+            self._touch(descriptor)
+            os.fsync(descriptor)
+            temporary.rename(path)
             if user:
                 _grant_path(path, user).touch()
-        sync_directory(path.parent)  # even if renewed: the first put may not have synced yet
+        sync_directory(path.parent)
+        with suppress(Unavailable):  # the first read computes them
+            self._save_checksums(digest, info)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         path = self._path(digest)
@@ -84,7 +92,9 @@ class FileBlobStore(BlobStore):
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         path = self._path(digest)
-        if not _grant_path(path, user).exists():
+        if not (
+            _grant_path(path, user).exists() and self._is_intact(digest, self._load_info(digest))
+        ):
             return None
         if _is_older(path, _nanoseconds(self._clock.now() - RENEW_INTERVAL_SECONDS)):
             return self.allow(digest, user)
@@ -129,12 +139,36 @@ class FileBlobStore(BlobStore):
         sync_directory(path.parent)
         sync_directory(self._root)
 
-    def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
+    def _load_info(self, digest: Digest) -> BlobInfo | None:
+        if (size := self.size(digest)) is None:
+            return None
         try:
-            descriptor = os.open(self._path(digest), os.O_RDONLY)
-        except FileNotFoundError as error:
-            raise NotFound(f"There is no blob {digest}.", digest=digest) from error
-        return _ChunkReader(descriptor, start, size)
+            return BlobInfo(size, self._checksums_path(digest).read_bytes())
+        except OSError:
+            return BlobInfo(size, b"")
+
+    def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
+        """Needs no fsync, because torn checksums are recomputed. A small blob is not worth an inode."""
+        path = self._checksums_path(digest)
+        with _translate_os_errors():
+            if not info.checksums:
+                path.unlink(missing_ok=True)
+            elif info.size > BLOCK_BYTES and os.geteuid() == self._root.stat().st_uid:
+                # Only the owner writes: the judicator could not replace what a command of root's left.
+                path.parent.mkdir(exist_ok=True, mode=0o700)
+                path.write_bytes(info.checksums)
+
+    def _checksums_path(self, name: str) -> Path:
+        return self._root / "checksums" / name
+
+    def _read_block(self, digest: Digest, index: int) -> bytes:
+        try:
+            with self._path(digest).open("rb", buffering=0) as file:
+                return os.pread(file.fileno(), BLOCK_BYTES, index * BLOCK_BYTES)
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.EUCLEAN):
+                return b""
+            raise Unavailable(f"The blob store cannot read: {error.strerror}.") from error
 
     def size(self, digest: Digest) -> int | None:
         try:
@@ -169,6 +203,7 @@ class FileBlobStore(BlobStore):
                 return False
             for grant in _grant_paths(path):
                 grant.unlink()
+            self._checksums_path(path.name).unlink(missing_ok=True)
             path.unlink()
             return True
 
@@ -195,39 +230,10 @@ def _grant_paths(path: Path) -> list[Path]:
     return list(path.parent.glob(f"{path.name}.*"))
 
 
-class _ChunkReader(Iterator[bytes]):
-    """Iterates over a byte range of a file, and closes it when exhausted or garbage-collected."""
-
-    def __init__(self, descriptor: int, start: int, size: int | None) -> None:
-        self._descriptor: int | None = descriptor
-        self._offset = start
-        self._remaining = size
-
-    def __next__(self) -> bytes:
-        if self._descriptor is None:
-            raise StopIteration
-        read_size = CHUNK_BYTES if self._remaining is None else min(CHUNK_BYTES, self._remaining)
-        data = os.pread(self._descriptor, read_size, self._offset) if read_size > 0 else b""
-        if not data:
-            self.close()
-            raise StopIteration
-        self._offset += len(data)
-        if self._remaining is not None:
-            self._remaining -= len(data)
-        return data
-
-    def close(self) -> None:
-        if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
-
-    def __del__(self) -> None:
-        self.close()
-
-
 def _write_all(descriptor: int, data: bytes) -> None:
     remaining = memoryview(data)
     with _translate_os_errors():
+        disk.require_room(descriptor, len(data))
         while remaining:
             remaining = remaining[os.write(descriptor, remaining) :]
 
@@ -263,6 +269,8 @@ def _translate_os_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        if disk.is_full_error(error):
+            raise DiskFull from error
         raise Unavailable(f"The blob store cannot write: {error.strerror}.") from error
 
 

@@ -21,7 +21,9 @@ from typing import Any
 
 import msgspec
 
-from accord.core.model.errors import AccordError, Corrupt, Unavailable
+from accord import disk
+from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
+from accord.core.model.user import RESERVE_INODES
 from accord.ports.clock import Clock
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
@@ -34,6 +36,8 @@ DISK_SIZE_DIVISOR = 64
 """The checkpoint threshold and the ballast file are each capped at the disk size divided by this."""
 BALLAST_BYTES = 8 << 20
 """The size of the placeholder file that is deleted to free space when the disk is full."""
+BALLAST_INODES = 40
+"""Enough for the pid files, sockets and settings of a start."""
 MAX_IDLE_READERS = 32
 """Further connections are opened on demand and closed after use."""
 TASK_DOCUMENT = (
@@ -42,10 +46,19 @@ TASK_DOCUMENT = (
 """The SQL expression for the whole document of the task in row ``t``. See ``rows.encode_document``."""
 
 
+def is_disk_full(error: Exception | None) -> bool:
+    code = getattr(error, "sqlite_errorcode", None)
+    # The index of the write-ahead log reports a full disk as an I/O error.
+    is_full = code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
+    return is_full or (error is not None and disk.is_full_error(error))
+
+
 def translate_error(error: Exception) -> AccordError:
     """Return the AccordError that callers see for a database error."""
     if isinstance(error, AccordError):
         return type(error)(error.message, **error.fields)
+    if is_disk_full(error):
+        return DiskFull()
     if isinstance(error, (sqlite3.OperationalError, OSError)):
         return Unavailable(f"The store cannot be used at the moment: {error}.")
     if isinstance(error, sqlite3.DatabaseError):
@@ -65,8 +78,17 @@ def lock_directory(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
+def lost_database_error(path: Path, state: str) -> Corrupt:
+    return Corrupt(
+        f"The database {path} {state}, so its tasks and users are lost. Restore a backup: accord restore "
+        f"FILE --force. Or move {path.parent} away to start empty."
+    )
+
+
 def check_format(path: Path) -> None:
-    """Raise Corrupt if the file is a database in the pre-release format. Writes nothing."""
+    """Raise Corrupt if the file is empty, or a database in the pre-release format. Writes nothing."""
+    if path.exists() and not path.stat().st_size:  # SQLite would take it for a new database
+        raise lost_database_error(path, "is empty")
     try:
         # An ordinary connection would create a write-ahead log, or checkpoint an existing one.
         uri = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
@@ -160,21 +182,37 @@ def _split_statements(script: str) -> Iterator[str]:
 
 
 class Ballast:
-    """A placeholder file that is deleted to free space when the disk is full."""
+    """Placeholder files that are deleted to free bytes and inodes when the disk is full."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "ballast"
+        self._inodes = directory / "ballast.d"
 
     def reserve(self) -> None:
-        """Create the file, unless it exists or free space is low."""
-        disk_size, _, free = shutil.disk_usage(self._path.parent)
-        ballast_size = min(BALLAST_BYTES, disk_size // DISK_SIZE_DIVISOR)
-        if free > 4 * ballast_size and not self._path.exists():
+        """Create the files, unless they exist or free space is low."""
+        if self._path.exists():
+            return
+        space = disk.measure(self._path.parent)
+        ballast_size = min(BALLAST_BYTES, space.size // DISK_SIZE_DIVISOR)
+        if space.free <= 4 * ballast_size or space.lacks_inodes(RESERVE_INODES + BALLAST_INODES):
+            return
+        try:
             with self._path.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, ballast_size)
+            self._inodes.mkdir(mode=0o700, exist_ok=True)
+            for number in range(BALLAST_INODES):
+                (self._inodes / str(number)).touch(0o600)
+        except OSError:  # the disk has filled meanwhile; a later call tries again
+            self.release()
 
     def release(self) -> None:
         self._path.unlink(missing_ok=True)
+        shutil.rmtree(self._inodes, ignore_errors=True)
+
+    def release_if_full(self) -> None:
+        """Make room for the files that a start must create."""
+        if self._path.exists() and not disk.measure(self._path).has_room():
+            self.release()
 
 
 class ReaderPool:
@@ -196,7 +234,7 @@ class ReaderPool:
                 yield db
             finally:
                 if db.in_transaction:
-                    db.execute("COMMIT")
+                    db.execute("ROLLBACK")  # a commit would fail after reading a damaged page
                 self._release(db)
         except sqlite3.Error as error:
             raise translate_error(error) from error

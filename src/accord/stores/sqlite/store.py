@@ -12,9 +12,14 @@ import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
+from msgspec.structs import replace
+
+from accord import disk
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
 from accord.core.lifecycle.status import Status, TaskIndex
+from accord.core.model.errors import Corrupt
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task
@@ -75,9 +80,10 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def __init__(self, path: Path, clock: Clock) -> None:
         self._time = StoreClock(clock)
         self._feeds = FeedPublisher()
-        db = _open_and_migrate(path, clock)
         self._directory = path.parent
         self._ballast = Ballast(path.parent)
+        self._ballast.release_if_full()
+        db = _open_and_migrate(path, clock)
         writer, readers = GroupCommitWriter(db, self._ballast), ReaderPool(path)
         SqliteRecordStore.__init__(self, writer, readers)
         SqliteOutputStore.__init__(self, writer, readers)
@@ -183,12 +189,12 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def disk_space(self) -> DiskSpace:
         """Return the disk's size and free space, counting free database pages. Also recreates the ballast."""
         self._ballast.reserve()
-        size, _, free = shutil.disk_usage(self._directory)
+        space = disk.measure(self._directory)
         with self._readers.snapshot() as db:
             free_pages, page_size = (
                 db.execute(f"PRAGMA {n}").fetchone()[0] for n in _FREE_SPACE_PRAGMAS
             )
-        return DiskSpace(free=free + min(free, free_pages * page_size), size=size)
+        return replace(space, free=space.free + min(space.free, free_pages * page_size))
 
     # -- batches -------------------------------------------------------------------------
 
@@ -304,13 +310,23 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def dump(self) -> Iterator[Record]:
         """Yield all records from one snapshot. The WAL grows with concurrent writes until this ends."""
         with self._readers.snapshot() as db:
-            yield from (
-                Record(RecordKind.TASK, document) for (document,) in db.execute(ALL_TASKS_SQL)
-            )
-            yield from (
-                Record(RecordKind.BATCH, document) for (document,) in db.execute(ALL_BATCHES_SQL)
-            )
-            yield from dump_records(lambda table: db.execute(select_sql(table)))
+            defects: list[str] = []
+
+            def scan(query: str) -> Iterator[Any]:
+                try:
+                    yield from db.execute(query)
+                except sqlite3.DatabaseError as error:  # the other tables may be intact
+                    if isinstance(error, sqlite3.OperationalError):
+                        raise
+                    defects.append(str(error))
+
+            yield from (Record(RecordKind.TASK, document) for (document,) in scan(ALL_TASKS_SQL))
+            yield from (Record(RecordKind.BATCH, document) for (document,) in scan(ALL_BATCHES_SQL))
+            yield from dump_records(lambda table: scan(select_sql(table)))
+            loss = "Some records cannot be read" if defects else "All records could still be read"
+            defects += [text for (text,) in scan("PRAGMA integrity_check(1)") if text != "ok"]
+        if defects:
+            raise Corrupt(f"The database is damaged ({' '.join(defects[0].split())}). {loss}.")
 
     def close(self) -> None:
         self._writer.close()

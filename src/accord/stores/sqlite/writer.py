@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from accord import logs
 from accord.core.model.errors import Unavailable
-from accord.stores.sqlite.database import Ballast, translate_error
+from accord.stores.sqlite.database import Ballast, is_disk_full, translate_error
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -44,10 +44,6 @@ class _Job(Generic[T]):
 
     def finish(self) -> None:
         self.on_commit(self.result)  # type: ignore[arg-type]  # the statements have set it
-
-
-def _is_disk_full(error: Exception | None) -> bool:
-    return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
 def _run_jobs(db: sqlite3.Connection, jobs: Sequence[_Job[Any]]) -> None:
@@ -193,14 +189,15 @@ class GroupCommitWriter:
         """Run all jobs. If the disk is full, release the ballast and retry the affected jobs once."""
         try:
             self._transact(jobs)
-            to_retry = [job for job in jobs if _is_disk_full(job.error)]
+            to_retry = [job for job in jobs if is_disk_full(job.error)]
         except sqlite3.Error as error:
-            if not _is_disk_full(error):
+            if not is_disk_full(error):
                 raise
             to_retry = jobs
         if to_retry:
             self._ballast.release()
-            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            # Not TRUNCATE: the log's blocks must stay ours, or whatever fills the disk would take them.
+            self._db.execute("PRAGMA wal_checkpoint(RESTART)")
             for job in to_retry:
                 job.error = None
             self._transact(to_retry)

@@ -401,7 +401,7 @@ def test_sources_beyond_the_disk_limit_are_the_task_s_fault(bench):
     ("error", "error_class"),
     [
         (SandboxError("no pid 1"), ErrorClass.INTERNAL_FAIL),
-        (OSError(errno.ENOSPC, "No space left on device"), ErrorClass.RESOURCE_FAIL),
+        (OSError(errno.ENOSPC, "No space left on device"), ErrorClass.NO_SPACE),
         (OSError(errno.ENOMEM, "Cannot allocate memory"), ErrorClass.RESOURCE_FAIL),
         (MemoryError(), ErrorClass.RESOURCE_FAIL),
         (OSError(errno.EPERM, "Operation not permitted"), ErrorClass.INTERNAL_FAIL),
@@ -422,13 +422,13 @@ def test_sandbox_error_is_classified_by_its_cause(bench):
     error.__cause__ = OSError(errno.ENOSPC, "No space left on device")
     bench.provider.open_fails = error
     ended = failure(bench.run())
-    assert (ended.error_class, ended.started) == (ErrorClass.RESOURCE_FAIL, False)
+    assert (ended.error_class, ended.started) == (ErrorClass.NO_SPACE, False)
 
 
 def test_missing_or_corrupt_input_is_never_used(bench):
     lost = msgspec.structs.replace(inline_content(b"x" * 9000), inline=None)
     assert failure(bench.run(source=Source(files={"a": lost}))).error_class is (
-        ErrorClass.INTERNAL_FAIL
+        ErrorClass.DAMAGED_INPUT
     )
     blob = bench.blobs.put(b"right" * 2000)
     bench.blobs.data[blob.digest] = b"wrong" * 2000

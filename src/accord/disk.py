@@ -1,0 +1,43 @@
+"""Free disk space. Everything that writes files of unbounded size or number checks it here first.
+
+Writers stop in this order as a disk fills: caches, new tasks, new runs, then results and logs. What remains,
+``DiskSpace.floor``, is for the database, so that users can still cancel and purge.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from accord.core.model.user import DiskSpace
+
+
+def measure(where: Path | int) -> DiskSpace:
+    """Return the space of the file system that holds a path or a descriptor. Raises OSError."""
+    stats = os.statvfs(where)
+    return DiskSpace(
+        free=stats.f_bavail * stats.f_frsize,
+        size=stats.f_blocks * stats.f_frsize,
+        free_inodes=stats.f_favail if stats.f_files else None,  # Btrfs has no limit
+    )
+
+
+def require_room(where: Path | int, size: int) -> None:
+    """Raise the OSError of a full disk unless ``size`` more bytes leave the floor free."""
+    space = measure(where)
+    if space.size and not space.has_room(size):  # some FUSE file systems report no size
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def while_room(where: Path | int, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the chunks to write to a file. Raises like ``require_room`` at the first that does not fit."""
+    for chunk in chunks:
+        require_room(where, len(chunk))
+        yield chunk
+
+
+def is_full_error(error: BaseException) -> bool:
+    """Return whether the error means that a disk or a disk quota has no bytes or inodes left."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)

@@ -1,0 +1,137 @@
+"""What the blob stores share: reads that never return a damaged byte.
+
+A digest vouches only for a whole blob, but reads ask for ranges. So a blob has a CRC-32 for each block, which
+every read checks. The checksums are only a shortcut: if they are absent or disagree, the digest decides. A
+blob that fails that test loses its checksums, so that later reads fail before their first byte.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from abc import abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from accord import logs
+from accord.core.model.errors import Corrupt, NotFound, Unavailable
+from accord.core.model.ids import Digest
+from accord.ports.blobs import BlobStore
+
+BLOCK_BYTES = 512 << 10
+"""Must not change: stored checksums and the chunks in GridFS depend on it."""
+_SIZE_BYTES, _CRC_BYTES = 8, 4
+
+_log = logs.get_logger("store")
+
+
+class BlobInfo(NamedTuple):
+    """What a store knows about a blob without reading it."""
+
+    size: int
+    checksums: bytes
+    """The size, then the CRC-32 of each block. Empty if there are none."""
+
+    @property
+    def is_checked(self) -> bool:
+        """True if the checksums belong to a blob of this size."""
+        return self.checksums[:_SIZE_BYTES] == self.size.to_bytes(_SIZE_BYTES)
+
+
+class CheckedBlobStore(BlobStore):
+    """Implements ``read`` and ``verify`` on top of a backend's unchecked blocks."""
+
+    @abstractmethod
+    def _load_info(self, digest: Digest) -> BlobInfo | None:
+        """Return None if there is no such blob."""
+
+    @abstractmethod
+    def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
+        """Replace the blob's checksums. Raises Unavailable."""
+
+    @abstractmethod
+    def _read_block(self, digest: Digest, index: int) -> bytes:
+        """Return a block as it is stored, or b"" if it cannot be read."""
+
+    def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
+        info = self._require_info(digest)
+        stop = info.size if size is None else min(info.size, start + size)
+        return self._read_range(
+            digest, info if info.is_checked else self._check_digest(digest), start, stop
+        )
+
+    def verify(self, digest: Digest) -> None:
+        self._check_digest(digest)
+
+    def _is_intact(self, digest: Digest, info: BlobInfo | None = None) -> bool:
+        """Return whether the blob exists and is undamaged. Trusts the checksums in ``info``, if any."""
+        try:
+            return bool(info and info.is_checked) or bool(self._check_digest(digest))
+        except (Corrupt, NotFound):
+            return False
+
+    def _require_info(self, digest: Digest) -> BlobInfo:
+        if (info := self._load_info(digest)) is None:
+            raise NotFound(f"There is no blob {digest}.", digest=digest)
+        return info
+
+    def _read_range(self, digest: Digest, info: BlobInfo, start: int, stop: int) -> Iterator[bytes]:
+        while start < stop:
+            index, skipped = divmod(start, BLOCK_BYTES)
+            block = self._read_block(digest, index)
+            if not _matches(info, index, block):
+                info = self._check_digest(digest)
+                if not _matches(info, index, block := self._read_block(digest, index)):
+                    raise Unavailable(f"The blob {digest} changed while it was read. Try again.")
+            data = block[skipped : skipped + stop - start]
+            start += len(data)
+            yield data
+
+    def _check_digest(self, digest: Digest) -> BlobInfo:
+        """Read the whole blob, and update its checksums. Raises NotFound or Corrupt."""
+        stored = self._require_info(digest)
+        indexes = range(-(-stored.size // BLOCK_BYTES))
+        found, info = hash_blob(self._read_block(digest, index) for index in indexes)
+        if found != digest or info.size != stored.size:
+            self._require_info(digest)  # a sweep is no damage
+            info = BlobInfo(stored.size, b"")
+        if info != stored:
+            with suppress(
+                Unavailable
+            ):  # a full disk must not fail a read; the next one tries again
+                self._save_checksums(digest, info)
+        if not info.is_checked:
+            _log.error("A blob is damaged", extra={"action": "blob_damaged", "digest": digest})
+            raise Corrupt(
+                f"The stored file {digest} is damaged. Uploading it again repairs it. On the server, "
+                "'accord verify-store' lists the affected tasks.",
+                digest=digest,
+            )
+        return info
+
+
+def hash_blob(
+    chunks: Iterable[bytes], write: Callable[[bytes], object] = len
+) -> tuple[Digest, BlobInfo]:
+    """Pass each chunk to ``write``. Return the digest of the whole, and its size and checksums."""
+    sha256, size = hashlib.sha256(), 0
+    crcs: list[int] = []
+    for chunk in chunks:
+        write(chunk)
+        sha256.update(chunk)
+        rest = memoryview(chunk)
+        while rest:
+            if not (used := size % BLOCK_BYTES):
+                crcs.append(0)
+            part, rest = rest[: BLOCK_BYTES - used], rest[BLOCK_BYTES - used :]
+            crcs[-1] = zlib.crc32(part, crcs[-1])
+            size += len(part)
+    checksums = size.to_bytes(_SIZE_BYTES) + b"".join(crc.to_bytes(_CRC_BYTES) for crc in crcs)
+    return Digest(sha256.hexdigest()), BlobInfo(size, checksums)
+
+
+def _matches(info: BlobInfo, index: int, block: bytes) -> bool:
+    offset = _SIZE_BYTES + index * _CRC_BYTES
+    crc = zlib.crc32(block).to_bytes(_CRC_BYTES)
+    return bool(block) and info.checksums[offset : offset + _CRC_BYTES] == crc
