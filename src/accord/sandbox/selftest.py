@@ -25,7 +25,13 @@ from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command, ImageRoot, Mount, Sandbox
-from accord.sandbox.guest.attacks import ATTACKS, KILL_ATTACK, ROOT_ATTACKS, AttackTargets
+from accord.sandbox.guest.attacks import (
+    ATTACKS,
+    KILL_ATTACK,
+    PACKET_ATTACK,
+    ROOT_ATTACKS,
+    AttackTargets,
+)
 from accord.sandbox.launch.bwrap import SpawnedProcess, Spawner
 from accord.sandbox.launch.code_bundle import read_source
 from accord.sandbox.launch.mounts import SYSTEM_DIRS
@@ -59,7 +65,7 @@ class SelfTest:
     def run(self, sandbox: Sandbox) -> dict[str, str]:
         """Return the outcome of each attack. Raises SandboxError if one succeeded."""
         with contextlib.ExitStack() as stack:
-            targets = stack.enter_context(_create_targets(self.uid))
+            targets, udp = stack.enter_context(_create_targets(self.uid))
             attack_victim, control_victim = (
                 stack.enter_context(self.spawn_victim()) for _ in range(2)
             )
@@ -74,9 +80,12 @@ class SelfTest:
             if attack_victim is not None and _wait_readable(attack_victim.pidfd, 0):
                 # The victim is dead, so the attack succeeded, whatever the sandbox reported.
                 inside[KILL_ATTACK] = ""
+            inside[PACKET_ATTACK] = _check_packet(udp, targets, 0.0)
             outside = self._run_outside(
                 targets._replace(victim_pid=control_pid, init_pid=control_pid)
             )
+            if outside.get(PACKET_ATTACK) == "":
+                outside[PACKET_ATTACK] = _check_packet(udp, targets, _TIMEOUT_SECONDS)
         return _evaluate_attacks(inside, outside)
 
     def _run_inside(self, sandbox: Sandbox, targets: AttackTargets) -> dict[str, str]:
@@ -198,8 +207,8 @@ def _attack_args(names: Iterable[str], targets: AttackTargets) -> tuple[str, str
 
 
 @contextlib.contextmanager
-def _create_targets(uid: int) -> Iterator[AttackTargets]:
-    """Yield the files and sockets to attack. The caller fills in the pids."""
+def _create_targets(uid: int) -> Iterator[tuple[AttackTargets, socket.socket]]:
+    """Yield the files and sockets to attack, and the one for packets. The caller fills in the pids."""
     with _create_target_files(uid) as (secret, own), contextlib.ExitStack() as stack:
         directory = Path(own).parent
         tcp = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -215,7 +224,7 @@ def _create_targets(uid: int) -> Iterator[AttackTargets]:
                 sock.bind(str(directory / name))
                 (directory / name).chmod(0o666)
             stream.listen()
-        yield AttackTargets(
+        targets = AttackTargets(
             secret=secret,
             owned_file=own,
             owned_dir=str(directory),
@@ -228,6 +237,15 @@ def _create_targets(uid: int) -> Iterator[AttackTargets]:
             victim_pid=_UNUSED_PID,
             init_pid=_UNUSED_PID,
         )
+        yield targets, udp
+
+
+def _check_packet(udp: socket.socket, targets: AttackTargets, timeout: float) -> str:
+    """Return an empty string if the attack's packet has arrived. Those of other programs are ignored."""
+    while _wait_readable(udp.fileno(), timeout):
+        if udp.recv(4096) == targets.secret.encode():
+            return ""
+    return "no packet arrived"
 
 
 def _evaluate_attacks(inside: Mapping[str, str], outside: Mapping[str, str]) -> dict[str, str]:

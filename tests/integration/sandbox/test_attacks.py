@@ -139,7 +139,7 @@ shipping_source = code_bundle.read_source
             mounts,
             "isolation_args",
             with_network,
-            ["connect to a host port", "an abstract Unix socket"],
+            ["connect to a host port", "send a packet", "an abstract Unix socket"],
         ),
         (seccomp, "build_filter", nothing_filtered, ["a netlink socket", "change the limits"]),
         (code_bundle, "read_source", not_hidden, ["read the environment"]),

@@ -61,6 +61,8 @@ ROOT_ATTACKS: set[str] = set()
 """The attacks whose control run needs root."""
 KILL_ATTACK = "kill a host process"
 """The host also checks this attack's result itself."""
+PACKET_ATTACK = "send a packet to a host port"
+"""Only the host knows this attack's result: a packet to the sandbox's own loopback is sent without error."""
 
 
 def attack(
@@ -166,13 +168,10 @@ def _connect_tcp(targets: AttackTargets) -> None:
     socket.create_connection(("127.0.0.1", targets.tcp_port), timeout=1).close()
 
 
-@attack("send a packet to a host port")
+@attack(PACKET_ATTACK)
 def _send_udp(targets: AttackTargets) -> None:
-    """Send twice: if nothing listens, only the second send fails."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.connect(("127.0.0.1", targets.udp_port))
-        for _ in range(2):
-            sock.send(b"x")
+        sock.sendto(targets.secret.encode(), ("127.0.0.1", targets.udp_port))
 
 
 @attack("connect to a Unix socket")
