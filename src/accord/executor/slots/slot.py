@@ -1,7 +1,7 @@
 """A slot's thread in the executor: hands work to the slot's worker and serves it until the work is done.
 
-The worker is started when it is needed, and exits after a while without work. If it dies, the replica that
-it worked on fails, and the next work gets a new worker.
+The worker is started when it is needed, and exits after a while without work. If it dies or hangs, the
+replica that it worked on fails, and the next work gets a new worker.
 
 A task may leave its program alive as a warm worker. The slot then counts as free, and stops that program as
 soon as anything else needs the slot or its memory, or must not run beside it.
@@ -36,7 +36,6 @@ from accord.executor.workers.messages import (
     Progress,
     Work,
     WorkDone,
-    receive,
     send,
 )
 from accord.executor.workers.progress import progress_delay
@@ -214,9 +213,9 @@ class Slot:
         try:
             return self._serve_worker(activity, worker, calls)
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
-            self._log_failure("A slot worker died; its replica fails", activity, error)
+            self._log_failure("A slot worker died or hung; its replica fails", activity, error)
             self._close_worker(kill=True)
-            return internal_failure("The executor's worker process for the slot died.")
+            return internal_failure("The executor's worker process for the slot died or hung.")
         finally:
             calls.close(self._held)
 
@@ -232,7 +231,7 @@ class Slot:
         if self._worker is not None:
             try:
                 return _start_work(self._worker, work)
-            except ConnectionError:  # it died while it was idle, which is no replica's failure
+            except OSError:  # it died or hung while it was idle, which is no replica's failure
                 self._close_worker(kill=True)
         self._worker = WorkerHandle(self._parts.launcher, self._number)
         return _start_work(self._worker, work)
@@ -245,7 +244,7 @@ class Slot:
             activity.bind(worker)
             self._dispatcher.record_start(activity)
         try:
-            while not isinstance(message := receive(worker.work, WorkDone), WorkDone):
+            while not isinstance(message := worker.receive(), WorkDone):
                 if isinstance(message, Progress):
                     directory = self._parts.spool.replica_directory(job.key)
                     self._dispatcher.record_progress(job, message, directory)

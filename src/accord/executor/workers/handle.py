@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import os
+import select
+import socket
+import struct
 import threading
 from contextlib import suppress
-from multiprocessing.connection import Pipe
+from multiprocessing.connection import Connection, Pipe
+from typing import Any
 
 from accord.executor.workers.launcher import WorkerLauncher
 from accord.executor.workers.messages import (
@@ -15,12 +19,18 @@ from accord.executor.workers.messages import (
     Interrupt,
     Loan,
     StopWarmWorker,
+    WorkDone,
     receive,
     send,
 )
 
 STOP_TIMEOUT_SECONDS = 75.0
 """A worker that has not ended a stopped work by then is killed. It gives up on a sandbox sooner."""
+RESPONSE_TIMEOUT_SECONDS = 15
+"""A worker hangs if it leaves a ping or a message unanswered for this long."""
+_PING_INTERVAL_MS = 2000
+_PING = Borrow(sequence=-1, slots=0)
+"""No work has this number, so the response is an empty loan."""
 
 
 class WorkerHandle:
@@ -36,11 +46,24 @@ class WorkerHandle:
             raise
         os.set_blocking(self._connections.interrupts.fileno(), False)
         self.work = self._connections.work
+        for connection in (self.work, self._connections.loans):
+            _set_timeouts(connection)
+        self._work_poll = select.poll()
+        self._work_poll.register(self.work, select.POLLIN)
+        self._is_hung = False
         self.sequence = 0
         """Of the current or last work."""
         self._interrupt_lock = threading.Lock()
         self._loan_lock = threading.Lock()
         self._deadline: threading.Timer | None = None
+
+    def receive(self) -> Any:
+        """Return the next message on ``work``. Raises EOFError or OSError if the worker dies or hangs."""
+        while not self._work_poll.poll(_PING_INTERVAL_MS):
+            self.request_loan(_PING)
+            if self._is_hung:
+                raise TimeoutError("it does not respond")
+        return receive(self.work, WorkDone)
 
     def interrupt(self, message: Interrupt) -> None:
         """Send an interrupt for the current work. Never blocks."""
@@ -49,10 +72,14 @@ class WorkerHandle:
                 self._connections.interrupts.send(message)
             except OSError:  # it is dead, or has not read its interrupts for a long time
                 self._process.kill()
-            if message.reason is not None and self._deadline is None:
-                self._deadline = threading.Timer(STOP_TIMEOUT_SECONDS, self._process.kill)
-                self._deadline.daemon = True
-                self._deadline.start()
+            if message.reason is not None:
+                self._start_deadline()
+
+    def _start_deadline(self) -> None:
+        if self._deadline is None:
+            self._deadline = threading.Timer(STOP_TIMEOUT_SECONDS, self._process.kill)
+            self._deadline.daemon = True
+            self._deadline.start()
 
     def end_work(self) -> None:
         """Note that the work is over. No interrupt may follow until the next one."""
@@ -64,15 +91,23 @@ class WorkerHandle:
         """Kill the program that the last work left alive. Return False if that cannot be confirmed."""
         with suppress(EOFError, OSError):
             send(self.work, StopWarmWorker())
-            return self.work.poll(STOP_TIMEOUT_SECONDS) and bool(receive(self.work).value)
+            self._start_deadline()
+            is_stopped = bool(self.receive().value)
+            self.end_work()
+            return is_stopped
         return False
 
     def request_loan(self, request: Borrow | GiveBack) -> Loan:
         """Borrow or return test cases. A dead worker has none; its own slot reports the failure."""
         with self._loan_lock, suppress(EOFError, OSError):
-            self._connections.loans.send(request)
-            loan: Loan = self._connections.loans.recv()
-            return loan
+            try:
+                if not self._is_hung:  # a late response would be taken for that of this request
+                    self._connections.loans.send(request)
+                    loan: Loan = self._connections.loans.recv()
+                    return loan
+            except BlockingIOError:
+                self._is_hung = True
+                self._process.kill()
         return Loan()
 
     def close(self, *, kill: bool = False) -> None:
@@ -83,3 +118,12 @@ class WorkerHandle:
         with self._interrupt_lock, self._loan_lock:
             self._connections.close()
         self._process.reap()
+
+
+def _set_timeouts(connection: Connection) -> None:
+    """Make reads and writes raise BlockingIOError if the worker hangs. They restart after a SIGSTOP."""
+    timeout = struct.pack("ll", RESPONSE_TIMEOUT_SECONDS, 0)
+    with socket.socket(fileno=os.dup(connection.fileno())) as end:
+        end.setblocking(True)
+        for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+            end.setsockopt(socket.SOL_SOCKET, option, timeout)

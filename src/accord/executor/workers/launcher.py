@@ -22,6 +22,8 @@ _EXIT_TIMEOUT_SECONDS = 10.0
 """For a worker to destroy its pooled sandboxes, and again for it to die if it has to be killed."""
 _TEMPLATE_TIMEOUT_SECONDS = 120.0
 """The template responds within a second, but an overloaded machine takes much longer to start it."""
+_FORK_TIMEOUT_SECONDS = 15.0
+"""For a template that has responded before."""
 _TEMPLATE_MAIN = (
     "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:]; "
     "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
@@ -64,6 +66,7 @@ class ProcessLauncher:
         self._setup: WorkerSetup | None = None
         self._template: tuple[subprocess.Popen[bytes], Connection] | None = None
         self._closed = False
+        self._timeout = _TEMPLATE_TIMEOUT_SECONDS
 
     def warm_up(self) -> None:
         self._connect()
@@ -88,8 +91,9 @@ class ProcessLauncher:
             template.send(slot)
             for connection in connections:
                 reduction.send_handle(template, connection.fileno(), os.getpid())
-            if not template.poll(_TEMPLATE_TIMEOUT_SECONDS):
+            if not template.poll(self._timeout):
                 raise TimeoutError("it does not respond")
+            self._timeout = _FORK_TIMEOUT_SECONDS
             if (reason := template.recv()) is None:
                 pidfd = reduction.recv_handle(template)
                 os.set_inheritable(pidfd, False)
@@ -116,7 +120,7 @@ class ProcessLauncher:
                 pass_fds=(child_end.fileno(),),
                 start_new_session=True,  # Ctrl-C drains the executor, and must not reach its workers
             )
-        self._template = process, connection
+        self._template, self._timeout = (process, connection), _TEMPLATE_TIMEOUT_SECONDS
         if self._setup is not None:
             self.configure(self._setup)
         return connection
