@@ -78,6 +78,12 @@ class RegistrationState:
                 self._registered = registered
                 self.jobs.wake_all()
 
+    def update_info(self, info: ExecutorInfo) -> None:
+        """Send another hello for the same registration. Running replicas continue."""
+        with self.jobs.changed:
+            self.info = info
+            self.set_registered(registered=False)
+
     def handle_error(self, error: AccordError, report_kind: str) -> None:
         """Handle a failed report. The caller chooses the retry delay."""
         if isinstance(error, NotRegistered):
@@ -207,7 +213,9 @@ class Poller:
                 self._state.last_poll_response_at - start - response.held_seconds
             )
         self._backoff.reset()
-        self._state.set_registered(registered=True)
+        with self._jobs.changed:
+            if report.hello is self._state.info:  # otherwise another hello may be due
+                self._state.set_registered(registered=True)
         self._apply_response(report, response)
 
     def _handle_failure(self, report: Report, error: AccordError) -> None:

@@ -22,7 +22,7 @@ from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.result import ErrorClass, Failure
-from accord.core.scheduling.executor import Isolation
+from accord.core.scheduling.executor import SETUP_SLOT, Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -46,7 +46,7 @@ from accord.executor.run.failures import internal_failure
 from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.spool import Spool, read_file_chunks
-from accord.executor.toolchains import Toolchains, merge_presets
+from accord.executor.toolchains import SETTLE_SECONDS, Toolchains, merge_presets
 from accord.executor.workers.launcher import WorkerLauncher
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -415,6 +415,7 @@ class ExecutorService:
             self._start_thread(f"poll-{number}", self._poller.run)
         self._start_thread("push", pusher.run)
         self._start_thread("uploads", uploader.run)
+        self._start_thread("toolchains", lambda: self._watch_toolchains(state))
         self._start_thread("watchdog", lambda: state.watchdog.run(self._jobs.closed_event))
         self._start_thread("disk", self._watch_disk)
 
@@ -431,6 +432,16 @@ class ExecutorService:
                 )
                 _log.warning(message, extra={"action": "disk_freed" if was_full else "disk_full"})
             self._jobs.resume_if_spool_has_room()
+
+    def _watch_toolchains(self, state: RegistrationState) -> None:
+        """Register again whenever a language is installed, upgraded or removed."""
+        while not self._clock.wait_event(self._jobs.closed_event, SETTLE_SECONDS):
+            if self._toolchains.probe_changed(self._sandbox_provider, SETUP_SLOT):
+                _log.warning(
+                    "The executor's languages have changed",
+                    extra={"action": "languages_changed", "languages": self.languages},
+                )
+                state.update_info(replace(state.info, languages=self.languages))
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(

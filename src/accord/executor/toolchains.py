@@ -11,17 +11,29 @@ import shutil
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
 
 from accord import logs, user_cache
+from accord.clock import SystemClock
 from accord.config import ToolchainSettings
+from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import JAVA_STARTUP_FLAGS, PRESETS, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.spec import Spec
 from accord.core.scheduling.executor import toolchain_for, toolchain_language
+from accord.executor.toolchain_health import (
+    CANARY_LIMITS,
+    PACKAGE_DATABASES,
+    Fingerprint,
+    list_toolchain_files,
+    run_canary,
+    take_fingerprint,
+)
+from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, Sandbox, SandboxProvider
 
 DEFAULT_PATH = "/usr/local/bin:/usr/bin:/bin"
@@ -48,13 +60,11 @@ _PERL_FLUSH_FLAG = (
 )
 """Makes Perl flush stdout when it receives a time limit signal."""
 
-_PACKAGE_DATABASES = (
-    "/var/lib/dpkg/status",
-    "/var/lib/rpm",
-    "/var/lib/pacman/local",
-    "/etc/ld.so.cache",
-)
-"""One of these changes whenever a system package does."""
+SETTLE_SECONDS = 10.0
+"""A toolchain that changed this recently may be in the middle of an upgrade."""
+_KEY_FINGERPRINT_TTL_SECONDS = 1.0
+_BINUTILS = ("as", "ld")
+_WORD_PATTERN = re.compile(r"\w[\w+-]*")
 
 _log = logs.get_logger("executor.toolchains")
 
@@ -80,13 +90,22 @@ class Toolchains:
         presets: Mapping[str, Preset] = PRESETS,
         *,
         use_cache: bool = False,
+        clock: Clock = SystemClock(),
     ) -> None:
+        self._clock = clock
+        self._created_at = clock.now()
         self._use_cache = use_cache
         self._shared_mounts = tuple(shared_mounts)
         self._home = home
         self._presets = presets
         self._versions: dict[str, str] = {}
         self._probe_failures: dict[str, str] = {}
+        self._probed_files: dict[str, object] = {}
+        """By language, the state of the files that its last probe depended on."""
+        self._fingerprints: dict[str, tuple[list[str], Fingerprint, float]] = {}
+        """By language: its files, their last fingerprint, and when (monotonic) that was taken."""
+        self._working: dict[str, Fingerprint] = {}
+        """By language, the fingerprint with which its canary last succeeded."""
 
     @property
     def shared_mounts(self) -> tuple[Mount, ...]:
@@ -154,7 +173,100 @@ class Toolchains:
             preset.name: version for preset, version in results if version is not None
         }
 
+    def probe_changed(self, provider: SandboxProvider, slot: int) -> bool:
+        """Probe again the languages whose files have changed. Return whether ``versions`` has changed."""
+        before, versions = self._versions, dict(self._versions)
+        for name, preset in self._presets.items():
+            if self._identify_probe_files(preset) != self._probed_files.get(name):
+                version = self._detect_version(provider, slot, preset)
+                if versions.get(name) and not version:  # the probe itself may have been disturbed
+                    del self._probed_files[name]
+                versions[name] = version or ""
+        self._versions = {name: version for name, version in versions.items() if version}
+        return self._versions != before
+
+    def identify_files(self, spec: Spec, *, fresh: bool) -> list[str]:
+        """Return a key that changes with the toolchain's files. Unless ``fresh``, it may be a second old."""
+        max_age = 0.0 if fresh else _KEY_FINGERPRINT_TTL_SECONDS
+        return [self._fingerprint(name, max_age).digest for name in self._languages_of(spec)]
+
+    def find_problem(
+        self, spec: Spec, provider: SandboxProvider, slot: int, since: float, stop: threading.Event
+    ) -> str:
+        """Return why a run that began at ``since`` may have failed through its toolchain, or an empty string.
+
+        ``since`` is in seconds since the epoch. May run the canary in the sandbox of ``slot``.
+        """
+        for name in self._languages_of(spec):
+            fingerprint = self._fingerprint(name)
+            # Files may be from the future if the clock was set back.
+            has_changed = self._created_at < fingerprint.changed_at < self._clock.now() + 1
+            if has_changed and fingerprint.changed_at > since - SETTLE_SECONDS:
+                return f"The files of the executor's toolchain for {name} have just changed."
+            # An old compiler may lack the preset's flags, and still work with a task's own.
+            needs_canary = has_changed or active_preset(spec) is not None
+            if needs_canary and (
+                reason := self._run_canary(name, fingerprint, provider, slot, stop)
+            ):
+                return f"A correct {name} program fails on the executor. Repair its toolchain: {reason}"
+        return ""
+
+    def _languages_of(self, spec: Spec) -> list[str]:
+        """Return the task's toolchain. Without a language, return bash and those that its commands name."""
+        if spec.image is not None:
+            return []
+        if spec.language:
+            name = toolchain_for(self._versions, spec.language, spec.requires.language_version)
+            return [name] if name else []
+        commands = (step.command for step in (spec.compile, spec.execute) if step)
+        text = " ".join(c if isinstance(c, str) else c[0] for c in commands)
+        words = {"bash", *_WORD_PATTERN.findall(text)}
+        return [name for name in self._versions if self._presets[name].probe[0] in words]
+
+    def _fingerprint(self, name: str, max_age: float = 0.0) -> Fingerprint:
+        now = self._clock.monotonic()
+        paths, last, taken_at = self._fingerprints.get(name, ([], None, 0.0))
+        if last is not None and now - taken_at < max_age:
+            return last
+        if last is None or take_fingerprint(paths) != last:
+            preset, toolchain = self._presets[name], self.for_language(name)
+            programs = (preset.probe[0], preset.run[0], *preset.compile[:1], *_BINUTILS)
+            mounts = [mount.source for mount in toolchain.mounts]
+            language = toolchain_language(name)
+            paths = list_toolchain_files(language, programs, toolchain.env["PATH"], mounts)
+            last = take_fingerprint(paths)
+        self._fingerprints[name] = paths, last, now
+        return last
+
+    def _run_canary(
+        self,
+        name: str,
+        fingerprint: Fingerprint,
+        provider: SandboxProvider,
+        slot: int,
+        stop: threading.Event,
+    ) -> str:
+        """Return why the canary fails. A success holds until the fingerprint changes."""
+        preset, toolchain = self._presets[name], self.for_language(name)
+        key = (fingerprint, preset, toolchain)
+        if self._working.get(name) == fingerprint or (
+            self._use_cache and user_cache.read("canary", key)
+        ):
+            return ""
+        try:
+            with closing(provider.open(slot, CANARY_LIMITS.disk, toolchain.mounts)) as sandbox:
+                env = sandbox_env(toolchain.env)
+                reason = run_canary(sandbox, toolchain_language(name), preset, env, stop)
+        except SandboxError as error:
+            return error.message
+        if not reason:
+            self._working[name] = fingerprint
+            if self._use_cache:
+                user_cache.write("canary", key, b"ok")
+        return reason
+
     def _detect_version(self, provider: SandboxProvider, slot: int, preset: Preset) -> str | None:
+        self._probed_files[preset.name] = self._identify_probe_files(preset)
         key = self._cache_key(provider, preset)
         if key and (cached := user_cache.read("probe", key)) is not None:
             return cached.decode()
@@ -179,17 +291,25 @@ class Toolchains:
         """
         if not self._use_cache or self._shared_mounts or preset != PRESETS.get(preset.name):
             return None
+        system = (os.uname().release, provider.isolation().level)
+        return (
+            preset.probe,
+            self.for_language(preset.name),
+            system,
+            self._probed_files[preset.name],
+        )
+
+    def _identify_probe_files(self, preset: Preset) -> object:
         toolchain = self.for_language(preset.name)
         path = toolchain.env["PATH"]
-        words = re.findall(r"\w[\w+-]*", " ".join(preset.probe))  # a probe may be a shell script
+        words = _WORD_PATTERN.findall(" ".join(preset.probe))  # a probe may be a shell script
         files = [
             *filter(None, (shutil.which(word, path=path) for word in words)),
             *path.split(":"),
-            *_PACKAGE_DATABASES,
+            *PACKAGE_DATABASES,
             *(entry for mount in toolchain.mounts for entry in _list_two_levels(mount.source)),
         ]
-        system = (os.uname().release, provider.isolation().level)
-        return (preset.probe, toolchain, system, *map(user_cache.identify_file, files))
+        return list(map(user_cache.identify_file, files))
 
     def _probe_in_sandbox(
         self, provider: SandboxProvider, slot: int, preset: Preset

@@ -91,6 +91,8 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     """The replica's number within the task."""
     registration: RegistrationId
+    may_repeat: bool = False
+    """True if a run that fails after an interruption is reported as ``interrupted``, not with its verdict."""
 
 
 class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):

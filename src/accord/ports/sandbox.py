@@ -96,6 +96,10 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """The field of Limits that was hit. If several were, the first in docs/reference/limits.md."""
     killed: bool = False
     """True if it ended because ``stop`` was set."""
+    disturbed_seconds: float = 0.0
+    """For how long the machine was paused during the command, plus how far its clock was set."""
+    was_stopped: bool = False
+    """True if one of its processes was seen stopped by a signal, from outside or its own."""
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     crash_record: bytes = b""
@@ -158,7 +162,8 @@ class Sandbox(Protocol):
 
         On return, all its processes are gone. Output beyond the limit is dropped. Raises SandboxError if
         the sandbox itself failed, never for what the program did; the sandbox can then only be closed.
-        Raises Starved if the machine is too busy to tell whether the program keeps its time limits.
+        Raises Starved if the machine was too busy, or paused, to tell whether the program keeps its time
+        limits.
         """
 
     def collect(

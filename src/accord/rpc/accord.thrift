@@ -37,7 +37,7 @@ enum Outcome {
 /** Why the infrastructure failed a replica. */
 enum ErrorClass {
   NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, CHECKER_FAIL = 6,
-  STARVED = 7, NO_SPACE = 8, DAMAGED_INPUT = 9
+  STARVED = 7, NO_SPACE = 8, DAMAGED_INPUT = 9, INTERRUPTED = 10, TOOLCHAIN_FAIL = 11
 }
 
 /** A task's status as users see it. */
@@ -361,6 +361,8 @@ struct Assignment {
   1: required binary task
   2: required i32 number
   3: required string registration
+  /** True if a run that fails after an interruption is reported as INTERRUPTED, not with its verdict. */
+  4: optional bool may_repeat
 }
 
 /** The response to a report. */

@@ -28,6 +28,7 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
+from accord.sandbox.accounting.pauses import PauseMeter
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.launch.bwrap import StartedSandbox
@@ -115,6 +116,7 @@ class CommandRun:
         """The most recent usage of the sandbox's writable directories."""
         self._limits = command.limits
         self._wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
+        self._pause_meter = PauseMeter(clock)
         self._has_cgroup = has_cgroup
         self._wipe_mode = command.is_last + (command.is_last and reuses_files)
         """What the init may wipe after the command. 0: nothing; 1: everything; 2: all but the work
@@ -207,7 +209,12 @@ class CommandRun:
             self._next_sample_at = self._sampled_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
             output.remaining_bytes = limits.output
             peak_memory, self._lap_peak_memory = self._lap_peak_memory, 0
-            return CommandResult(wall_time=wall, cpu_time=cpu, peak_memory=peak_memory)
+            return CommandResult(
+                wall_time=wall,
+                cpu_time=cpu,
+                peak_memory=peak_memory,
+                disturbed_seconds=self._pause_meter.reset(),
+            )
 
     @property
     def wiped(self) -> bool:
@@ -254,13 +261,14 @@ class CommandRun:
         self._poll.register(fd, select.POLLIN)
 
     def _poll_once(self, stop: threading.Event) -> None:
-        now = self._clock.monotonic()
-        events = self._poll.poll(math.ceil(self._poll_timeout(now) * 1000))
+        timeout = self._poll_timeout(self._clock.monotonic())
+        events = self._poll.poll(math.ceil(timeout * 1000))
         with self._lap_lock:
             for fd, _ in events:
                 handler = self._handlers.get(fd)
                 if handler is not None:
                     handler(fd)
+            self._pause_meter.tick(timeout)
             if self._done_frame is None:
                 self._enforce_limits(self._clock.monotonic(), stop)
 
@@ -332,6 +340,7 @@ class CommandRun:
         wall_limit, cpu_limit = (
             limit * self._command.overtime for limit in (self._limits.wall, self._limits.cpu)
         )
+        wall_limit += self._pause_meter.paused_seconds  # so that a hung program gets its verdict
         if cpu + _CPU_LIMIT_LEAD_SECONDS >= cpu_limit:
             wall_limit += _CPU_LIMIT_LEAD_SECONDS
         if self._wall_meter.is_starved:
@@ -434,6 +443,8 @@ class CommandRun:
                     break
 
     def _build_result(self, output: _OutputLimiter, record: bytes) -> CommandResult:
+        with self._lap_lock:
+            self._pause_meter.tick()
         _, _, over_disk_limit = self._measure_disk(fresh=True)
         total = self._meter.finish()
         if self._done_frame is None:
@@ -466,6 +477,9 @@ class CommandRun:
             self._exceeded_limits.add("file")
         if code != 0 and not self._stopped and total.hit_process_limit:
             self._exceeded_limits.add("processes")
+        limit = _limit_to_report(self._exceeded_limits)
+        if limit == "wall" and wall < self._limits.wall + self._pause_meter.paused_seconds:
+            raise Starved("The machine was paused, so the program's time could not be measured.")
         return CommandResult(
             exit_code=code if code >= 0 else None,
             signal=-code if code < 0 else None,
@@ -474,8 +488,10 @@ class CommandRun:
             peak_memory=peak_memory,
             processes=total.processes,
             bytes_written=total.written_bytes,
-            limit=_limit_to_report(self._exceeded_limits),
+            limit=limit,
             killed=self._stopped,
+            disturbed_seconds=self._pause_meter.reset(),
+            was_stopped=self._wall_meter.was_stopped,
             stdout_truncated=output.truncated[0],
             stderr_truncated=output.truncated[1],
             crash_record=record,

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from accord.executor.cache.precompiled import read_support_file
+from accord.executor.toolchain_health import read_support_file
 
 
 @pytest.mark.parametrize(("error", "code"), [("only allowed in Rust 2024", 0), ("a typo", 1)])

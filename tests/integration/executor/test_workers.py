@@ -90,3 +90,26 @@ def test_a_cancel_kills_the_programs_of_a_worker_that_hangs(cluster, monkeypatch
     cluster.judicator.cancel(task_id)
     assert status_of(cluster.done(task_id)) is Status.CANCELLED
     wait_until_gone(programs)
+
+
+def test_a_hung_worker_does_not_hold_its_task(tmp_path, monkeypatch):
+    monkeypatch.setattr(handle, "RESPONSE_TIMEOUT_SECONDS", 3)
+    cluster = VirtualCluster(tmp_path, Policy(initial_retry_delay=0.01))
+    try:
+        cluster.executor(LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID + 2))
+        task_id, programs = start_hanging_task(cluster, 1)
+        worker_of(programs[0]).suspend()
+        task = cluster.done(task_id)
+    finally:
+        cluster.close()
+    assert status_of(task) is Status.SUCCESS
+    assert "hung" in task.replicas[0].message
+    wait_until_gone(programs)
+
+
+def test_a_program_that_is_killed_from_outside_runs_again(cluster):
+    task_id, programs = start_hanging_task(cluster, 1)
+    programs[0].kill()
+    task = cluster.done(task_id)
+    assert status_of(task) is Status.SUCCESS
+    assert task.replicas[0].error_class is ErrorClass.INTERRUPTED

@@ -13,7 +13,8 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
-from accord.executor.cache.precompiled import HEADER_LIST_FILE, LibraryCache, read_support_file
+from accord.executor.cache.precompiled import HEADER_LIST_FILE, LibraryCache
+from accord.executor.toolchain_health import read_support_file
 from accord.executor.toolchains import Toolchain, sandbox_env
 from accord.ports.sandbox import Command, OutputFile
 from accord.sandbox.linux import LinuxSandboxProvider

@@ -155,6 +155,8 @@ def _report_failure(failure: Failure) -> None:
     reason = failure.message.rstrip(".")
     if failure.error_class is ErrorClass.BAD_INPUT:
         raise CliError(f"Failed: the task has an error and cannot run. {reason}.")
+    if failure.error_class is ErrorClass.TOOLCHAIN_FAIL:
+        raise CliError(f"{reason}.")
     print_error(f"{reason}. The program starts again, on a temporary server.")
 
 

@@ -34,7 +34,7 @@ from accord.core.model.replica import (
     Stage,
     Validity,
 )
-from accord.core.model.result import ErrorClass
+from accord.core.model.result import TRANSIENT_ERROR_CLASSES, ErrorClass
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
 from accord.core.model.volunteers import counted_replicas
 from accord.core.scheduling.matching import duplicates_source
@@ -104,7 +104,7 @@ def _tally_finished(counts: ReplicaCounts, replica: Replica) -> None:
     if outcome is Outcome.SUCCESS:
         counts.successes += replica.validity is not Validity.INVALID
         counts.unchecked += is_unchecked_success(replica)
-    elif replica.error_class is ErrorClass.STARVED:
+    elif replica.error_class in TRANSIENT_ERROR_CLASSES:
         counts.lost_or_killed += 1
     elif outcome in _ERROR_OUTCOMES:
         counts.errors += 1

@@ -141,6 +141,14 @@ class Starved(SandboxError):
     """Other programs left the run too little CPU time for a verdict. Accord runs it again."""
 
 
+class Interrupted(SandboxError):
+    """A signal, a pause or a clock change may have made the run fail. Accord runs it again."""
+
+
+class ToolchainBroken(SandboxError):
+    """The executor's compiler or interpreter does not work, or is being changed. Accord tries again."""
+
+
 class NoSpace(SandboxError):
     """The executor's disk has no room for the task's environment. Accord tries another executor."""
 

@@ -188,7 +188,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
         ("6", "aborted", "SIGABRT: the program aborted, for example after a failed assertion."),
         ("7", "bus_error", "SIGBUS"),
         ("8", "arithmetic", "SIGFPE: an arithmetic error, such as a division by zero."),
-        ("9", "killed", "SIGKILL: the program killed itself."),
+        ("9", "killed", "SIGKILL, on every attempt: the program killed itself."),
         ("11", "segmentation_fault", "SIGSEGV: the program used invalid memory."),
         ("13", "broken_pipe", "SIGPIPE: the program wrote to a closed pipe."),
         (
@@ -238,7 +238,24 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "damaged_input",
                 "An input file is damaged or missing on the server. Upload it again.",
             ),
-            ("overload", ErrorClass.STARVED, "starved", "The machine was too busy for a verdict."),
+            (
+                "overload",
+                ErrorClass.STARVED,
+                "starved",
+                "The machine was too busy, or paused, for a verdict.",
+            ),
+            (
+                "interruption",
+                ErrorClass.INTERRUPTED,
+                "interrupted",
+                "The run failed after a signal, a pause or a clock change.",
+            ),
+            (
+                "toolchain",
+                ErrorClass.TOOLCHAIN_FAIL,
+                "toolchain",
+                "The machine's compiler or interpreter was broken, or being changed.",
+            ),
             ("no response", ErrorClass.LOST, "lost", "The executor stopped responding."),
             (
                 "checker",
@@ -448,6 +465,24 @@ def count_failed_attempts(replicas: Iterable[Replica]) -> int:
     return sum(r.outcome in FAILED_OUTCOMES for r in replicas)
 
 
+MAX_INTERRUPTED_REPLICAS = 2
+
+
+def may_repeat_interrupted_run(task: Task) -> bool:
+    """Return whether another replica would follow an interrupted one.
+
+    A program can interrupt itself. It must then get its verdict, not make the task fail for lack of retries.
+    """
+    replicas = [r for r in counted_replicas(task) if r.outcome is not Outcome.DIDNT_NEED]
+    rule = task.spec.retry.get(ErrorClass.INTERRUPTED)
+    retries_left = (rule.attempts if rule else MAX_INTERRUPTED_REPLICAS) - sum(
+        r.error_class is ErrorClass.INTERRUPTED for r in replicas
+    )
+    replicas_left = task.spec.redundancy.max_total_replicas - len(replicas)
+    # All replicas that are not over may be interrupted at once.
+    return retries_left > 0 and replicas_left >= sum(r.outcome is None for r in replicas)
+
+
 # -- a task's retry rules ----------------------------------------------------------------
 
 
@@ -520,7 +555,7 @@ def exhausted_retries_mask(task: Task) -> int:
     for replica in counted_replicas(task):
         bit = _ERROR_BIT_BY_OUTCOME.get(replica.outcome) if replica.outcome else None
         match = retry_rule_for_replica(task.spec, replica) if bit else None
-        if bit and match:
+        if bit and match and replica.error_class is not ErrorClass.INTERRUPTED:  # it gets a verdict
             name, rule = match
             counts[name] = counts.get(name, 0) + 1
             mask |= bit if counts[name] > rule.attempts else 0

@@ -64,13 +64,21 @@ class ErrorClass(enum.StrEnum):
     CHECKER_FAIL = "checker_fail"
     """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
     STARVED = "starved"
-    """The machine was too busy for a verdict. This is no error of the executor or the task."""
+    """The machine was too busy, or paused, for a verdict. This is no error of the executor or the task."""
+    INTERRUPTED = "interrupted"
+    """The run failed after a signal, a pause or a clock change. If that recurs, the verdict stands."""
+    TOOLCHAIN_FAIL = "toolchain_fail"
+    """The run failed while the machine's compiler or interpreter was broken, or being changed."""
     NO_SPACE = "no_space"
     """The task's environment or output did not fit on a disk. This is no error of the executor."""
     DAMAGED_INPUT = "damaged_input"
     """The server's copy of an input file is damaged or missing. This is no error of the executor."""
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
+
+
+TRANSIENT_ERROR_CLASSES = (ErrorClass.STARVED, ErrorClass.INTERRUPTED, ErrorClass.TOOLCHAIN_FAIL)
+"""These count neither against the executor nor toward ``max_error_replicas``."""
 
 
 class StackFrame(msgspec.Struct, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ import msgspec
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
-from accord.core.model.result import ErrorClass
+from accord.core.model.result import TRANSIENT_ERROR_CLASSES, ErrorClass
 from accord.core.model.task import Task, quorum_of
 
 DAY_SECONDS = 86400.0
@@ -588,7 +588,7 @@ def _is_executor_error(replica: Replica) -> bool:
         ErrorClass.CHECKER_FAIL,
         ErrorClass.DAMAGED_INPUT,
         ErrorClass.NO_SPACE,
-        ErrorClass.STARVED,
+        *TRANSIENT_ERROR_CLASSES,
     )
 
 

@@ -1,8 +1,8 @@
 """The compile cache: reuses the work directory that an identical compile step produced.
 
-The key covers the user, the toolchain, the disk limit and every spec field except ``FIELDS_NOT_IN_KEY``.
-So new fields are included by default, and users never share compiler output. If many tasks with the same
-program start at once, one compiles and the others wait.
+The key covers the user, the toolchain and its files, the disk limit and every spec field except
+``FIELDS_NOT_IN_KEY``. So new fields are included by default, and users never share compiler output. If many
+tasks with the same program start at once, one compiles and the others wait.
 """
 
 from __future__ import annotations
@@ -110,8 +110,11 @@ class CompileCache:
         self._lock = threading.Lock()
         self._uncacheable: OrderedDict[str, None] = OrderedDict()
 
-    def key(self, task: Task, disk_bytes: int) -> str | None:
-        """Return the cache key of the task's compile step, or None if it must not be cached."""
+    def key(self, task: Task, disk_bytes: int, *, fresh: bool = False) -> str | None:
+        """Return the cache key of the task's compile step, or None if it must not be cached.
+
+        ``fresh`` is that of ``Toolchains.identify_files``.
+        """
         spec, shared_mounts = task.spec, self._toolchains.shared_mounts
         toolchain = self._toolchains.for_task(spec)
         mounts = (*toolchain.mounts, *shared_mounts)
@@ -130,6 +133,7 @@ class CompileCache:
             "toolchain": toolchain,
             "shown": shared_mounts,
             "versions": self._toolchains.versions,
+            "files": self._toolchains.identify_files(spec, fresh=fresh),
             "disk": disk_bytes,
         }
         encoded = msgspec.msgpack.encode(key_fields, order="deterministic")

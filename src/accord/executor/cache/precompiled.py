@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import functools
 import hashlib
-import importlib.resources
 import itertools
 import os
 import re
@@ -27,10 +26,10 @@ from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
+from accord.executor.toolchain_health import read_support_file
 from accord.executor.toolchains import Toolchain, sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, Mount, OutputFile, Sandbox, SandboxProvider
-from accord.sandbox import guest
 from accord.sandbox.guest.unzip import looks_executable
 
 MOUNT_POINT = "/libraries"
@@ -246,12 +245,6 @@ def mount_for(provider: SandboxProvider, directory: Path, target: str) -> Mount 
     if provider.isolation().level not in ("none", "landlock"):
         return Mount(source=str(directory), target=target)
     return None if os.geteuid() == 0 else Mount(source=str(directory))
-
-
-@functools.cache
-def read_support_file(name: str) -> bytes:
-    """Return a language support file that a compile step needs."""
-    return importlib.resources.files(guest).joinpath("language_support", name).read_bytes()
 
 
 def _is_up_to_date(directory: Path) -> bool:

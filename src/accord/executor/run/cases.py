@@ -51,6 +51,7 @@ from accord.executor.run.case import (
 from accord.executor.run.checker import CHECKER_SNAPSHOT_PREFIX
 from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReason
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
+from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
 from accord.executor.run.workspace import MAX_OUTPUT_NAME_BYTES, Workspace
 from accord.executor.spool import read_file_chunks
@@ -156,7 +157,10 @@ def _try_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> Chu
     """Run one test case. The report is empty if the test case was stopped."""
     with run.control.running_case(index):
         try:
-            report = ChunkReport(outcomes=(run_case(run, workspace, plan, index),))
+            outcome = run_case(run, workspace, plan, index)
+            confirm_verdict(run, outcome.result.verdict)
+            run.interruption = ""  # it did no harm, and cannot affect the next test case
+            report = ChunkReport(outcomes=(outcome,))
         except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
             is_stopped = run.control.stop.is_set()
             report = ChunkReport(failure=None if is_stopped else failure_from(run, error))
@@ -170,9 +174,11 @@ def _try_grader(run: Run, plan: CasePlan, call: GraderCall) -> CheckResult | Fai
     if grader is None:
         return internal_failure("A group needs a grader, but the test cases have none.")
     try:
-        return run_grader(run, grader, call)
+        grade = run_grader(run, grader, call)
+        confirm_verdict(run, grade.verdict)
     except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
         return failure_from(run, error)
+    return grade
 
 
 def _may_skip_cases(plan: CasePlan, verdict: Verdict) -> bool:

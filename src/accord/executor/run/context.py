@@ -18,6 +18,7 @@ from accord.core.grading.case_pack import PackReader
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content
+from accord.core.model.spec import Spec
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import Stopped
 from accord.executor.cache.environments import EnvironmentSource
@@ -182,6 +183,13 @@ class Run:
     """Why a sandbox could not be cleaned up. The slot must not be used again then."""
     first_phase_at: float | None = None
     """When (monotonic) fetching ended."""
+    specs: dict[object, Spec] = field(default_factory=dict)
+    """The programs that it has run, checkers included. One for each language and command."""
+    interruption: str = ""
+    """What may have interfered with one of their steps from outside; see ``machine_faults``."""
+
+    def __post_init__(self) -> None:
+        self.started_at = self.context.clock.now()
 
     def read(self, content: Content) -> Iterator[bytes]:
         """Yield the bytes of an input. Raises the errors of ``InputFetcher.chunks``."""

@@ -10,17 +10,26 @@ from accord.core.model.errors import (
     CheckerFailed,
     Corrupt,
     DamagedInput,
+    Interrupted,
     Invalid,
     NoSpace,
     NotFound,
     SandboxError,
     Starved,
+    ToolchainBroken,
 )
 from accord.core.model.result import ErrorClass, Failure
 from accord.executor.cache.disk import Stopped
 from accord.executor.run.context import Run
+from accord.executor.run.machine_faults import find_machine_fault
 
 _RESOURCE_ERRNOS = frozenset({errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN})
+_CLASS_BY_ERROR: dict[type[Exception], ErrorClass] = {
+    Starved: ErrorClass.STARVED,
+    Interrupted: ErrorClass.INTERRUPTED,
+    ToolchainBroken: ErrorClass.TOOLCHAIN_FAIL,
+    CheckerFailed: ErrorClass.CHECKER_FAIL,
+}
 
 _log = logs.get_logger("executor.run")
 
@@ -37,8 +46,13 @@ def failure_from(run: Run, error: Exception) -> Failure:
     """Classify an error, and log it if the executor is at fault."""
     if isinstance(error, RunFailed):
         return error.failure
+    if type(error) in (Invalid, CheckerFailed, SandboxError):  # a checker or a sandbox has failed
+        error = find_machine_fault(run) or error
     error_class, message = _classify_error(error)
-    if error_class is ErrorClass.INTERNAL_FAIL and not run.control.stop.is_set():
+    if (
+        error_class in (ErrorClass.INTERNAL_FAIL, ErrorClass.TOOLCHAIN_FAIL)
+        and not run.control.stop.is_set()
+    ):
         _log.error(
             "A replica could not be run",
             extra={"action": "run_failed", "task": run.assignment.task.id, "slot": run.slot},
@@ -79,12 +93,8 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
         return ErrorClass.DAMAGED_INPUT, DamagedInput().message
     if isinstance(error, Stopped):
         return ErrorClass.INTERNAL_FAIL, "The run was stopped."
-    if isinstance(error, Starved):
-        return ErrorClass.STARVED, error.message
-    if isinstance(error, CheckerFailed):
-        return ErrorClass.CHECKER_FAIL, error.message
     if isinstance(error, (SandboxError, Corrupt)):
-        return ErrorClass.INTERNAL_FAIL, error.message
+        return _CLASS_BY_ERROR.get(type(error), ErrorClass.INTERNAL_FAIL), error.message
     return ErrorClass.INTERNAL_FAIL, f"The run failed: {type(error).__name__}: {error}"
 
 

@@ -24,6 +24,7 @@ from accord.executor.run.case import create_checker_runner, judge
 from accord.executor.run.cases import run_cases
 from accord.executor.run.context import Run, StopReason
 from accord.executor.run.failures import failure_from, internal_failure
+from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
 from accord.executor.run.warm_worker import WarmWorkerHolder
 from accord.executor.run.workspace import Workspace
@@ -58,6 +59,8 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
             result = (warm or WarmWorkerHolder()).run(run, outputs, keep=warm is not None)
         else:
             result = run_cases(run, outputs) if number_of_cases(spec) else _run_once(run, outputs)
+        if not result.cases:  # each test case is confirmed on the slot that ran it
+            confirm_verdict(run, result.verdict)
         end = replace(result, fetch_time=(run.first_phase_at or start) - start)
     except Exception as error:  # noqa: BLE001 - every error becomes the run's outcome
         end = failure_from(run, error)

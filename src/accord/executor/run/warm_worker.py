@@ -28,6 +28,7 @@ from accord.core.model.spec import Spec, secrets_of
 from accord.core.model.task import Task
 from accord.core.model.user import AUDIT_USER
 from accord.executor.run.context import Run
+from accord.executor.run.machine_faults import note_interruption
 from accord.executor.run.outputs import Outputs
 from accord.executor.run.step import step_result, verdict_of
 from accord.executor.run.workspace import Workspace
@@ -229,7 +230,9 @@ class _WarmWorker:
             for sink in sinks:
                 if isinstance(sink, SecretMasker):
                     sink.end(truncated=ended.stdout_truncated or ended.stderr_truncated)
-            if is_malformed and not ended.limit:
+            if not is_malformed:  # otherwise it was killed here
+                note_interruption(self._run, ended, outputs.streams["stderr"])
+            elif not ended.limit:
                 outputs.streams["stderr"].append(_BAD_RESPONSE_MESSAGE)
             return Result(
                 verdict=verdict_of(ended, Verdict.RUNTIME_ERROR),

@@ -26,10 +26,10 @@ from accord.core.scheduling.executor import toolchain_language
 from accord.disk import while_room
 from accord.executor.cache.disk import SharedCall
 from accord.executor.cache.environments import UnpackedEnvironment
-from accord.executor.cache.precompiled import read_support_file
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
+from accord.executor.run.machine_faults import note_interruption
 from accord.executor.run.outputs import COMPILE_PREFIX, ContentReader, Outputs
 from accord.executor.run.step import (
     build_argv,
@@ -41,6 +41,7 @@ from accord.executor.run.step import (
     step_result,
     verdict_of,
 )
+from accord.executor.toolchain_health import read_support_file
 from accord.executor.toolchains import go_memory_env, sandbox_env
 from accord.ports.sandbox import (
     Command,
@@ -129,6 +130,7 @@ class Workspace:
         Raises Invalid if the source cannot fit, and SandboxError.
         """
         spec, context = self._spec, self._context
+        self._note_spec()
         files = spec.source.files if spec.source else {}
         if sum(content.size for content in files.values()) > self._disk_bytes:
             raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
@@ -167,6 +169,10 @@ class Workspace:
         self._run.control.detach(self.sandbox)
         self._run = run
         run.control.attach(self.sandbox)
+        self._note_spec()
+
+    def _note_spec(self) -> None:
+        self._run.specs[self._spec.language, self._spec.execute.command] = self._spec
 
     def clean_up(self) -> None:
         """Close the sandbox, if one is open. Never raises: a failure sets the run's ``cleanup_error``."""
@@ -261,13 +267,16 @@ class Workspace:
             call.has_result = True  # another run cached it since the first lookup
             return cached
         result, verdict = self._compile(step, outputs)
-        if self._has_modified_image:  # the cache would restore only the work directory
+        compile_cache = self._context.compile_cache
+        is_doubtful = verdict is not Verdict.OK and (
+            self._run.interruption
+            or key != compile_cache.key(self._task, self._disk_bytes, fresh=True)
+        )
+        if is_doubtful or self._has_modified_image:  # the cache restores only the work directory
             call.has_result = False
             return result, verdict
         streams = (outputs.streams["compile_stdout"], outputs.streams["compile_stderr"])
-        call.has_result = self._context.compile_cache.store(
-            key, self.sandbox, verdict, result, streams
-        )
+        call.has_result = compile_cache.store(key, self.sandbox, verdict, result, streams)
         return result, verdict
 
     def _restore_compile(self, key: str, outputs: Outputs, *, waited: bool) -> StepOutcome | None:
@@ -367,6 +376,7 @@ class Workspace:
             raise SandboxError("Another program on the machine killed the run.")
         for stream in streams:
             stream.raise_write_error()  # an incomplete output must not be judged
+        note_interruption(self._run, result, streams[1])
         return (
             replace(result, limit="memory") if hit_heap_limit(step, result, streams[1]) else result
         )

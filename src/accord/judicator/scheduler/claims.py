@@ -403,7 +403,10 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
     if is_comparison_number(number) and task.comparison is not None:
         spec = full_spec(task, task.comparison, builtin_comparator_source())
         outgoing = msgspec.structs.replace(outgoing, spec=spec, comparison=None)
-    return Assignment(task=outgoing, number=number, registration=registration)
+    may_repeat = not is_comparison_number(number) and failures.may_repeat_interrupted_run(task)
+    return Assignment(
+        task=outgoing, number=number, registration=registration, may_repeat=may_repeat
+    )
 
 
 @functools.cache

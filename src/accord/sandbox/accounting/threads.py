@@ -106,6 +106,11 @@ def read_thread(pid: int, tid: int) -> ThreadSample | None:
     )
 
 
+def read_own_active_seconds() -> float:
+    """Return how long the calling thread has run or waited for a CPU; 0 if the kernel has no schedstat."""
+    return sum(map(int, (_read("/proc/thread-self/schedstat") or b"").split()[:2])) / 1e9
+
+
 def read_tree(init_pid: int) -> dict[int, dict[int, ThreadSample]]:
     """Return the threads of the init's descendants, by pid and thread id."""
     processes: dict[int, dict[int, ThreadSample]] = {}

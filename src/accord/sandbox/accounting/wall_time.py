@@ -93,6 +93,8 @@ class WallMeter:
         self._killed_at = math.inf
         self.last_charged = 0.0
         """What ``sample_if_due`` last returned."""
+        self.was_stopped = False
+        """True if a sample saw the init or one of its processes stopped by a signal."""
         self.is_starved = False
         """True if other programs leave it almost no CPU time."""
         self.is_undecidable = False
@@ -155,6 +157,7 @@ class WallMeter:
         now = threads.read_clock()
         processes = threads.read_tree(self._init_pid)
         samples = {tid: item for tree in processes.values() for tid, item in tree.items()}
+        self.was_stopped |= any(thread.state == b"T" for thread in (init, *samples.values()))
         leader = self._leader or threads.read_pid(self._pidfd)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # It has not started or has exited. In both cases the init knows when.

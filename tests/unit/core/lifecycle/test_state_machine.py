@@ -26,7 +26,7 @@ from accord.core.model.errors import Invalid, InvalidTransition
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.policy import Policy
 from accord.core.model.replica import ComparisonRun, Outcome, Replica, ReplicaState, Stage, Validity
-from accord.core.model.result import ErrorClass, Verdict, inline_content
+from accord.core.model.result import TRANSIENT_ERROR_CLASSES, ErrorClass, Verdict, inline_content
 from accord.core.model.spec import CasePackRef
 from accord.core.model.task import NEVER, ErrorMask, Task
 from tests.support.builders import (
@@ -299,10 +299,11 @@ def test_t7_more_errors_than_allowed_fail_the_task() -> None:
     assert len(task.replicas) == 3
 
 
-def test_a_starved_replica_is_retried_and_is_no_error() -> None:
+@pytest.mark.parametrize("error_class", TRANSIENT_ERROR_CLASSES)
+def test_a_transient_failure_is_retried_and_is_no_error(error_class: ErrorClass) -> None:
     task = running_task(max_error_replicas=1)
     for number in range(4):
-        starved = Reported(**{**REPLICA_0, "number": number}, end=make_failure(ErrorClass.STARVED))
+        starved = Reported(**{**REPLICA_0, "number": number}, end=make_failure(error_class))
         task = apply_events(task, starved, at=NOW + 100 * number)
         task = apply_events(task, Tick(), claim("e1", number + 1), at=NOW + 100 * number + 99)
     assert status_of(task) is Status.RUNNING

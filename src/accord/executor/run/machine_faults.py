@@ -1,0 +1,77 @@
+"""Decides whether the machine, and not the program, may have caused a bad verdict.
+
+A broken toolchain can be proven, so it never gives a verdict. An interruption cannot: a program can send
+itself any signal. So an interrupted run is repeated while the judicator allows it, and then its verdict
+stands. Neither counts against the executor.
+"""
+
+from __future__ import annotations
+
+import re
+import signal
+
+from accord.core.model.errors import Interrupted, SandboxError, ToolchainBroken
+from accord.core.model.result import Verdict
+from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
+from accord.executor.run.context import Run
+from accord.executor.spool import OutputCapture
+from accord.ports.sandbox import CommandResult
+
+_KILL_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
+"""What out-of-memory killers, service managers and administrators send."""
+_SHELL_SIGNAL_OFFSET = 128
+_KILLED_CHILD_PATTERN = re.compile(
+    rb"(?:Killed|Terminated) signal terminated|terminated with signal (?:9|15)\b"  # gcc
+    rb"|signal: (?:killed|terminated|9,|15,)|died with <Signals\.SIG(?:KILL|TERM)"  # Go, Rust, Python
+    rb"|(?:\d |\] |^)(?:Killed|Terminated)(?:  |$)",  # shells, make
+    re.MULTILINE,
+)
+_STDERR_SEARCH_BYTES = 4096
+_MIN_INTERRUPTION_SECONDS = 1.0
+"""For the program's own timeouts. The sandbox accounts for shorter pauses when it applies the wall limit."""
+
+
+def note_interruption(run: Run, result: CommandResult, stderr: OutputCapture) -> None:
+    """Remember if something outside the sandbox may have interfered with a step that has ended."""
+    signum = result.signal or (result.exit_code or 0) - _SHELL_SIGNAL_OFFSET
+    if result.disturbed_seconds >= _MIN_INTERRUPTION_SECONDS:
+        run.interruption = "The machine was paused, or its clock was set, during the run."
+    elif result.was_stopped and result.limit == "wall":
+        run.interruption = "A process of the run was stopped by a signal."
+    elif not result.limit and (signum in _KILL_SIGNALS or _reports_killed_child(stderr)):
+        run.interruption = "A process of the run was killed by a signal that Accord did not send."
+
+
+def _reports_killed_child(stderr: OutputCapture) -> bool:
+    start = max(0, stderr.size - _STDERR_SEARCH_BYTES)
+    return bool(
+        stderr.size and _KILLED_CHILD_PATTERN.search(stderr.read(start, stderr.size - start))
+    )
+
+
+def confirm_verdict(run: Run, verdict: Verdict) -> None:
+    """Raise the error of ``find_machine_fault`` unless the verdict is ok."""
+    # A pause also counts toward a total timeout, which fails a later test case.
+    may_be_wrong = verdict is not Verdict.OK or (
+        run.interruption and run.assignment.task.spec.total_timeout
+    )
+    if may_be_wrong and (fault := find_machine_fault(run)):
+        raise fault
+
+
+def find_machine_fault(run: Run) -> SandboxError | None:
+    """Return what else may have made the run fail. No checker may be running: this uses its sandbox."""
+    if run.control.stop.is_set():
+        return None
+    context = run.context
+    for spec in run.specs.values():
+        problem = context.toolchains.find_problem(
+            spec,
+            context.sandbox_provider,
+            run.slot + FIRST_CHECKER_SLOT,
+            run.started_at,
+            run.control.stop,
+        )
+        if problem:
+            return ToolchainBroken(problem)
+    return Interrupted(run.interruption) if run.interruption and run.assignment.may_repeat else None

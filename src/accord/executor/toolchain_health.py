@@ -1,0 +1,137 @@
+"""Tells a broken toolchain from a wrong program.
+
+Both end with an error, so the executor looks at the toolchain before it reports one. A fingerprint of its
+files shows whether it has changed, and a known correct program, the canary, shows whether it works.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import importlib.resources
+import itertools
+import os
+import shutil
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from accord.core.model.languages import HELPER_DIR, Preset
+from accord.core.model.limits import MIB, Limits
+from accord.ports.sandbox import Command, Sandbox
+from accord.sandbox import guest
+
+CANARY_LIMITS = Limits(wall=120.0, cpu=120.0, memory=2048 * MIB, disk=256 * MIB, file=256 * MIB)
+PACKAGE_DATABASES = (
+    "/var/lib/dpkg/status",
+    "/var/lib/rpm",
+    "/var/lib/pacman/local",
+    "/etc/ld.so.cache",
+)
+"""One of these changes whenever a system package does."""
+_SYSTEM_DIRS = ("lib", "lib64", f"lib/{os.uname().machine}-linux-gnu")
+_GCC_DIRS = ("lib*/gcc", "include/*-linux-gnu", "include/c++", "include")
+_NODE_DIRS = ("share/nodejs", "lib/node_modules")
+_INSTALL_DIRS: Mapping[str, Sequence[str]] = {
+    "c": _GCC_DIRS,
+    "cpp": _GCC_DIRS,
+    "python": ("lib*/python3.*",),
+    "javascript": _NODE_DIRS,
+    "typescript": _NODE_DIRS,
+    "java": ("lib/jvm",),
+    "kotlin": ("lib/jvm", "share/kotlin"),
+    "csharp": ("lib/mono",),
+    "go": ("lib/go*", "share/go*"),
+    "rust": ("lib/rustlib", "lib*/gcc"),
+    "ruby": ("lib*/ruby",),
+    "perl": ("share/perl*", "lib/*/perl*"),
+    "php": ("lib*/php",),
+    "r": ("lib*/R",),
+}
+"""Where distributions put a language's files, as globs under /usr and /usr/local."""
+_MAX_DIRS_PER_ROOT, _MAX_FILES_PER_ROOT = 100, 300
+"""Every failed test case costs one ``stat`` of each."""
+_CANARIES = {
+    "c": '#include <math.h>\n#include <stdio.h>\n#include <stdlib.h>\nint main() { puts(""); }',
+    "cpp": "#include <iostream>\n#include <vector>\nint main() { std::cout << 1; }",
+    "python": "import collections, json, math, random, re",
+    "java": "public class Main { public static void main(String[] args) {} }",
+    "kotlin": "fun main(args: Array<String>) {}",
+    "csharp": "class Program { static void Main() {} }",
+    "go": 'package main\nimport "os"\nfunc main() { os.Exit(0) }',
+    "rust": "fn main() {}",
+}
+"""In the other languages, an empty file is a correct program."""
+
+
+class Fingerprint(NamedTuple):
+    """The state of a toolchain's files."""
+
+    digest: str
+    changed_at: float
+    """When one of them last changed, in seconds since the epoch."""
+
+
+def take_fingerprint(paths: Iterable[str]) -> Fingerprint:
+    """A directory changes when an entry is added, removed or replaced, as package managers do."""
+    states = []
+    for path in paths:
+        try:
+            info = os.stat(path)  # noqa: PTH116 - hundreds of calls; pathlib is slower
+        except OSError:  # then its directory has changed
+            continue
+        states.append((info.st_ctime, info.st_ino, info.st_size))
+    return Fingerprint(hashlib.sha256(repr(states).encode()).hexdigest(), max(states)[0])
+
+
+def list_toolchain_files(
+    language: str, programs: Iterable[str], search_path: str, mounts: Iterable[str]
+) -> list[str]:
+    """Return the directories and files whose changes can break a language. Large trees are cut off."""
+    prefixes = (Path("/usr"), Path("/usr/local"))
+    patterns = _INSTALL_DIRS.get(language, ())
+    roots = [str(path) for top in prefixes for pattern in patterns for path in top.glob(pattern)]
+    paths = [
+        *PACKAGE_DATABASES,
+        *search_path.split(":"),
+        *(str(top / name) for top in prefixes for name in _SYSTEM_DIRS),
+        *filter(None, (shutil.which(name, path=search_path) for name in programs)),
+        *(path for root in (*roots, *mounts) for path in _list_top_of_tree(root)),
+    ]
+    return sorted(set(paths))
+
+
+def _list_top_of_tree(root: str) -> Iterator[str]:
+    directories, files = [root], list[str]()
+    for directory in itertools.islice(directories, _MAX_DIRS_PER_ROOT):  # it grows: breadth first
+        yield directory
+        with contextlib.suppress(OSError):  # it is unreadable, or has just been removed
+            for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
+                if entry.name != "__pycache__":
+                    (directories if entry.is_dir(follow_symlinks=False) else files).append(
+                        entry.path
+                    )
+    yield from files[:_MAX_FILES_PER_ROOT]
+
+
+def run_canary(
+    sandbox: Sandbox, language: str, preset: Preset, env: Mapping[str, str], stop: threading.Event
+) -> str:
+    """Compile and run a correct program. Return why it failed, or an empty string. Raises SandboxError."""
+    sandbox.write(preset.file, [_CANARIES.get(language, "").encode() + b"\n"])
+    if preset.helper_file:
+        sandbox.write(f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)])
+    for argv in filter(None, (preset.compile, preset.run)):
+        output = bytearray()
+        command = Command(argv=argv, env=env, limits=CANARY_LIMITS, processors=1)
+        if sandbox.run(command, output.extend, output.extend, stop).exit_code != 0:
+            return " ".join(output.decode(errors="replace").split())[:300] or f"{argv[0]} fails."
+    return ""
+
+
+@functools.cache
+def read_support_file(name: str) -> bytes:
+    """Return a language support file that a compile step needs."""
+    return importlib.resources.files(guest).joinpath("language_support", name).read_bytes()
