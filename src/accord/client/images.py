@@ -127,7 +127,10 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
 
 
 def _blob_path(layout: Path, descriptor: dict[str, Any]) -> Path:
-    return layout.joinpath("blobs", *descriptor["digest"].split(":"))
+    digest = descriptor["digest"]
+    if not re.fullmatch(r"\w+:\w+", digest):  # a registry chose it
+        raise ValueError(f"The image has the invalid digest {digest!r}. Build it again.")
+    return layout.joinpath("blobs", *digest.split(":"))
 
 
 def _read_manifest(layout: Path) -> bytes:

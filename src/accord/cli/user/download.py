@@ -1,7 +1,8 @@
 """``accord get``: download output files.
 
 The program chooses their names, and it may be untrusted. A name such as ``.ssh/authorized_keys`` must not
-take effect in the current directory, and no name may send commands to the terminal.
+take effect in the current directory, and no name may send commands to the terminal. The server may be
+hostile too, so every part of a path that it sends is checked.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ def _save_batch_files(client: Client, batch: Batch, output: Path, *, force: bool
     for result in client.batch_results(batch.id):
         if result["files"]:
             has_files = True
-            directory = output / str(result["index"])
+            directory = output / _check_name(result["index"])
             for path in _download_files(
                 client, result["id"], result["files"], directory, force=force
             ):
@@ -130,8 +131,15 @@ def _is_expected_name(path: str, patterns: Sequence[str]) -> bool:
     return path in patterns or (is_restricted and is_plain)
 
 
+def _check_name(value: object) -> str:
+    """Return an ID or index as the name of a directory. Raises CliError if it could be a path."""
+    if not (str(value).isascii() and str(value).isalnum()):
+        raise CliError(f"The server sent {value!r} as an ID or index. Check --url.")
+    return str(value)
+
+
 def _own_directory(source: Task | Batch) -> Path:
-    return Path(f"accord-{source.id}")
+    return Path(f"accord-{_check_name(source.id)}")
 
 
 def _output_paths(task: Task) -> list[str]:
