@@ -302,11 +302,18 @@ class Client(CourseMethods):
 
     # -- environments ----------------------------------------------------------------------
 
-    def environments(self) -> Sequence[Mapping[str, Any]]:
-        """Return your environments, each with ``name``, ``python``, ``size``, ``sha256`` and ``image``."""
-        page = self._http.json("GET", _ENVIRONMENTS_PATH, idempotent=True)
-        environments: Sequence[Mapping[str, Any]] = page["items"]
-        return environments
+    def environments(self, name: str = "") -> Sequence[Mapping[str, Any]]:
+        """Return your environments, each with ``name``, ``python``, ``size``, ``sha256`` and ``image``.
+
+        With ``name``, only that one is returned, if it exists.
+        """
+        environments, query = [], {"name": name} if name else {}
+        while True:
+            page = self._http.json("GET", _ENVIRONMENTS_PATH, idempotent=True, params=query)
+            environments += page["items"]
+            if not page.get("next"):
+                return environments
+            query["cursor"] = page["next"]
 
     def put_environment(
         self,

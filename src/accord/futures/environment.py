@@ -106,7 +106,7 @@ def ensure_environment(client: Client, target: PythonTarget, *, with_packages: b
     packages = _list_packages(_stat_search_path()) if with_packages else {}
     digest = hashlib.sha256(repr((target, sorted(packages))).encode()).hexdigest()
     name = f"functions-{digest[:12]}"
-    if all(entry["name"] != name for entry in client.environments()):
+    if not client.environments(name):
         sys.stderr.write(
             f"Accord installs your Python environment ({len(packages)} packages) for your functions. "
             "This is done once, and may take some minutes.\n"

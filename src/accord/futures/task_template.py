@@ -119,7 +119,9 @@ class TemplateBuilder:
         if environment is None and self._target.needs_interpreter:
             reason = "no executor has it. Leave out environment=None, and it is brought along"
         elif isinstance(environment, str):
-            versions = {entry["name"]: entry["python"] for entry in self._client.environments()}
+            versions = {
+                entry["name"]: entry["python"] for entry in self._client.environments(environment)
+            }
             if (
                 version := versions.get(environment) or LOCAL_PYTHON_VERSION
             ) == LOCAL_PYTHON_VERSION:
@@ -262,7 +264,11 @@ class TemplateBuilder:
         variables = {name: value for name, value in env.items() if isinstance(value, str)}
         cwd = self._get_project().cwd
         inputs = fingerprint((options.initializers, given, variables, cwd), self._blobs)
-        named = [e for e in self._client.environments() if e["name"] == options.environment]
+        named = (
+            self._client.environments(options.environment)
+            if isinstance(options.environment, str)
+            else ()
+        )
         packages = [entry["sha256"] for entry in named]
         return Fingerprint(inputs.data, hash_parts(inputs.code, LOCAL_PYTHON_VERSION, packages))
 

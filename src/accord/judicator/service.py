@@ -31,7 +31,7 @@ from accord.judicator.extension import CompositeExtension, ExtensionFactory, Ker
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.handlers.cluster import ClusterHandler, NullCertificateAuthority, PeerCaller
-from accord.judicator.handlers.environments import EnvironmentHandler
+from accord.judicator.handlers.environments import EnvironmentHandler, environment_bytes
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.live_input import LiveInputHandler
 from accord.judicator.handlers.statistics import StatisticsHandler
@@ -192,7 +192,7 @@ class JudicatorService(JudicatorStub):
                 for assimilator in assimilators.values()
                 if isinstance(assimilator, AppendAssimilator)
             ),
-            extensions.storage_usage(),
+            extensions.storage_usage() + environment_bytes(context.store),
         )
         self.leader = LeaderJobs(
             context,

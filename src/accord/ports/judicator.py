@@ -330,11 +330,15 @@ class EnvironmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def put_environment(self, user: UserName, environment: Environment) -> None:
-        """Create or replace an environment. Raises Invalid, or NotFound if its blob does not exist."""
+        """Create or replace an environment. Raises Invalid, StorageFull, or NotFound for a missing blob."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def environments(self, user: UserName) -> Environments:
-        """Return the environments of a user, at most 1,000."""
+        """Return the first page of a user's environments."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def find_environments(self, user: UserName, name: str, cursor: str) -> Environments:
+        """Return a user's environment ``name`` if it exists, or without a name the page after ``cursor``."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_environment(self, user: UserName, name: str) -> None:

@@ -136,6 +136,9 @@ class JudicatorStub(Judicator):
     def environments(self, user: UserName) -> Environments:
         return self._channel.call(EnvironmentCalls.environments, user)
 
+    def find_environments(self, user: UserName, name: str, cursor: str) -> Environments:
+        return self._channel.call(EnvironmentCalls.find_environments, user, name, cursor)
+
     def delete_environment(self, user: UserName, name: str) -> None:
         self._channel.call(EnvironmentCalls.delete_environment, user, name)
 

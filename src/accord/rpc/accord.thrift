@@ -466,6 +466,9 @@ service Judicator {
   /** An Environments document. */
   binary environments(1: string user) throws (1: Fault fault)
 
+  /** An Environments document: the one with this name, or without a name the page after the cursor. */
+  binary find_environments(1: string user, 2: string name, 3: string cursor) throws (1: Fault fault)
+
   void delete_environment(1: string user, 2: string name) throws (1: Fault fault)
 
   /** A Batch document for a NewBatch document. */

@@ -251,6 +251,11 @@ class Examples:
         (response,) = msgpack.decode(self.client.environments("ada"))["all"]
         assert response["name"] == "sci"
 
+    def find_environments(self) -> None:
+        self.put_environment()
+        (response,) = msgpack.decode(self.client.find_environments("ada", "sci", ""))["all"]
+        assert response["name"] == "sci"
+
     def delete_environment(self) -> None:
         self.put_environment()
         assert self.client.delete_environment("ada", "sci") is None

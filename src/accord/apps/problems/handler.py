@@ -57,8 +57,8 @@ from accord.core.model.task import Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
-from accord.judicator.state.versioned import update_value
-from accord.ports.store import KeyValue, KeyValueStore, ScoresQuery, Store
+from accord.judicator.state.versioned import scan_all, update_value
+from accord.ports.store import KeyValueStore, ScoresQuery, Store
 
 ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
 """Where the store keeps them."""
@@ -66,6 +66,8 @@ RESERVATION_PREFIX = "problem-reservation/"
 ADJUSTMENTS_PREFIX = "problem-adjustments/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
+SMALL_ENTRY_BYTES, MAX_EXCESS_BYTES_PER_OWNER = 1 << 10, 2 << 20
+"""Every user's listing reads all entries, so their bytes beyond a small one's are limited."""
 
 _read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
 _adjustments_reader = Decoder(Adjustments)
@@ -111,6 +113,7 @@ class ProblemHandler(ProblemCalls):
         size = len(encode(new))
         self._validate(new, size)
         self._courses.check_audience(new.owner, new.audience.courses)
+        self._check_entry_size(build_entry(new, find_entry(self._store, new.name)))
         self._storage.charge(new.owner, size)
 
         def add_version(stored: bytes | None) -> tuple[bytes, tuple[ProblemVersion, Schedule]]:
@@ -130,6 +133,23 @@ class ProblemHandler(ProblemCalls):
         )
         self._courses.add_problem(new.name, new.owner, new.audience.courses)
         return replace(version, **msgspec.structs.asdict(schedule))
+
+    def _check_entry_size(self, entry: ProblemEntry) -> None:
+        """Raise Invalid if the owner's entries would be too large together."""
+        if (excess := len(encode(entry)) - SMALL_ENTRY_BYTES) <= 0:
+            return
+        excess += sum(
+            len(record.value) - SMALL_ENTRY_BYTES
+            for record in scan_all(self._store, ENTRY_PREFIX)
+            if len(record.value) > SMALL_ENTRY_BYTES
+            and (other := _read_entry(record.value)).owner == entry.owner
+            and other.name != entry.name
+        )
+        if excess > MAX_EXCESS_BYTES_PER_OWNER:
+            raise Invalid(
+                "Your problems name too many users and files together. Show them to courses instead of "
+                "single users, or delete problems that have many versions."
+            )
 
     def _exam_isolation(self) -> str:
         """Return an exam's default isolation level. Raises Invalid if there are only weaker executors.
@@ -268,7 +288,7 @@ class ProblemHandler(ProblemCalls):
             self._store, ADJUSTMENTS_PREFIX + name, lambda _: (None, None), subject="problem"
         )
         for prefix in (VERSION_PREFIX, RESERVATION_PREFIX):
-            for record in _scan(self._store, f"{prefix}{name}/"):
+            for record in scan_all(self._store, f"{prefix}{name}/"):
                 self._store.compare_and_swap(record.name, None, record.value)
 
     # -- submissions ---------------------------------------------------------------------
@@ -371,27 +391,21 @@ def problem_not_found(name: str) -> NotFound:
     return NotFound(f"There is no problem {name}, or you may not see it.", name=name)
 
 
-def _scan(store: KeyValueStore, prefix: str, after: str = "") -> Iterator[KeyValue]:
-    while page := store.scan_prefix(prefix, after, PAGE_SIZE):
-        yield from page
-        after = page[-1].name
-
-
 def _scan_entries(store: KeyValueStore, after: str = "") -> Iterator[tuple[str, ProblemEntry]]:
     """Yield the entries whose names sort after ``after``, each with its search text."""
     return (
         _read_searchable_entry(record.value)
-        for record in _scan(store, ENTRY_PREFIX, ENTRY_PREFIX + after)
+        for record in scan_all(store, ENTRY_PREFIX, ENTRY_PREFIX + after)
     )
 
 
 def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
     """Return the total size of problem documents in bytes, by owner."""
     usage: Counter[UserName] = Counter()
-    for record in _scan(store, ENTRY_PREFIX):
+    for record in scan_all(store, ENTRY_PREFIX):
         entry = _read_entry(record.value)
         usage[entry.owner] += len(record.value) + entry.size
-    for record in _scan(store, ADJUSTMENTS_PREFIX):
+    for record in scan_all(store, ADJUSTMENTS_PREFIX):
         if adjusted := find_entry(store, record.name.removeprefix(ADJUSTMENTS_PREFIX)):
             usage[adjusted.owner] += len(record.value)
     return usage

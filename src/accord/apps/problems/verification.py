@@ -147,8 +147,8 @@ class Verifier:
     def _list_languages(self) -> tuple[Sequence[str], str]:
         """Return the languages of the problem's image or else the executors, and who lacks the others."""
         if name := self._problem.get("environment"):
-            for environment in self._client.environments():
-                if environment["name"] == name and environment["image"]:
+            for environment in self._client.environments(str(name)):
+                if environment["image"]:
                     return environment["image"]["languages"], f"the image {name} has no"
         return self._client.languages(), "no executor has"
 

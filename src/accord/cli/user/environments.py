@@ -98,7 +98,7 @@ def show(
 ) -> None:
     """Show an environment. For an image, this includes the languages and variables found in it."""
     with connect(url, token) as client:
-        item = next((item for item in client.environments() if item["name"] == name), None)
+        item = next(iter(client.environments(name)), None)
     if item is None:
         raise CliError(f"You have no environment {name!r}. To see yours: accord env list")
     if json:

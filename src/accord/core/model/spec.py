@@ -447,9 +447,11 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class Environments(msgspec.Struct, frozen=True, kw_only=True):
-    """The environments of a user, by name."""
+    """A page of a user's environments, by name."""
 
     all: tuple[Environment, ...] = ()
+    next: str | None = None
+    """The cursor of the next page, None on the last."""
 
 
 ReplicaCount = Annotated[int, constraint(minimum=1, maximum=100)]

@@ -89,6 +89,14 @@ class EnvironmentsOut(BaseModel):
     """Your environments, by name."""
 
     items: list[EnvironmentOut]
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
+
+
+class EnvironmentsQuery(NoQuery):
+    """Selects one environment, or a page."""
+
+    name: str = Field(default="", max_length=200, description="Only the one with this name.")
+    cursor: str = Field(default="", max_length=200, description="The previous page's 'next'.")
 
 
 def _environment_out(environment: Environment) -> EnvironmentOut:
@@ -127,12 +135,12 @@ def _read_image(blobs: PendingBlobs, manifest: Content, given: ImageIn) -> Image
 
 
 @api.get("", responses={200: EnvironmentsOut}, operation_id="list_environments")
-def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """List your environments."""
-    environments = current_services().judicator.environments(current_caller().user)
-    return json_response(
-        EnvironmentsOut(items=[_environment_out(environment) for environment in environments.all])
+def index(query: EnvironmentsQuery) -> Response:
+    """List your environments, a page at a time."""
+    page = current_services().judicator.find_environments(
+        current_caller().user, query.name, query.cursor
     )
+    return json_response(EnvironmentsOut(items=[*map(_environment_out, page.all)], next=page.next))
 
 
 @api.put("/<name>", responses={200: EnvironmentOut}, operation_id="put_environment")

@@ -6,6 +6,7 @@ so replacing an environment does not affect them.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from accord.core.model import ids
@@ -14,14 +15,17 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import JudicatorContext
-from accord.judicator.state.versioned import update_value
+from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.judicator import EnvironmentCalls
 from accord.ports.store import KeyValueStore
 
 ENVIRONMENT_KEY_PREFIX = "env/"
 """The full key is ``env/USER/NAME``."""
 MAX_ENVIRONMENTS_PER_USER = 1000
-_SCAN_PAGE_SIZE = 1000
+MAX_BYTES_PER_USER = 8 << 20
+"""For the entries, which hold an image's variables and digests but not its layers."""
+MAX_PAGE_SIZE, MAX_PAGE_BYTES = 100, 64 << 10
+"""A page ends at either limit, because decoding takes time in proportion to the bytes."""
 
 _decode_environment = Decoder(Environment)
 
@@ -32,15 +36,19 @@ class EnvironmentHandler(EnvironmentCalls):
     def __init__(self, context: JudicatorContext) -> None:
         self._store = context.store
         self._blobs = context.blobs
+        self._storage = context.storage
 
     def put_environment(self, user: UserName, environment: Environment) -> None:
         ids.validate_name(environment.name)
-        if (
-            sum(existing.name != environment.name for existing in self.environments(user).all)
-            >= MAX_ENVIRONMENTS_PER_USER
+        key, document = _key(user, environment.name), encode(environment)
+        sizes = {entry.name: len(entry.value) for entry in scan_all(self._store, _key(user, ""))}
+        growth = len(document) - sizes.pop(key, 0)
+        if len(sizes) >= MAX_ENVIRONMENTS_PER_USER or (
+            growth > 0 and sum(sizes.values()) + len(document) > MAX_BYTES_PER_USER
         ):
             raise Invalid(
-                f"You can have {MAX_ENVIRONMENTS_PER_USER} environments. Delete one first.",
+                f"You can have {MAX_ENVIRONMENTS_PER_USER} environments, with "
+                f"{MAX_BYTES_PER_USER >> 20} MiB of variables and digests. Delete one first.",
                 field="name",
             )
         if (environment.archive is None) == (environment.image is None):
@@ -51,28 +59,48 @@ class EnvironmentHandler(EnvironmentCalls):
                 raise NotFound(
                     f"There is no blob {blob.digest}. Upload it first.", digest=blob.digest
                 )
-        self._set_or_delete(user, environment.name, encode(environment))
+        if growth > 0:
+            self._storage.charge(user, growth)
+        self._set_or_delete(key, document)
 
     def environments(self, user: UserName) -> Environments:
-        entries = self._store.scan_prefix(
-            f"{ENVIRONMENT_KEY_PREFIX}{user}/", "", MAX_ENVIRONMENTS_PER_USER
-        )
-        return Environments(all=tuple(_decode_environment(entry.value) for entry in entries))
+        return self.find_environments(user, "", "")
+
+    def find_environments(self, user: UserName, name: str, cursor: str) -> Environments:
+        if name:
+            stored = self._store.get_value(_key(user, name))
+            return Environments(all=(_decode_environment(stored),) if stored else ())
+        page: list[Environment] = []
+        size = 0
+        for entry in scan_all(self._store, _key(user, ""), _key(user, cursor), MAX_PAGE_SIZE // 4):
+            if len(page) >= MAX_PAGE_SIZE or size >= MAX_PAGE_BYTES:
+                return Environments(all=tuple(page), next=page[-1].name)
+            page.append(_decode_environment(entry.value))
+            size += len(entry.value)
+        return Environments(all=tuple(page))
 
     def delete_environment(self, user: UserName, name: str) -> None:
-        if self._store.get_value(f"{ENVIRONMENT_KEY_PREFIX}{user}/{name}") is None:
+        if self._store.get_value(_key(user, name)) is None:
             raise NotFound(f"There is no environment {name}.", name=name)
-        self._set_or_delete(user, name, None)
+        self._set_or_delete(_key(user, name), None)
 
-    def _set_or_delete(self, user: UserName, name: str, value: bytes | None) -> None:
-        key = f"{ENVIRONMENT_KEY_PREFIX}{user}/{name}"
+    def _set_or_delete(self, key: str, value: bytes | None) -> None:
         update_value(self._store, key, lambda _: (value, None), subject="environment")
+
+
+def _key(user: UserName, name: str) -> str:
+    return f"{ENVIRONMENT_KEY_PREFIX}{user}/{name}"
+
+
+def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
+    """Return the total size of the entries in bytes, by user."""
+    usage: Counter[UserName] = Counter()
+    for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
+        usage[UserName(entry.name.split("/")[1])] += len(entry.value)
+    return usage
 
 
 def environment_blobs(store: KeyValueStore) -> Iterator[Digest]:
     """Yield the blobs that environments reference, which the file deleter must keep."""
-    last_key = ""
-    while entries := store.scan_prefix(ENVIRONMENT_KEY_PREFIX, last_key, _SCAN_PAGE_SIZE):
-        for entry in entries:
-            yield from (blob.digest for blob in _decode_environment(entry.value).contents)
-        last_key = entries[-1].name
+    for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
+        yield from (blob.digest for blob in _decode_environment(entry.value).contents)

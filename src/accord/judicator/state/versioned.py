@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from accord.core.model.errors import Unavailable
-from accord.ports.store import KeyValueStore
+from accord.ports.store import KeyValue, KeyValueStore
 
 MAX_ATTEMPTS = 50
 """Each conflict means that another writer succeeded, so this many concurrent writers all get through."""
@@ -44,3 +44,12 @@ def cas_attempts(subject: str, limit: int = MAX_ATTEMPTS) -> Iterator[int]:
     """
     yield from range(limit)
     raise Unavailable(f"Too many requests are changing this {subject}. Try again in a moment.")
+
+
+def scan_all(
+    store: KeyValueStore, prefix: str, after: str = "", page_size: int = 1000
+) -> Iterator[KeyValue]:
+    """Yield the entries whose names start with ``prefix`` and sort after ``after``, reading lazily."""
+    while page := store.scan_prefix(prefix, after, page_size):
+        yield from page
+        after = page[-1].name

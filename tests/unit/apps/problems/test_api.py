@@ -326,3 +326,16 @@ def test_problem_size_and_audience_are_limited(auth_site: Site, people: dict[str
     put_problem(auth_site, people["tom"], audience={"users": ["sam"]})
     (listed,) = ProblemStub(auth_site.judicator.channel).list_problems(ProblemQuery()).items
     assert (listed.audience.users, listed.blobs) == ((), ())
+
+
+def test_large_audiences_cannot_slow_down_every_listing(
+    auth_site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accord.apps.problems.handler.MAX_EXCESS_BYTES_PER_OWNER", 3000)
+    tina, users = auth_site.token("tina", Role.TEACHER), [f"{'u' * 28}{n}" for n in range(100)]
+
+    def put(name: str, count: int) -> int:
+        body = {"audience": {"users": users[:count]}, "groups": [{"cases": [{"expected": "1"}]}]}
+        return auth_site.call("PUT", f"{PROBLEMS}/{name}", json=body, token=tina).status_code // 100
+
+    assert [put("a", 100), put("a", 100), put("b", 100), put("b", 1)] == [2, 2, 4, 2]

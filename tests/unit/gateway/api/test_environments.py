@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse as Response
 
+from accord.core.model.ids import UserName
 from accord.core.model.user import Role
+from accord.judicator.handlers import environments
 from tests.support.site import Site
 from tests.unit.apps.problems.test_api import put_problem, submit
 
@@ -80,3 +82,24 @@ def test_a_manifest_cannot_name_another_user_s_layer(auth_site: Site) -> None:
     secret = upload(auth_site, auth_site.token("ada", Role.SUBMITTER), b"secret")
     response = put_image(auth_site, auth_site.token("eve", Role.SUBMITTER), layer=secret)
     assert (response.status_code, "You have no blob" in response.text) == (404, True)
+
+
+def test_large_environments_are_paged_charged_and_limited(
+    auth_site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(environments, "MAX_BYTES_PER_USER", 160_000)
+    token, path = auth_site.token("ada", Role.SUBMITTER), "/api/v1/environments"
+    stored = put_image(auth_site, token, {"config": {"Env": ["A=" + "a" * 30_000]}}).json or {}
+    body = {"sha256": stored["sha256"], "image": {}}
+    puts = [auth_site.call("PUT", f"{path}/{name}", json=body, token=token) for name in "vwxyz"]
+    assert [response.status_code for response in puts] == [200] * 4 + [422]
+    assert environments.environment_bytes(auth_site.store)[UserName("ada")] > 150_000
+    assert auth_site.judicator.storage("ada").users[0].used > 150_000
+
+    def read(query: str) -> tuple[list[str], str | None]:
+        page = auth_site.get(f"{path}?{query}", token=token).json or {}
+        return [item["name"] for item in page["items"]], page["next"]
+
+    assert read("") == (["lab", "v", "w"], "w")
+    assert read("cursor=w") == (["x", "y"], None)
+    assert (read("name=y"), read("name=z")) == ((["y"], None), ([], None))

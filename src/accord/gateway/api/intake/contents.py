@@ -22,7 +22,7 @@ from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_path, check_paths, normalize_path
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
-from accord.core.model.ids import Digest, UserName
+from accord.core.model.ids import MAX_NAME_CHARS, Digest, UserName
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
@@ -78,7 +78,7 @@ class PendingBlobs:
         self._unsent: dict[Digest, tuple[IO[bytes], int]] = {}
         """Seekable streams, each with its start offset."""
         self._sent: OrderedDict[Digest, None] = OrderedDict()
-        self._environments: dict[str, Environment] | None = None
+        self._environments: dict[str, Environment] = {}
 
     def enqueue(self, stream: IO[bytes]) -> Content:
         """Hash the rest of a stream and queue it for upload. The stream must stay open until it is sent."""
@@ -112,9 +112,9 @@ class PendingBlobs:
         """Return the user's environment with this name. Raises NotFound or Invalid."""
         if not isinstance(name, str):
             raise Invalid("environment must be the name of an environment.", field="environment")
-        if self._environments is None:
-            environments = self._judicator.environments(self._user).all
-            self._environments = {environment.name: environment for environment in environments}
+        if name not in self._environments:
+            found = self._judicator.find_environments(self._user, name[:MAX_NAME_CHARS], "").all
+            self._environments |= {environment.name: environment for environment in found}
         if name not in self._environments:
             raise NotFound(
                 f"You have no environment {name[:100]!r}. To make one: accord env create NAME "
