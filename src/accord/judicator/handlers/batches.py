@@ -39,7 +39,7 @@ from accord.core.model.ids import (
     parse_task_id,
 )
 from accord.core.model.parameters import check_axes, grid_size
-from accord.core.model.serialization import finite_or_zero
+from accord.core.model.serialization import encode, finite_or_zero
 from accord.core.model.task import NewTask, Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.result_export import encode_record, result_record
@@ -53,6 +53,8 @@ from accord.ports.judicator import BatchCalls, ResultsPage
 MAX_TASKS_PER_BATCH = 100_000_000
 MAX_LISTED_DEPENDENTS = 10
 """A batch's view lists at most this many of the tasks that depend on it."""
+MAX_BATCH_PAGE_BYTES, _BATCHES_PER_READ = 256 << 10, 16
+"""A batch holds its template and parameters, so a short list can be large."""
 MAX_RESULTS_PAGE_BYTES = 4 << 20
 """Well below the size limit of an RPC frame."""
 
@@ -277,9 +279,8 @@ class BatchHandler(BatchCalls):
             raise Invalid("limit must lie between 1 and 1000.", field="limit")
         if query.cursor is not None and parse_task_id(query.cursor) != query.cursor:
             raise Invalid("cursor must come from an earlier page.", field="cursor")
-        entries = self._store.search_batches(_replace(query, limit=query.limit + 1))
+        page, has_more = self._read_page(query)
         now = self._store.now()
-        page = entries[: query.limit]
         visible = [(batch, counters) for batch, counters in page if not batch.purging]
         reduce_statuses = self._reduce_task_statuses(batch for batch, _ in visible)
         views = [
@@ -288,8 +289,23 @@ class BatchHandler(BatchCalls):
         ]
         return BatchPage(
             items=tuple(map(self._add_explanation, views)),
-            next=page[-1][0].id if len(entries) > query.limit else None,
+            next=page[-1][0].id if has_more else None,
         )
+
+    def _read_page(self, query: BatchQuery) -> tuple[list[tuple[Batch, BatchCounters]], bool]:
+        """Return a page that is limited in bytes too, and whether more batches follow."""
+        page: list[tuple[Batch, BatchCounters]] = []
+        size, step = 0, _replace(query, limit=min(query.limit + 1, _BATCHES_PER_READ))
+        while True:
+            entries = self._store.search_batches(step)
+            for entry in entries:
+                if len(page) == query.limit or size >= MAX_BATCH_PAGE_BYTES:
+                    return page, True
+                page.append(entry)
+                size += len(encode(entry[0]))
+            if len(entries) < step.limit:
+                return page, False
+            step = _replace(step, cursor=page[-1][0].id)
 
     def results(self, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
         if cursor and parse_task_id(cursor) != cursor:

@@ -121,6 +121,15 @@ def test_list_is_accepted_counted_and_closed(site: Site) -> None:
     assert task_names(site, batch) == ["t0", "t1", "t2"]
 
 
+def test_page_of_batches_is_limited_in_bytes(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("accord.judicator.handlers.batches.MAX_BATCH_PAGE_BYTES", 1)
+    older, newer = (submit(site, tasks=[echo(0)])["id"] for _ in range(2))
+    first = expect_json(site.get(BATCHES), 200)
+    second = expect_json(site.get(f"{BATCHES}?cursor={first['next']}"), 200)
+    pages = [[batch["id"] for batch in page["items"]] for page in (first, second)]
+    assert (pages, second["next"]) == ([[max(older, newer)], [min(older, newer)]], None)
+
+
 def test_task_reports_its_batch_and_index(site: Site) -> None:
     batch = submit(site, tasks=[echo(0), echo(1)])
     second = tasks_of(site, batch)[1]
