@@ -40,6 +40,13 @@ _MIN_JOBS = 2
 """Joblib runs the functions locally if a backend reports only one job."""
 _WORKER_NAME = new_idempotency_key()
 _EXECUTOR_KEYWORDS = inspect.signature(Executor).parameters.keys() - {"max_workers"}
+_UNSUPPORTED_KEYWORDS = {"untrusted", "output_dir"}
+"""joblib may run calls in this process, so it cannot protect against them."""
+
+
+def _reject_unsupported(options: dict[str, Any]) -> None:
+    if options.keys() & _UNSUPPORTED_KEYWORDS:
+        raise TypeError("joblib cannot run untrusted code. Use accord.futures.Executor for it.")
 
 
 class _LoopExecutor(Executor):
@@ -71,6 +78,7 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
     default_n_jobs = -1
 
     def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
+        _reject_unsupported(options)
         if unknown := options.keys() - _EXECUTOR_KEYWORDS:
             raise TypeError(
                 f"The accord backend has no option {min(unknown)!r}. See accord.futures.Executor."
@@ -98,6 +106,7 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
         """Prepare a ``Parallel`` call. With ``n_jobs=1`` it runs locally, as with all backends."""
+        _reject_unsupported(options)
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         self.parallel = parallel

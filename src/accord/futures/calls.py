@@ -20,7 +20,7 @@ class TaskFailed(RuntimeError):
 
 
 class RemoteError(Exception):
-    """Stands in for an exception that cannot be pickled or unpickled. It has its type's name and message."""
+    """Stands in for an exception that is not unpickled. It has the name and message of that exception."""
 
 
 class RemoteTraceback(Exception):

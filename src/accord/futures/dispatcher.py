@@ -29,7 +29,7 @@ from accord.client.model import UNFINISHED_STATUSES
 from accord.futures.cache import CACHE_LABEL, EarlierCall
 from accord.futures.calls import Call, RemoteTraceback, TaskFailed
 from accord.futures.grouping import Grouper
-from accord.futures.outcomes import Deliverer, OutputForwarder, fetch_records, print_notice
+from accord.futures.outcomes import Deliverer, OutputForwarder, print_notice
 from accord.futures.pickling import BlobStore
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import upload_if_large
@@ -78,6 +78,7 @@ class Dispatcher:
         blobs: BlobStore,
         grouper: Grouper,
         refresher: ProjectRefresher,
+        deliverer: Deliverer,
         workers: int,
         batch_fields: Mapping[str, Any],
     ) -> None:
@@ -87,7 +88,7 @@ class Dispatcher:
         self._refresher = refresher
         self._workers = workers
         self._batch_fields = batch_fields
-        self.deliverer = Deliverer()
+        self.deliverer = deliverer
         self._changed = threading.Condition()
         self._groups: set[_Group] = set()
         """From when they are formed until their futures are complete."""
@@ -356,7 +357,9 @@ class Dispatcher:
             with self._changed:
                 if (group := groups.get(result["index"])) is None:
                     continue
-                group.output = group.output or OutputForwarder(self._client, result["id"])
+                group.output = group.output or OutputForwarder(
+                    self._client, result["id"], self.deliverer.escape
+                )
                 if result["status"] not in UNFINISHED_STATUSES:
                     del groups[result["index"]]
                     self._in_flight -= 1
@@ -396,7 +399,7 @@ class Dispatcher:
         """Complete the futures of a task that has ended, and send the calls that it did not run again."""
         task_id = result["id"]
         records, footer = (
-            self._retry(lambda: fetch_records(self._client, task_id))
+            self._retry(lambda: self.deliverer.fetch_records(self._client, task_id))
             if wire.RECORDS_OUTPUT in result["files"]
             else ([], None)
         )
@@ -412,7 +415,8 @@ class Dispatcher:
         }
         failed = [] if footer else _find_failed_calls(group, result, len(records))
         if failed or (footer and result["verdict"] not in ("ok", "runtime_error")):
-            reason = f"{self._retry(lambda: self._client.explain(task_id))} (Task {task_id}.)"
+            explanation = self._retry(lambda: self._client.explain(task_id))
+            reason = self.deliverer.escape(f"{explanation} (Task {task_id}.)")
             if not failed:
                 print_notice(f"Prints may be missing. {reason}")
             for call in failed:

@@ -5,7 +5,8 @@
     with Executor() as executor:
         print(sum(executor.map(simulate, range(5000))))
 
-Results are unpickled locally, so use only clusters whose executors you trust.
+By default results are unpickled locally, so trust the functions, all code that they run, and the cluster.
+Otherwise pass ``untrusted=True``.
 """
 
 from __future__ import annotations
@@ -31,11 +32,12 @@ from accord.futures.calls import Call, RemoteFuture
 from accord.futures.dispatcher import Dispatcher
 from accord.futures.fingerprint import fingerprint, hash_parts
 from accord.futures.grouping import Grouper
-from accord.futures.outcomes import print_notice
+from accord.futures.outcomes import Deliverer, print_notice
 from accord.futures.pickling import BlobStore, wrap_large_bytes
 from accord.futures.progress import ProgressBar
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
+from accord.futures.untrusted import UntrustedDeliverer
 from accord.futures.worker import wire
 
 T = TypeVar("T")
@@ -67,8 +69,11 @@ class Executor(futures.Executor):
             functions get the caller's packages, and its Python version if no executor has that.
         progress: show a progress bar in a terminal or notebook.
         limits: for each call. They default to the server's caps, and to a slot's share of memory.
+        untrusted: protect this machine, and calls from each other, if they run untrusted code. Each call gets
+            a process of its own, results must be plain values, and every exception is a ``RemoteError``.
+        output_dir: with ``untrusted``, the files of each call go into its subdirectory ``future.task``.
         public: let volunteers run the functions. Two who collude can return a pickle that runs code on
-            this machine, so this needs ``allow_volunteer_pickles=True``.
+            this machine, so this needs ``untrusted=True`` or ``allow_volunteer_pickles=True``.
 
     The other keywords are the task fields of the same names.
 
@@ -102,15 +107,23 @@ class Executor(futures.Executor):
         deadline: float | None = None,
         retry: Mapping[str, Any] | None = None,
         redundancy: Mapping[str, Any] | None = None,
+        untrusted: bool = False,
+        output_dir: str | os.PathLike[str] | None = None,
         public: bool = False,
         allow_volunteer_pickles: bool = False,
     ) -> None:
         _check_pool_arguments(max_workers, mp_context, initializer, max_tasks_per_child)
         _check_cache_name(cache, ignores_edits=cache_ignores_edits)
-        if public and not allow_volunteer_pickles:
+        if untrusted and cache is not None:
+            raise ValueError(
+                "An untrusted call could forge the cached results of others. Remove cache."
+            )
+        if output_dir is not None and not untrusted:
+            raise ValueError("output_dir needs untrusted=True. Other calls write into the project.")
+        if public and not (untrusted or allow_volunteer_pickles):
             raise ValueError(
                 "With public=True, results come from volunteers and are unpickled here, so two volunteers "
-                "who collude can run code on this machine. To accept that risk, pass "
+                "who collude can run code on this machine. Pass untrusted=True, or accept that risk with "
                 "allow_volunteer_pickles=True."
             )
         fields = {
@@ -136,6 +149,7 @@ class Executor(futures.Executor):
             files=_check_file_names(files or {}),
             environment=environment,
             has_cache=cache is not None,
+            is_untrusted=untrusted,
             token=token,
             fields={field: value for field, value in fields.items() if value},
         )
@@ -155,12 +169,17 @@ class Executor(futures.Executor):
         """Dask and others read it under this name, which the standard executors use."""
         self._progress_bar = ProgressBar(name) if progress else None
         self._refresher = ProjectRefresher(self._templates)
-        self._grouper = Grouper(self._max_workers, is_capped=max_workers is not None)
+        self._grouper = Grouper(
+            self._max_workers, is_capped=max_workers is not None, may_group=not untrusted
+        )
+        self._is_untrusted = untrusted
+        directory = None if output_dir is None else Path(output_dir).absolute()
         self._dispatcher = Dispatcher(
             self._client,
             self._blobs,
             self._grouper,
             self._refresher,
+            UntrustedDeliverer(directory) if untrusted else Deliverer(),
             self._max_workers,
             {"name": name, "labels": {**(labels or {}), **({CACHE_LABEL: cache} if cache else {})}},
         )
@@ -191,6 +210,7 @@ class Executor(futures.Executor):
     ) -> list[RemoteFuture[Any]]:
         """Like ``submit`` for several calls. At least ``chunksize`` of them are sent together."""
         self._dispatcher.check_open()
+        chunksize = 1 if self._is_untrusted else chunksize
         calls = [self._prepare(*invocation, chunksize) for invocation in invocations]
         self._dispatcher.add([call for call in calls if not self._take_from_cache(call)])
         if self._progress_bar:

@@ -36,7 +36,8 @@ class _Function:
 class Grouper:
     """Holds unsent calls. ``workers`` tasks can run at once; with ``is_capped``, no more are sent."""
 
-    def __init__(self, workers: int, *, is_capped: bool) -> None:
+    def __init__(self, workers: int, *, is_capped: bool, may_group: bool = True) -> None:
+        self._max_calls = _MAX_GROUP_CALLS if may_group else 1
         self._workers = workers
         self._is_capped = is_capped
         self._functions: dict[str, _Function] = {}
@@ -72,7 +73,7 @@ class Grouper:
     def _choose_size(self, function: _Function) -> tuple[int, bool]:
         """Return the number of calls for a task, and whether it may grow once more are measured."""
         ideal = int(self.group_seconds / max(function.seconds_per_call, 1e-9))
-        ideal = max(1, min(ideal, _MAX_GROUP_CALLS))
+        ideal = max(1, min(ideal, self._max_calls))
         size = min(ideal, max(1, _MAX_GROWTH * function.measured_calls))
         return size, size < ideal
 

@@ -11,7 +11,7 @@ import re
 import sys
 import threading
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -28,23 +28,29 @@ def print_notice(text: str) -> None:
     sys.stderr.write(f"accord: {text}\n")
 
 
+def split_records(client: Client, task_id: str) -> Iterator[memoryview]:
+    """Yield the encoded records of a task, and its footer."""
+    data = memoryview(client.file(task_id, f"outputs/{wire.RECORDS_OUTPUT}"))
+    while len(data) >= (end := wire.LENGTH_BYTES + int.from_bytes(data[: wire.LENGTH_BYTES])):
+        yield data[wire.LENGTH_BYTES : end]
+        data = data[end:]
+
+
 def fetch_records(client: Client, task_id: str) -> tuple[list[wire.Record], wire.Footer | None]:
     """Return the records of a task's calls that ran, and its footer unless the worker died."""
-    data = memoryview(client.file(task_id, f"outputs/{wire.RECORDS_OUTPUT}"))
     records: list[wire.Record] = []
-    while len(data) >= (end := wire.LENGTH_BYTES + int.from_bytes(data[: wire.LENGTH_BYTES])):
-        record = pickle.loads(data[wire.LENGTH_BYTES : end])  # noqa: S301  # trusted executors
+    for record in map(pickle.loads, split_records(client, task_id)):  # the code is trusted
         if "initializer_error" in record:
             return records, record
         records.append(record)
-        data = data[end:]
     return records, None
 
 
 class OutputForwarder:
     """Copies a task's stdout and stderr to this process's, each byte once. Thread-safe."""
 
-    def __init__(self, client: Client, task_id: str) -> None:
+    def __init__(self, client: Client, task_id: str, escape: Callable[[str], str] = str) -> None:
+        self._escape = escape
         self._client = client
         self._task_id = task_id
         self._lock = threading.Lock()
@@ -71,7 +77,7 @@ class OutputForwarder:
         with self._lock:
             data = data[max(0, self._offsets[stream] - offset) :]
             self._offsets[stream] += len(data)
-            _write_text(getattr(sys, stream), self._decoders[stream].decode(data))
+            _write_text(getattr(sys, stream), self._escape(self._decoders[stream].decode(data)))
 
 
 def _write_text(stream: Any, text: str) -> None:
@@ -102,6 +108,15 @@ class Deliverer:
         self._printed_notices: set[str] = set()
         self._written: dict[Path, tuple[int, int]] = {}
         """The size and modification time of the files that calls have sent back."""
+
+    def escape(self, text: str) -> str:
+        """Return text from a call as it may be shown."""
+        return text
+
+    def fetch_records(
+        self, client: Client, task_id: str
+    ) -> tuple[list[wire.Record], wire.Footer | None]:
+        return fetch_records(client, task_id)
 
     def save_files(
         self, call: Call, record: wire.Record, task_id: str, *, is_cached: bool = False

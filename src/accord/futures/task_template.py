@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from accord.client import Client, spec
+from accord.client import Client, new_idempotency_key, spec
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
 from accord.client.specs import UploadRef
@@ -60,6 +60,7 @@ class TemplateOptions:
     environment: str | bool | None
     """True for the caller's own packages."""
     has_cache: bool
+    is_untrusted: bool
     token: str | None
     fields: Mapping[str, Any]
 
@@ -76,7 +77,8 @@ class TaskTemplate:
     """Of all that results depend on, besides the call, the project and the automatic environment."""
 
     def build_task(self, name: str, files: Mapping[str, Content]) -> dict[str, Any]:
-        return spec({**self.files, **files}, name=name, **self.fields)
+        fields = {**self.fields, "warm_worker": self.fields["warm_worker"] or new_idempotency_key()}
+        return spec({**self.files, **files}, name=name, **fields)
 
 
 class TemplateBuilder:
@@ -224,7 +226,8 @@ class TemplateBuilder:
                 // _WRITTEN_FILES_DIVISOR
             ),
             initializers=initializers,
-            max_calls=options.max_calls_per_worker,
+            max_calls=1 if options.is_untrusted else options.max_calls_per_worker,
+            is_untrusted=options.is_untrusted,
             is_replicated=bool(options.fields.get("public") or options.fields.get("redundancy")),
         )
         files: dict[str, Content] = {
@@ -239,7 +242,10 @@ class TemplateBuilder:
             "execute": ["python3", "-c", _START_WORKER],
             "limits": self._limits,
             "data": {"sha256": self._blobs.put(archive.data, archive.digest).digest},
-            "warm_worker": hash_parts(options.worker_name, setup, given),
+            # An untrusted worker may refuse to exit, so each task names a new one.
+            "warm_worker": ""
+            if options.is_untrusted
+            else hash_parts(options.worker_name, setup, given),
             "environment": self._choose_environment(),
         }
         if fields["environment"] is None:

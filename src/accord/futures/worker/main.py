@@ -16,7 +16,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import IO, Any
 
-from . import wire
+from . import plain, wire
 from .serialization import Serializer
 from .written_files import WrittenFiles
 
@@ -99,7 +99,8 @@ class Worker:
         logging.getLogger().setLevel(self._setup["log_level"])
         logging.lastResort.setLevel(self._setup["log_level"])  # type: ignore[union-attr]  # it exists
         self._warnings: list[tuple[bytes, str, str, int]] = []
-        warnings.showwarning = self._record_warning
+        if not self._setup["is_untrusted"]:
+            warnings.showwarning = self._record_warning
         self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
         self._function: tuple[wire.Payload | None, Any] = None, None
         self._initialized_globals: dict[str, Any] = {}
@@ -176,11 +177,7 @@ class Worker:
             function, args, kwargs = self._load_call(payload, arguments)
             started_at = _read_clock()  # imports are no part of the call's duration
             result = function(*args, **kwargs)
-            try:
-                record = {"value": self._serializer.dump(result)}
-            except Exception as error:
-                message = f"The result of the function cannot be pickled: {error}"
-                raise pickle.PicklingError(message) from error
+            record = {"value": self._dump_result(result)}
             summary["result"] = wire.summarize(result).replace(self._root, "")
         except BaseException as error:  # noqa: BLE001  # reported to the caller
             record = self._describe_error(error)
@@ -189,6 +186,15 @@ class Worker:
         record["seconds"] = _read_clock() - started_at
         self.flush_output()
         return record
+
+    def _dump_result(self, result: object) -> bytes:
+        if self._setup["is_untrusted"]:
+            return plain.encode(result)
+        try:
+            return self._serializer.dump(result)
+        except Exception as error:
+            message = f"The result of the function cannot be pickled: {error}"
+            raise pickle.PicklingError(message) from error
 
     def _load_call(self, payload: wire.Payload, arguments: wire.Arguments) -> tuple[Any, Any, Any]:
         main = vars(sys.modules["__main__"])
@@ -213,7 +219,7 @@ class Worker:
             "error": description.replace(self._root, ""),
             "traceback": self._format_traceback(error),
         }
-        if (data := self._serializer.dump_exception(error)) is not None:
+        if not self._setup["is_untrusted"] and (data := self._serializer.dump_exception(error)):
             record["value"] = data
         return record
 
@@ -245,6 +251,8 @@ class Worker:
     ) -> None:
         """Add the call's warnings and files to its record, and keep that within the executor's limit."""
         bytes_left = max_output_bytes - self._output_bytes - _OUTPUT_RESERVE_BYTES
+        if self._setup["is_untrusted"]:
+            bytes_left = bytes_left * 3 // 4  # for Base64
         if (size := len(record.get("value", b""))) > bytes_left:
             del record["value"]
             record.setdefault(
@@ -263,7 +271,7 @@ class Worker:
                 summary["files"] = [path for path, _, _ in record["files"]]
 
     def _send_record(self, record: wire.Record | wire.Footer) -> None:
-        data = pickle.dumps(record)
+        data = (plain.encode if self._setup["is_untrusted"] else pickle.dumps)(record)
         self._send(wire.RECORDS_OUTPUT, len(data).to_bytes(wire.LENGTH_BYTES), data)
         self._responses.flush()
 

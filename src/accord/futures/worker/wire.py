@@ -19,7 +19,7 @@ BLOB_DIR = ".accord/blobs"
 SUMMARY_OUTPUT = "calls.jsonl"
 """A ``CallSummary`` for each call that ran. The batch page and ``accord batch results`` show them."""
 RECORDS_OUTPUT = "records"
-"""A pickled ``Record`` for each call that ran, then a ``Footer``. Each is preceded by its length."""
+"""An encoded ``Record`` for each call that ran, then a ``Footer``. Each is preceded by its length."""
 LENGTH_BYTES = 8
 _MAX_SUMMARY_CHARS = 160
 
@@ -41,6 +41,8 @@ class Setup(TypedDict):
     """The worker exits once its calls have written this much."""
     initializers: list[tuple[Payload, Arguments]]
     max_calls: int | None
+    is_untrusted: bool
+    """True if results and records are plain values instead of pickles."""
     is_replicated: bool
     """True if outputs are compared, so that they must not depend on timing."""
 
