@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
+from accord.cli.output import escape_unprintable
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
 from accord.client.errors import hide_password
 from accord.clock import poll_until
@@ -191,5 +192,6 @@ def open_server_store(
 
 
 def print_progress(message: str) -> None:
-    """Print a progress message to stderr, adding a period."""
-    print(f"{message}.", file=sys.stderr, flush=True)
+    """Print a progress message to stderr, adding a period. It may quote untrusted names."""
+    lines = map(escape_unprintable, message.split("\n"))
+    print("\n".join(lines) + ".", file=sys.stderr, flush=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal
@@ -29,13 +30,23 @@ _COLUMN_GAP_CHARS = 2
 _MIN_COLUMN_CHARS = 10
 
 
+def format_json(document: Any, indent: int | None = None) -> str:
+    r"""Return readable JSON without control characters.
+
+    >>> print(format_json("é\x9b\x1b"))
+    "é\u009b\u001b"
+    """
+    text = json.dumps(document, indent=indent, ensure_ascii=False)
+    return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
 def print_json(document: Any) -> None:
-    print(json.dumps(document, indent=2, ensure_ascii=False))
+    print(format_json(document, indent=2))
 
 
 def print_json_lines(documents: Iterable[Mapping[str, Any]]) -> None:
     for document in documents:
-        print(json.dumps(document, ensure_ascii=False), flush=True)
+        print(format_json(document), flush=True)
 
 
 def print_json_or_table(

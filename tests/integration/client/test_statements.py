@@ -1,4 +1,4 @@
-"""Statements of packages, converted by the real pandoc and pdftocairo."""
+"""Statements of packages, converted by the real pandoc."""
 
 from __future__ import annotations
 
@@ -13,17 +13,12 @@ from accord.client.problems.statements import Statement, read_statement
 from tests.support.missing_dependency import skip_missing_dependency
 
 TEX = "problem_statement/problem.en.tex"
-PDF = (
-    "%PDF-1.1\n1 0 obj<</Type/Catalog/Pages 2 0 R>>endobj\n"
-    "2 0 obj<</Type/Pages/Kids[3 0 R]/Count 1>>endobj\n"
-    "3 0 obj<</Type/Page/Parent 2 0 R/MediaBox[0 0 9 9]>>endobj\ntrailer<</Root 1 0 R>>\n"
-)
 
 
 @pytest.fixture(autouse=True)
 def _converters() -> None:
-    if not (shutil.which("pandoc") and shutil.which("pdftocairo")):
-        skip_missing_dependency("Install pandoc and poppler-utils: make deps-system")
+    if not shutil.which("pandoc"):
+        skip_missing_dependency("Install pandoc: make deps-system")
 
 
 def read(root: Path, files: dict[str, str]) -> tuple[Statement, str]:
@@ -47,7 +42,7 @@ def test_latex_keeps_its_text_tables_formulas_and_pictures(tmp_path: Path) -> No
     \begin{tabular}{cc}\multicolumn{2}{c}{$\frac{a}{b}$} \\ 1 & 2\end{tabular}
     \begin{figure}[h]\centering\includegraphics[width=.4\textwidth]{a}\includegraphics{b.pdf}
     \caption{Two $y$.}\label{two}\end{figure} See \ref{two}. \illustration{0.3}{a.png}{By me}"""
-    others = {"input.tex": "Included.", "a.png": "", "b.pdf": PDF, "solution.png": ""}
+    others = {"input.tex": "Included.", "a.png": "", "b.pdf": "", "solution.png": ""}
     files = {TEX: text, **{f"problem_statement/{name}": data for name, data in others.items()}}
     statement, html = read(tmp_path, files)
     assert (statement.fields["title"], statement.notes) == ("Mörs", [])
@@ -98,13 +93,6 @@ def test_broken_latex_is_shown_as_source_without_its_comments(tmp_path: Path, te
         False,
         True,
     )
-
-
-def test_pdf_statement_is_shown_and_attached(tmp_path: Path) -> None:
-    files = {"statement/problem.en.pdf": PDF, "attachments/tool.py": ""}
-    statement, html = read(tmp_path, files)
-    assert statement.fields["attachments"].keys() == {"problem.en.pdf", "tool.py"}
-    assert (html.count("<img"), "/files/attachments/problem.en.pdf" in html) == (1, True)
 
 
 def test_markdown_keeps_the_pictures_that_it_uses(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.problems.input_validation import validate_inputs
+from accord.apps.problems.pdf_pictures import convert_pdf_pictures
 from accord.apps.problems.trials import Trial
 from accord.apps.problems.unit_tests.discovery import add_unit_tests
 from accord.apps.problems.unit_tests.pytest_environment import provide_pytest
@@ -38,7 +39,7 @@ def push_package(
     receives lines of progress.
     """
     resolve_files = partial(_resolve_files, client, report, {})
-    problem = resolve_files(package.problem)
+    problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
     if audience is not None:
         problem["audience"] = audience
     elif "audience" not in problem:

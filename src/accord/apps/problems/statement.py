@@ -21,6 +21,8 @@ _MAX_FORMULA_CHARS = 2000
 """Also bounds the depth of the formula parser's recursion."""
 _MAX_TAGS = 10_000
 """Parsing deeply nested HTML takes quadratic time."""
+_MAX_TABLE_CELLS = 50_000
+"""A short row is filled up with cells, so a small text can be a huge table. Estimated before rendering."""
 _MAX_REPEATED_CHARS = 8 << 20
 """An HTML parser repeats each unclosed formatting tag, with its attributes, in all later blocks."""
 
@@ -127,8 +129,11 @@ def render_statement(
         warnings.append(f"The picture {value[:100]} is not shown. Put it beside the statement.")
         return None
 
+    markdown = _FORMULA_PATTERN.sub(extract_formula, text)
+    if len(formulas) > _MAX_TAGS or _estimate_cells(markdown) > _MAX_TABLE_CELLS:
+        return _show_as_source(text)
     html = cmarkgfm.markdown_to_html_with_extensions(
-        _FORMULA_PATTERN.sub(extract_formula, text),
+        markdown,
         cmarkgfm.Options.CMARK_OPT_FOOTNOTES | cmarkgfm.Options.CMARK_OPT_UNSAFE,
         ["table", "autolink", "strikethrough"],
     )
@@ -137,8 +142,7 @@ def render_statement(
         sum(map(len, _FORMATTING_TAG_PATTERN.findall(html))),
     )
     if tag_count > _MAX_TAGS or tag_count * formatting_chars > _MAX_REPEATED_CHARS:
-        warning = "The statement is shown as source, because it has too many elements. Shorten it."
-        return RenderedStatement(Markup("<pre>{}</pre>").format(text), (warning,))
+        return _show_as_source(text)
     for tag in sorted({*map(str.lower, _TAG_PATTERN.findall(html))} - _TAGS - {"section"}):
         warnings.append(f"The HTML element {tag[:100]} is not allowed, and was removed.")
     html = nh3.clean(
@@ -155,6 +159,20 @@ def render_statement(
         for index, part in enumerate(_CODE_PATTERN.split(_HEADING_PATTERN.sub(_demote, html)))
     )
     return RenderedStatement(Markup(html), tuple(dict.fromkeys(warnings)))  # noqa: S704  # sanitized
+
+
+def _show_as_source(text: str) -> RenderedStatement:
+    warning = "The statement is shown as source, because it has too many elements. Shorten it."
+    return RenderedStatement(Markup("<pre>{}</pre>").format(text), (warning,))
+
+
+def _estimate_cells(markdown: str) -> int:
+    """Return about the most cells that the tables can have. A blank line ends a table."""
+    cells = columns = 0
+    for line in re.split(r"\r\n?|\n", markdown):
+        columns = max(columns, line.count("|")) if line.strip(" \t") else 0
+        cells += columns
+    return cells
 
 
 def _is_safe_link(url: str) -> bool:

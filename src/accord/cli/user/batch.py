@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv as tables
 import enum
 import itertools
-import json as jsons
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -33,6 +32,7 @@ from accord.cli.options import (
 )
 from accord.cli.output import (
     escape_unprintable,
+    format_json,
     print_fields,
     print_json,
     print_json_lines,
@@ -478,7 +478,7 @@ def _merge_call(row: ResultRow, call: ResultRow) -> ResultRow:
 
 def _write_jsonl(rows: Iterator[ResultRow], _: ResultRow | None, stream: TextIO) -> None:
     for row in rows:
-        stream.write(jsons.dumps(row, ensure_ascii=False) + "\n")
+        stream.write(format_json(row) + "\n")
 
 
 def _write_csv(rows: Iterator[ResultRow], first: ResultRow | None, stream: TextIO) -> None:
@@ -486,8 +486,10 @@ def _write_csv(rows: Iterator[ResultRow], first: ResultRow | None, stream: TextI
     writer = tables.DictWriter(stream, columns, extrasaction="ignore", lineterminator="\n")
     writer.writeheader()
     for row in map(flatten_result, rows):
-        writer.writerow({name: _csv_cell(value) for name, value in row.items()})
+        writer.writerow({name: _csv_cell(value, stream) for name, value in row.items()})
 
 
-def _csv_cell(value: object) -> object:
+def _csv_cell(value: object, stream: TextIO) -> object:
+    if isinstance(value, str) and not value.isprintable() and stream.isatty():
+        return escape_unprintable(value)
     return str(value).lower() if isinstance(value, bool) else value

@@ -5,11 +5,9 @@ A statement may be Markdown, LaTeX or a PDF. Whatever cannot be shown is reporte
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import re
-import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -37,18 +35,20 @@ _POLYGON_SECTIONS = {
     "notes": "Notes",
 }
 _INSTALL_ADVICE = (
-    "Install it (apt install {package}) where you run accord problem push, or for an upload in the "
+    "Install it (apt install pandoc) where you run accord problem push, or for an upload in the "
     "browser on the executors, and push again."
 )
 _MAX_PDF_PAGES = 20
-_PDF_TIMEOUT_SECONDS = 30
 
 
 class Statement(NamedTuple):
     """A package's statement."""
 
     fields: dict[str, Any]
-    """The problem's ``title``, ``statement``, ``pictures`` and ``attachments``."""
+    """The problem's ``title``, ``statement``, ``pictures`` and ``attachments``.
+
+    A picture may be ``{"pdf": PATH, "page": NUMBER}``, which ``push`` converts in a sandbox.
+    """
     notes: list[str]
     """Warnings about what was left out."""
 
@@ -119,7 +119,7 @@ class _Reader:
     def __init__(self, root: Path, directory: Path) -> None:
         self._root = root
         self._directory = directory
-        self.pictures: dict[str, Path | dict[str, str]] = {}
+        self.pictures: dict[str, Path | dict[str, Any]] = {}
         self.notes: list[str] = []
 
     def warn(self, note: str) -> None:
@@ -163,7 +163,7 @@ class _Reader:
         except FileNotFoundError:
             self.warn(
                 "The statement is shown as LaTeX source, because pandoc is not installed. "
-                f"{_INSTALL_ADVICE.format(package='pandoc')}"
+                f"{_INSTALL_ADVICE}"
             )
         except (ValueError, RecursionError) as error:
             self.warn(f"The statement is shown as LaTeX source, because {error}.")
@@ -173,8 +173,7 @@ class _Reader:
     def _read_pdf(self, path: Path) -> str:
         text = f"[Open the statement as a PDF]({quote(path.name)})\n"
         for page in range(1, _MAX_PDF_PAGES + 1):
-            if not (picture := self._convert_pdf(path, page)):
-                break
+            picture = {"pdf": path, "page": page}
             name = self._store(path.with_name(f"page-{page}.svg"), picture)
             text += f"\n![Page {page} of the statement]({quote(name)})\n"
         return text
@@ -201,45 +200,18 @@ class _Reader:
             self.warn(f"The statement's picture {name} is not in the package.")
         elif path.suffix.lower() in _PICTURE_SUFFIXES:
             return self._store(path, path)
-        elif path.suffix.lower() == ".pdf" and (picture := self._convert_pdf(path, 1)):
-            return self._store(path.with_name(f"{path.name}.svg"), picture)
+        elif path.suffix.lower() == ".pdf":
+            return self._store(path.with_name(f"{path.name}.svg"), {"pdf": path, "page": 1})
         else:
             self.warn(f"The statement's picture {name} cannot be shown. Convert it to PNG.")
         return None
 
-    def _store(self, path: Path, content: Path | dict[str, str]) -> str:
+    def _store(self, path: Path, content: Path | dict[str, Any]) -> str:
         """Add a picture, and return a name for it that is safe in Markdown and in a URL."""
         name = re.sub(r"[^A-Za-z0-9._-]", "_", path.name)
         while self.pictures.setdefault(name, content) != content:
             name = f"_{name}"
         return name
-
-    def _convert_pdf(self, path: Path, page: int) -> dict[str, str] | None:
-        """Return a page as SVG, in the API's form of content. None if there is no such page."""
-        command = [
-            "pdftocairo",
-            "-svg",
-            "-f",
-            str(page),
-            "-l",
-            str(page),
-            str(path.absolute()),
-            "-",
-        ]
-        try:
-            result = subprocess.run(
-                command, capture_output=True, timeout=_PDF_TIMEOUT_SECONDS, check=False
-            )
-        except FileNotFoundError:
-            self.warn(
-                "PDF files are not shown in the statement, because pdftocairo is not installed. "
-                f"{_INSTALL_ADVICE.format(package='poppler-utils')}"
-            )
-            return None
-        except subprocess.TimeoutExpired:
-            self.warn(f"{path.name} takes too long to convert.")
-            return None
-        return None if result.returncode else {"base64": base64.b64encode(result.stdout).decode()}
 
 
 def _join_polygon(path: Path) -> str:

@@ -83,6 +83,15 @@ def test_no_statement_becomes_much_longer(markdown: str) -> None:
     assert len(render_statement(markdown).html) < 3 * len(markdown) + 100
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r"])
+def test_huge_table_is_refused_before_it_is_rendered(
+    newline: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("cmarkgfm.markdown_to_html_with_extensions")
+    markdown = newline.join(["|a" * 500, "|-" * 500, *"x" * 1000])
+    assert "too many elements" in render_statement(markdown).warnings[0]
+
+
 def test_pictures_and_attachments_are_served_harmlessly_to_the_audience(auth_site: Site) -> None:
     tina, sam = auth_site.token("tina", Role.TEACHER), auth_site.token("sam", Role.SUBMITTER)
     files: dict[str, Any] = {

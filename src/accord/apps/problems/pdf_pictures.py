@@ -1,0 +1,78 @@
+"""Convert the PDF pages of a statement to pictures through a task, because a PDF is untrusted."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from accord.client import Client, Conflict
+
+_MISSING_EXIT_CODE = 127
+_WALL_SECONDS, _MEMORY_BYTES = 60, 512 << 20
+_DEADLINE_SECONDS = 300
+"""Also covers the wait for an executor."""
+_PAGE_PATTERN = re.compile(r"\n!\[Page \d+ of the statement\]\((\S+)\)\n")
+"""As ``read_statement`` writes it, also for pages that the PDF may not have."""
+
+
+def convert_pdf_pictures(
+    client: Client, problem: Mapping[str, Any], report: Callable[[str], None]
+) -> Mapping[str, Any]:
+    """Return the problem with an SVG for each picture that is a PDF's page, or without that picture."""
+    pictures = problem.get("pictures")
+    pages_by_pdf: dict[Path, dict[str, int]] = {}
+    for name, picture in pictures.items() if isinstance(pictures, dict) else ():
+        match picture:
+            case {"pdf": Path() as pdf, "page": int(page)}:
+                pages_by_pdf.setdefault(pdf, {})[name] = page
+    if not (pages_by_pdf and pictures):
+        return problem
+    pictures = dict(pictures)
+    for pdf, pages in pages_by_pdf.items():
+        converted = _convert(client, pdf, {*pages.values()}, report)
+        for name, page in pages.items():
+            del pictures[name]
+            if page in converted:
+                pictures[name] = converted[page]
+    if isinstance(text := problem.get("statement"), str):
+        text = _PAGE_PATTERN.sub(lambda match: match[0] if match[1] in pictures else "", text)
+        problem = {**problem, "statement": text}
+    return {**problem, "pictures": pictures}
+
+
+def _convert(
+    client: Client, pdf: Path, pages: set[int], report: Callable[[str], None]
+) -> dict[int, Any]:
+    """Return the uploaded SVG of each page that exists."""
+    caps = client.health()["caps"]
+    limits = {"wall": _WALL_SECONDS, "cpu": _WALL_SECONDS, "memory": _MEMORY_BYTES}
+    task = client.run(
+        {"in.pdf": client.upload(pdf)},
+        name="Convert a statement's PDF",
+        execute=f"command -v pdftocairo || exit {_MISSING_EXIT_CODE}; "
+        f"for n in {' '.join(map(str, sorted(pages)))}; do "
+        "pdftocairo -svg -f $n -l $n in.pdf part || break; mv part $n.svg; done",
+        limits={name: min(limit, caps[name]) for name, limit in limits.items()},
+        outputs=["*.svg"],
+        deadline=_DEADLINE_SECONDS,
+    )
+    names = {file["name"] for file in task.outputs}
+    converted = {
+        page: client.upload(io.BytesIO(client.file(task.id, name)))
+        for page in pages
+        if (name := f"outputs/{page}.svg") in names
+    }
+    if task.exit_code == _MISSING_EXIT_CODE:
+        report(
+            f"{pdf.name} is not shown in the statement, because pdftocairo is not installed on the "
+            "executors. Install it there (apt install poppler-utils), and push again"
+        )
+    elif task.status != "success" or not converted:
+        report(f"{pdf.name} could not be converted in full ({task.status}). Convert it to PNG")
+    with suppress(Conflict):  # a replica may still be running; the task then expires as usual
+        client.purge(task.id)
+    return converted
