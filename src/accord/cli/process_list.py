@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _SECRET_PATTERN = re.compile(
-    rb"(?<=\0--token[=\0])[^\0]+|(?<=[=\0]accord-node-)[^\0]+|(?<=://)[^\0/]+(?=@)"
+    rb"(?<=\0--token[=\0])[^\0]+|(?<=[=\0])accord-node-[^\0]+|(?<=://)[^\0/]+(?=@)"
 )
 """An API token, a join token, or the credentials in a URL."""
 _ARG_START_FIELD = 45
@@ -18,7 +18,7 @@ def mask_secrets(command_line: bytes) -> bytes:
     r"""Return a command line of the same length without its secrets.
 
     >>> mask_secrets(b"a\0--token\0ab\0--token=c\0accord-node-d\0http://e:f@g/@").split(b"\0")
-    [b'a', b'--token', b'**', b'--token=*', b'accord-node-*', b'http://***@g/@']
+    [b'a', b'--token', b'**', b'--token=*', b'*************', b'http://***@g/@']
     """
     return _SECRET_PATTERN.sub(lambda match: b"*" * len(match[0]), command_line)
 

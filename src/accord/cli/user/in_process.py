@@ -334,5 +334,5 @@ class _MemoryBlobs:
             raise NotFound(f"There is no blob {digest}.")
         return bytes(self._blobs[digest][offset : offset + size])
 
-    def environments(self, _user: UserName) -> Environments:
+    def find_environments(self, _user: UserName, _name: str, _cursor: str) -> Environments:
         return Environments()
