@@ -44,7 +44,7 @@ ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accor
 # website and API, judicator, debug service; etcd client and peer ports; MongoDB
 EXPOSE 7000 7001 7002 2379 2380 27017
 # A node may wait indefinitely for its peers, so do not restart it for being unhealthy.
-HEALTHCHECK --interval=30s --timeout=20s --start-period=2m CMD ["accord", "health"]
+HEALTHCHECK --interval=30s --timeout=20s --start-period=2m CMD ["accord", "health", "--node"]
 STOPSIGNAL SIGTERM
 # tini reaps orphaned processes.
 ENTRYPOINT ["tini", "--", "accord"]

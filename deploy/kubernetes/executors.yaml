@@ -39,7 +39,7 @@ spec:
             # Match the CPUs below; the default is the machine's CPU count.
             - {name: ACCORD_EXECUTOR_SLOTS, value: "2"}
           readinessProbe:
-            exec: {command: [accord, health]}
+            exec: {command: [accord, health, --node]}
             periodSeconds: 30
             timeoutSeconds: 15
           securityContext:

@@ -44,6 +44,14 @@ spec:
             - {name: ACCORD_GATEWAY_HOST, value: 0.0.0.0}
           ports:
             - {name: http, containerPort: 7000}
+          livenessProbe:
+            httpGet: {path: /api/v1/live, port: http}
+            # Accord restarts a hung gateway itself, sooner than this. A start may wait for the judicators.
+            initialDelaySeconds: 600
+            periodSeconds: 30
+            timeoutSeconds: 10
+            failureThreshold: 6
+          # Not /api/v1/ready: users must still be able to read, cancel and purge while no task can run.
           readinessProbe:
             httpGet: {path: /api/v1/health, port: http}
             periodSeconds: 10

@@ -73,7 +73,7 @@ spec:
             - {name: mongodb, containerPort: 27017}
           # No livenessProbe: Accord restarts hung services itself, and a judicator without a majority is not at fault.
           readinessProbe:
-            exec: {command: [accord, health]}
+            exec: {command: [accord, health, --node]}
             periodSeconds: 15
             timeoutSeconds: 15
           securityContext:

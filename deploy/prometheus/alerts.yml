@@ -11,6 +11,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} cannot be scraped"
 
+      - alert: AccordNotServing
+        expr: max by (problem) (accord_problem) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Users are affected: {{ $labels.problem }}"
+
+      - alert: AccordGatewaysDown
+        expr: max(up{job="accord-gateway"}) == 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Users are affected: no gateway responds"
+
       - alert: AccordUnreachable
         expr: accord_judicator_reachable == 0
         for: 1m

@@ -1,7 +1,8 @@
 # Example scrape configuration for one gateway, one judicator and one executor on this machine.
 # Substitute your own addresses. See docs/howto/administration/monitoring.md.
 global:
-  scrape_interval: 15s
+  scrape_interval: 5s
+  evaluation_interval: 5s
 
 rule_files:
   - alerts.yml

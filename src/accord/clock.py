@@ -9,8 +9,10 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
+from contextvars import copy_context
 from datetime import UTC, datetime
+from functools import partial
 from typing import TypeVar
 
 from accord import logs
@@ -90,13 +92,23 @@ def map_with_timeout(
     Such calls are abandoned, not stopped: a DNS lookup for a vanished host has no timeout and cannot be
     interrupted.
     """
-    pool = ThreadPoolExecutor(max_workers=max(1, len(items)), thread_name_prefix="ask")
-    try:
-        futures = [pool.submit(function, item) for item in items]
-        wait(futures, timeout)
-        return [future.result() if future.done() else None for future in futures]
-    finally:
-        pool.shutdown(wait=False)
+    futures = [call_in_thread(partial(function, item)) for item in items]
+    wait(futures, timeout)
+    return [future.result() if future.done() else None for future in futures]
+
+
+def call_in_thread(function: Callable[[], _Result], name: str = "ask") -> Future[_Result]:
+    """Call ``function`` in a new thread. Unlike a pool's thread, it does not delay the process's exit."""
+    future: Future[_Result] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except Exception as error:  # noqa: BLE001  # raised to whoever asks for the result
+            future.set_exception(error)
+
+    threading.Thread(target=copy_context().run, args=(run,), name=name, daemon=True).start()
+    return future
 
 
 INITIAL_BACKOFF_SECONDS = 0.1

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
+import threading
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from logging.handlers import RotatingFileHandler
@@ -121,6 +123,27 @@ def configure(service: str, level: str = "info", file: Path | None = None) -> No
     # Debug output from libraries may contain user code.
     logging.getLogger().setLevel(max(logging.INFO, logging.getLevelNamesMapping()[level.upper()]))
     logging.getLogger("accord").setLevel(level.upper())
+
+
+EXIT_THREAD_FAILED = 70
+"""EX_SOFTWARE in sysexits.h."""
+
+
+def exit_on_thread_error(failure: threading.ExceptHookArgs) -> None:
+    """A ``threading.excepthook`` that ends the process, so that it is restarted with all its threads.
+
+    It is the last resort. A loop that expects errors handles them itself.
+    """
+    if not isinstance(failure.exc_value, Exception):  # SystemExit, or a greenlet killed at shutdown
+        return
+    try:
+        get_logger("threads").critical(
+            "A thread failed, so the process exits",
+            extra={"action": "thread_died", "loop": failure.thread and failure.thread.name},
+            exc_info=failure.exc_value,
+        )
+    finally:
+        os._exit(EXIT_THREAD_FAILED)
 
 
 def silence() -> None:

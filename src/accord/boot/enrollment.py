@@ -265,7 +265,13 @@ class NodeCertificateManager:
     def _renewal_loop(self) -> None:
         delay = 0.0
         while not self._clock.wait_event(self._stop, delay):
-            delay = self.renew_if_due()
+            try:
+                delay = self.renew_if_due()
+            except Exception:  # noqa: BLE001  # the certificate would expire without this thread
+                _log.exception(
+                    "The certificate could not be checked", extra={"action": "renewal_failed"}
+                )
+                delay = _MAX_RENEWAL_RETRY_SECONDS
 
     def renew_if_due(self) -> float:
         """Renew the certificate if it is due. Return the seconds until the next check."""

@@ -107,18 +107,34 @@ class ServiceMonitor:
 
     def _run(self) -> None:
         while not self._is_stopping():
-            process = self._try_start()
-            if process is None:
-                continue
-            ready_since = self._await_readiness(process)
-            if ready_since is not None:
-                self._monitor_health(process, ready_since)
-            if self._is_stopping():
-                self._terminate(process)
-                break
+            process = None
+            try:
+                if process := self._try_start():
+                    self._supervise(process)
+            except Exception:  # noqa: BLE001  # nothing would restart this thread, or its service
+                _log.exception(
+                    "A service's monitor failed", extra=self._log_fields("monitor_failed")
+                )
+                if process:
+                    process.kill()
+                    process.join()
+                self.failed_starts += not self._ready
+                self._ready, self._failures = False, self._failures + 1
+                self.wake()
+                self._sleep(backoff_seconds(self._failures))
+        with contextlib.suppress(OSError):  # a stale pid file is recognized as such
+            self._layout.pid_file(self.service.name).clear()
+
+    def _supervise(self, process: ServiceProcess) -> None:
+        """Block until the process has exited and may be started again, or has been stopped."""
+        ready_since = self._await_readiness(process)
+        if ready_since is not None:
+            self._monitor_health(process, ready_since)
+        if self._is_stopping():
+            self._terminate(process)
+        else:
             self._record_exit(process)
             self._sleep(backoff_seconds(self._failures))
-        self._layout.pid_file(self.service.name).clear()
 
     def _try_start(self) -> ServiceProcess | None:
         try:
@@ -264,7 +280,8 @@ class ServiceMonitor:
 
     def _warn(self, message: str, action: str, **fields: object) -> None:
         _log.warning("%s", message, extra=self._log_fields(action, **fields))
-        self._notify(message)
+        with contextlib.suppress(OSError):  # the terminal is gone, or its file is on a full disk
+            self._notify(message)
 
     def _log_fields(self, action: str, **fields: object) -> dict[str, object]:
         return {"action": action, "child": self.service.name, **fields}

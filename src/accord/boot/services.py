@@ -136,6 +136,12 @@ def responds_without_store(judicator: Judicator) -> bool:
     return True
 
 
+def write_heartbeat(path: Path, *, is_cut_off: bool) -> None:
+    """Touch an executor's heartbeat file. Its size is 1 if it is cut off, which needs no free space."""
+    path.touch()
+    os.truncate(path, int(is_cut_off))
+
+
 class HeartbeatMonitor:
     """Watches a heartbeat file. Only changes of its mtime count, so wall clock jumps do not matter."""
 

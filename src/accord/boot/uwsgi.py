@@ -171,7 +171,7 @@ def proxy_service(
 
 def is_responding(
     settings: GatewaySettings,
-    path: str = "/api/v1/health",
+    path: str = "/api/v1/live",
     timeout: float = 5.0,
     unix_socket: Path | None = None,
 ) -> bool:

@@ -6,10 +6,10 @@ import os
 import shlex
 import sys
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -24,8 +24,29 @@ if TYPE_CHECKING:
     from accord.boot.data_dir import DataLayout
     from accord.ports.store import Store
 
+_T = TypeVar("_T")
+
 _FULL_ID_CHARS = 26
 NODE_START_TIMEOUT_SECONDS = 240.0
+
+
+STATUS_TIMEOUT_SECONDS = 4.0
+"""A gateway answers a status request sooner, even during an outage."""
+
+
+def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) -> _T:
+    """Make one request that is not retried. Raises CliError if there is no response within seconds."""
+    with Client(url, token, timeout=STATUS_TIMEOUT_SECONDS) as client:
+        try:
+            return ask(client)
+        except Unreachable as error:
+            raise _no_server_error(client, url) from error
+
+
+def _no_server_error(client: Client, url: str | None) -> CliError:
+    hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
+    message = f"No server responds at {hide_password(client.url)}. {hint} with --url or ACCORD_URL."
+    return CliError(message, EXIT_UNAVAILABLE)
 
 
 @contextmanager
@@ -34,10 +55,7 @@ def connect(url: str | None, token: str | None) -> Iterator[Client]:
     with Client(url, token) as client, warnings.catch_warnings():
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
-            hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
-            shown_url = hide_password(client.url)
-            message = f"No server responds at {shown_url}. {hint} with --url or ACCORD_URL."
-            raise CliError(message, EXIT_UNAVAILABLE)
+            raise _no_server_error(client, url)
         yield client
 
 

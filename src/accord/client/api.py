@@ -389,6 +389,14 @@ class Client(CourseMethods):
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [Judicator.from_json(item) for item in page["items"]]
 
+    def status(self) -> Mapping[str, Any]:
+        """Return the ``problems`` that affect users, the judicators as ``items``, and the ``servers``.
+
+        The request is not retried. Raises Unavailable, with the cause, if nothing can be listed.
+        """
+        page: Mapping[str, Any] = self._http.json("GET", "/api/v1/judicators")
+        return page
+
     def servers(self) -> Sequence[StoreMember]:
         """Return the cluster's etcd and MongoDB members. A single-machine server has none."""
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)

@@ -65,7 +65,7 @@ KERNEL_COMMANDS = (
     Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
     Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor", {"obj": APP_DOCTOR_CHECKS}),
     Command(_SERVER, "install", "accord.cli.admin.install:install"),
-    Command(_SERVER, "health", "accord.cli.admin.up:health"),
+    Command(_SERVER, "health", "accord.cli.admin.health:health"),
     Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),
     Command(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),
     Command(_SERVER, "backup", "accord.cli.admin.backup:backup", {"obj": APP_BLOB_ROOTS}),

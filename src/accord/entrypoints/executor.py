@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable
 from pathlib import Path
 
 from accord import logs
 from accord.boot.data_dir import DataLayout
+from accord.boot.services import write_heartbeat
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.errors import SandboxError, Unavailable
@@ -21,14 +21,14 @@ from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, open_judicator_discovery
 from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 
-_HEARTBEAT_INTERVAL_SECONDS = 5.0
+_HEARTBEAT_INTERVAL_SECONDS = 2.0
 _DISCOVERY_INTERVAL_SECONDS = 0.2
 
 _log = logs.get_logger("executor")
 
 
-def run(settings: Settings, stop: threading.Event, heartbeat: Callable[[], None]) -> None:
-    """Run the executor until ``stop`` is set, calling ``heartbeat`` periodically.
+def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
+    """Run the executor until ``stop`` is set, touching the file ``heartbeat`` periodically.
 
     Raises Unavailable if the executor hangs, and SandboxError for any other fatal failure.
     """
@@ -106,15 +106,14 @@ def _judicators_to_block(settings: Settings, stop: threading.Event) -> list[str]
     return []
 
 
-def _start_watchdog(
-    executor: ExecutorService, stop: threading.Event, heartbeat: Callable[[], None]
-) -> None:
+def _start_watchdog(executor: ExecutorService, stop: threading.Event, heartbeat: Path) -> None:
     """Start a thread that sends heartbeats, and sets ``stop`` when the executor fails."""
 
     def watch() -> None:
         registered = executor.wait_until_registered()
         while registered and not stop.is_set():
-            heartbeat()
+            with contextlib.suppress(OSError):  # no inode is free; if that lasts, Boot restarts us
+                write_heartbeat(heartbeat, is_cut_off=executor.is_cut_off)
             if executor.wait(_HEARTBEAT_INTERVAL_SECONDS):
                 break
         executor.wait()

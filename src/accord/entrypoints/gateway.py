@@ -32,7 +32,7 @@ def application() -> Any:
     import uwsgi
 
     from accord import logs, syscalls
-    from accord.clock import SystemClock, SystemIds
+    from accord.clock import BackgroundLoop, SystemClock, SystemIds
     from accord.config import debug_service_settings, load
     from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
@@ -53,6 +53,7 @@ def application() -> Any:
     sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
     settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
     logs.configure("gateway", settings.log_level)
+    threading.excepthook = logs.exit_on_thread_error  # uWSGI starts a new worker
     judicator = connect(settings, max_idle=_MAX_IDLE_CONNECTIONS)
     app: Any = make_app(judicator, settings, SystemClock(), SystemIds(), APPS)
     if settings.node.role:
@@ -62,7 +63,7 @@ def application() -> Any:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
     ports = [settings.gateway.port, *([debug.port] if debug else [])]
     reaper = SlowClientReaper(ports, settings.gateway.concurrency, SystemClock())
-    threading.Thread(target=reaper.run, daemon=True).start()
+    BackgroundLoop("reaper", reaper.step, SystemClock()).start()
     gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
     gc.enable()

@@ -92,6 +92,7 @@ class _Backends(NamedTuple):
     """Returns whether a backup is being restored."""
     tls: _TlsComponents | None = None
     """None if TLS is off or there are no other nodes."""
+    node_names: Callable[[], Sequence[str]] = lambda: ()
 
 
 def run(settings: Settings, stop: threading.Event) -> None:
@@ -124,6 +125,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
         address=backends.address,
         call_peer=backends.call_peer,
         servers=backends.servers,
+        node_names=backends.node_names,
         nodes=tls and tls.nodes,
         assimilators={**load_assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
         apps=[partial(extend, settings) for extend in APPS],
@@ -249,6 +251,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                     health.servers,
                     partial(_is_restoring, client),
                     tls,
+                    health.node_names,
                 )
         stop.wait(_STORE_RETRY_INTERVAL_SECONDS)
     return None

@@ -55,6 +55,7 @@ def serve(argv: list[str]) -> int:
     try:
         settings = load(args.config, {}, {})
         logs.configure(args.service, settings.log_level)
+        threading.excepthook = logs.exit_on_thread_error
         if args.service == "proxy":
             from accord.entrypoints import proxy
 
@@ -151,6 +152,6 @@ def _load_service_main(service: str) -> Callable[[Settings, threading.Event], No
     _tune_gc()
 
     def run_executor(settings: Settings, stop: threading.Event) -> None:
-        executor.run(settings, stop, DataLayout(Path(settings.data)).heartbeat_file(service).touch)
+        executor.run(settings, stop, DataLayout(Path(settings.data)).heartbeat_file(service))
 
     return run_executor

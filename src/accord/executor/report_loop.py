@@ -65,6 +65,7 @@ class RegistrationState:
         self.watchdog = watchdog
         self.last_poll_response_at = -math.inf
         """Monotonic time. A poll renews the lease like any other report."""
+        self.is_disk_full = False
         self._registered = False
 
     @property
@@ -196,6 +197,7 @@ class Poller:
                 memory=self._jobs.demand.memory_to_offer(),
                 wait=wait,
                 draining=self._jobs.draining,
+                disk_full=self._state.is_disk_full,
                 load=math.ceil(os.getloadavg()[0] / _CPU_COUNT),
             )
 

@@ -8,6 +8,7 @@ first, and a push delivers the rest.
 
 from __future__ import annotations
 
+import math
 import shutil
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -251,6 +252,12 @@ class ExecutorService:
         return self._hung
 
     @property
+    def is_cut_off(self) -> bool:
+        """True if no judicator has responded to a poll for twice as long as it may hold one."""
+        last_response_at = self._state.last_poll_response_at if self._state else -math.inf
+        return self._clock.monotonic() - last_response_at > 2 * self._settings.executor.poll + 1
+
+    @property
     def languages(self) -> dict[str, str]:
         return dict(self._toolchains.versions)
 
@@ -417,16 +424,17 @@ class ExecutorService:
         self._start_thread("uploads", uploader.run)
         self._start_thread("toolchains", lambda: self._watch_toolchains(state))
         self._start_thread("watchdog", lambda: state.watchdog.run(self._jobs.closed_event))
-        self._start_thread("disk", self._watch_disk)
+        self._start_thread("disk", lambda: self._watch_disk(state))
 
-    def _watch_disk(self) -> None:
+    def _watch_disk(self, state: RegistrationState) -> None:
         """Shrink the caches when the disk is short of space, and take no work while it is full."""
         while not self._clock.wait_event(self._jobs.closed_event, _DISK_CHECK_INTERVAL_SECONDS):
             for cache in self._caches:
                 cache.shrink()
             was_full = self._spool.is_disk_full
             self._spool.measure_disk()
-            if self._spool.is_disk_full != was_full:
+            state.is_disk_full = self._spool.is_disk_full
+            if state.is_disk_full != was_full:
                 message = (
                     "The disk has room again" if was_full else "The disk is full; no task starts"
                 )

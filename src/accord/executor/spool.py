@@ -25,7 +25,6 @@ from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
-from accord.core.model.user import RESERVE_INODES
 from accord.executor.record_file import RecordFile
 from accord.ports.reports import FinishedReplica
 from accord.sandbox.guest.unzip import write_all
@@ -89,9 +88,7 @@ class Spool:
         return is_at_limit or self.is_disk_full
 
     def measure_disk(self) -> None:
-        """Update ``is_disk_full``. Runs need some room above the floor, at which their writes fail."""
-        space = disk.measure(self._root)
-        self.is_disk_full = space.free < 2 * space.floor or space.lacks_inodes(RESERVE_INODES // 2)
+        self.is_disk_full = not disk.measure(self._root).has_room_for_runs
 
     def replica_directory(self, key: ReplicaKey) -> Path:
         """Return the directory for a replica's files. Raises Invalid if the task ID is malformed."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from accord.client import Client, new_idempotency_key, spec
+from accord.client import Client, Unavailable, new_idempotency_key, spec
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
 from accord.client.specs import UploadRef
@@ -102,7 +102,7 @@ class TemplateBuilder:
         ]
         self.slots = sum(executor.slots for executor in executors)
         self._limits = _choose_limits(
-            client.health().get("caps") or {},
+            _fetch_caps(client),
             [(executor.memory, executor.slots) for executor in executors],
             options.fields.get("limits") or {},
         )
@@ -348,3 +348,12 @@ def _choose_limits(
     )
     memory = 1 << max(share, 1 << 29).bit_length() - 1
     return {**caps, "memory": min(memory, caps.get("memory", memory)), **given}
+
+
+def _fetch_caps(client: Client) -> Mapping[str, Any]:
+    """Return the server's highest limits. Unlike a health check, this outlasts a failover."""
+    try:
+        return client.health().get("caps") or {}
+    except Unavailable:
+        client.executors()  # retried until the server is back
+        return client.health().get("caps") or {}

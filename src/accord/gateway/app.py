@@ -40,7 +40,7 @@ from accord.gateway.api import (
 )
 from accord.gateway.api.intake.schemas import request_schemas
 from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
-from accord.gateway.http import auth, errors, middleware, parsing, urls
+from accord.gateway.http import auth, errors, middleware, parsing, status, urls
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.http.routing import LazyApiBlueprint, LazyRule
@@ -186,6 +186,9 @@ def make_api(
             partial(_storage_warning, judicator), clock, _STORAGE_WARNING_TTL_SECONDS
         ),
         overview=auth.TtlCache(lambda _: fetch_overview(judicator), clock, _OVERVIEW_TTL_SECONDS),
+        problems=auth.TtlCache(
+            lambda _: status.fetch_problems(judicator), clock, _OVERVIEW_TTL_SECONDS
+        ),
         backlog=auth.TtlCache(lambda _: judicator.backlog(), clock, _OVERVIEW_TTL_SECONDS),
         acquire_request_slot=auth.make_request_limiter(settings.gateway, shared_dir),
         acquire_upload_slot=auth.make_upload_limiter(settings.gateway, shared_dir, clock),

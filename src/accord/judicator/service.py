@@ -128,6 +128,7 @@ class JudicatorService(JudicatorStub):
         assimilators: The assimilators by name.
         call_peer: Calls another judicator by address, with a timeout of seconds.
         servers: Returns the status of the backing servers.
+        node_names: Returns the names of all judicator nodes, including those that are down.
         nodes: Issues certificates to nodes that join the cluster.
         apps: The factories of the extensions; see ``extension``.
     """
@@ -151,6 +152,7 @@ class JudicatorService(JudicatorStub):
         assimilators: Mapping[str, Assimilator] = MappingProxyType({}),
         call_peer: PeerCaller | None = None,
         servers: Callable[[], Sequence[ServerStatus]] = lambda: (),
+        node_names: Callable[[], Sequence[str]] = lambda: (),
         nodes: NodeCalls | None = None,
         apps: Sequence[ExtensionFactory] = (),
     ) -> None:
@@ -257,7 +259,15 @@ class JudicatorService(JudicatorStub):
                 executor_admin,
                 StatisticsHandler(context),
                 AccountHandler(store, extensions.check_token),
-                ClusterHandler(context, self.leader.elector, spool.parent, call_peer, servers),
+                ClusterHandler(
+                    context,
+                    self.leader.elector,
+                    spool.parent,
+                    call_peer,
+                    servers,
+                    node_names,
+                    self._failing_jobs,
+                ),
                 nodes or NullCertificateAuthority(),
                 *extensions.handlers,
             ]
@@ -302,6 +312,10 @@ class JudicatorService(JudicatorStub):
         except Unavailable:
             _log.warning("The last run counts were not stored", extra={"action": "counts_lost"})
         _log.info("The judicator stopped", extra={"action": "stopped"})
+
+    def _failing_jobs(self) -> dict[str, tuple[type[Exception], str]]:
+        runners = (*self.leader.runners, self.housekeeping)
+        return {name: error for runner in runners for name, error in runner.failing_jobs().items()}
 
     def _read_samples(self) -> list[Sample]:
         """Return the metrics that are computed at scrape time."""

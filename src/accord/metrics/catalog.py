@@ -84,6 +84,11 @@ JUDICATOR_REACHABLE = _gateway_metric(
     "1 if this gateway reaches a working judicator, else 0. While it is 0, the cluster-wide metrics "
     "are missing.",
 )
+PROBLEM = _gateway_metric(
+    "accord_problem",
+    "1 while this [problem](../howto/administration/monitoring.md#is-it-working) affects users, else 0.",
+    "problem",
+)
 TASKS = _gateway_metric(
     "accord_tasks",
     "Stored tasks by status. Tasks that are being compiled count as `running`. "

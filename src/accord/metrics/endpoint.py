@@ -141,7 +141,7 @@ class MetricsEndpoint:
             while not self._stopped.is_set():
                 try:
                     server.process_request(*server.get_request())
-                except OSError:  # stopped, or out of file descriptors
+                except (OSError, RuntimeError):  # stopped, or out of file descriptors or threads
                     self._clock.wait_event(self._stopped, 1.0)
 
     def _handle_request(

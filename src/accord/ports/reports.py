@@ -82,6 +82,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     draining: bool = False
     load: int = 0
     """On a poll: the machine's runnable threads per CPU, rounded up. It extends report deadlines."""
+    disk_full: bool = False
+    """On a poll: its disk is too full to start tasks."""
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):

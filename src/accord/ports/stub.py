@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
+from accord.core.model.health import Problem
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
@@ -204,6 +205,9 @@ class JudicatorStub(Judicator):
 
     def judicators(self) -> list[JudicatorStatus]:
         return self._channel.call(ClusterCalls.judicators)
+
+    def problems(self) -> list[Problem]:
+        return self._channel.call(ClusterCalls.problems)
 
     def servers(self) -> list[ServerStatus]:
         return self._channel.call(ClusterCalls.servers)

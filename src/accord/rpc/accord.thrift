@@ -100,6 +100,13 @@ struct ClusterStats {
   4: optional i64 slots
 }
 
+/** Something that affects users now. */
+struct Problem {
+  /** Such as no_majority, disk_full or no_executor. */
+  1: required string code
+  2: optional string detail
+}
+
 /** An etcd or MongoDB member. */
 struct ServerStatus {
   /** etcd or mongodb. */
@@ -332,6 +339,8 @@ struct Executor {
   8: optional list<Reputation> reputations
   /** It was drained and then stopped. Listings omit it. */
   10: optional bool departed
+  /** Its disk is too full to start tasks. */
+  11: optional bool disk_full
 }
 
 /** An executor's report. A push has no `wait` or `vacant`; a poll lists all held replicas. */
@@ -354,6 +363,8 @@ struct Report {
   13: optional i64 memory
   /** In a poll: runnable threads per CPU of the machine, rounded up. It extends report deadlines. */
   14: optional i32 load
+  /** In a poll: its disk is too full to start tasks. */
+  15: optional bool disk_full
 }
 
 /** A replica to run. The task document refers to blobs by digest; fetch them with read_blob. */
@@ -564,6 +575,9 @@ service Judicator {
 
   /** The etcd and MongoDB members; empty on a single-machine server. */
   list<ServerStatus> servers() throws (1: Fault fault)
+
+  /** Why users are not served; empty if they are. Responds within about two seconds. */
+  list<Problem> problems() throws (1: Fault fault)
 
   /** The token with this hash, unless it has expired or been revoked. */
   MaybeToken authenticate(1: string token_hash) throws (1: Fault fault)

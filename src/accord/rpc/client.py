@@ -7,16 +7,19 @@ call, or a task over 1 MiB, raise TooLarge.
 
 from __future__ import annotations
 
+import concurrent.futures
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, cast
 
 import msgspec
 
+from accord.clock import call_in_thread
 from accord.core.model.errors import TooLarge, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.calls import Channel, RemoteCall, remote_call_of
-from accord.ports.judicator import UploadCalls
+from accord.ports.judicator import ClusterCalls, UploadCalls
 from accord.ports.reports import BlobCalls, Report, ReportCalls, ReportResponse
 from accord.ports.stub import JudicatorStub
 from accord.rpc.methods import method_codec_for
@@ -37,6 +40,9 @@ _REPORT = remote_call_of(ReportCalls.report)
 _WRITE_BLOB = remote_call_of(BlobCalls.write_blob)
 _COMMIT_BLOB = remote_call_of(BlobCalls.commit_blob)
 _UPLOAD_SIZE = remote_call_of(UploadCalls.upload_size)
+_PROBLEMS = remote_call_of(ClusterCalls.problems)
+_STATUS_CALLS = (_PROBLEMS, *map(remote_call_of, (ClusterCalls.judicators, ClusterCalls.servers)))
+_HEDGE_DELAY_SECONDS = 0.5
 
 
 class ThriftChannel(Channel):
@@ -75,6 +81,7 @@ class ThriftChannel(Channel):
             _WRITE_BLOB: self._write_blob,
             _COMMIT_BLOB: self._commit_blob,
             _UPLOAD_SIZE: self._upload_size,
+            **{call: partial(self._hedge, call) for call in _STATUS_CALLS},
         }
         """Calls that may take several messages, or must reach one particular judicator."""
 
@@ -107,6 +114,25 @@ class ThriftChannel(Channel):
         return _merge_responses(
             self._report(first), self._report(_replace(report, finished=report.finished[half:]))
         )
+
+    def _hedge(self, call: RemoteCall) -> Any:
+        """Ask the other judicators too if the first is slow. A status must not wait for one that hangs."""
+        addresses = self._candidates()
+        if len(addresses) <= 1:
+            return self._call_with_failover(call, ())[1]
+        answers = [call_in_thread(partial(self._call_with_failover, call, ()))]
+        if not concurrent.futures.wait(answers, _HEDGE_DELAY_SECONDS).done:
+            ask = partial(self._call_with_failover, call, (), 0.0)
+            answers += [call_in_thread(partial(ask, address)) for address in addresses[1:]]
+        first = next(
+            (a for a in concurrent.futures.as_completed(answers) if not a.exception()), answers[0]
+        )
+        address, result = first.result()
+        if (
+            call is _PROBLEMS and address != addresses[0]
+        ):  # so that the answer holds for later calls
+            self._record_failure(addresses[0])
+        return result
 
     def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
         """Raises Unavailable if the judicator that has the first chunk is gone; restart the upload then."""

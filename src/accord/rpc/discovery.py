@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -166,9 +167,16 @@ def _open_judicator_directory(settings: Settings) -> JudicatorDirectory:
             )
         return clients[address].registered_judicators()
 
-    seeds = settings.node.judicators + KnownNodes.read(state_dir).judicators
-    return JudicatorDirectory(
-        tuple(dict.fromkeys(seeds)),
-        query,
-        lambda addresses: KnownNodes(judicators=tuple(addresses)).save(state_dir),
-    )
+    def remember(addresses: Sequence[str]) -> None:
+        with suppress(
+            OSError
+        ):  # a full disk must not cut the node off; it only helps the next start
+            KnownNodes(judicators=tuple(addresses)).save(state_dir)
+
+    return JudicatorDirectory(known_judicators(settings), query, remember)
+
+
+def known_judicators(settings: Settings) -> list[str]:
+    """Return the configured and the remembered addresses of the judicators."""
+    remembered = KnownNodes.read(node_directory(settings)).judicators
+    return list(dict.fromkeys(settings.node.judicators + remembered))

@@ -150,10 +150,18 @@ class WorkerPool:
         if was_last_idle:
             self._add_thread()
         if fd != _ALL_DUE_SOCKETS:
-            self._handler(fd, events)
+            self._handle(fd, events)
         while fd == _ALL_DUE_SOCKETS and (due_fd := self._next_due()) is not None:
-            self._handler(due_fd, TIMER_FIRED)
+            self._handle(due_fd, TIMER_FIRED)
         return True
+
+    def _handle(self, fd: int, events: int) -> None:
+        try:
+            self._handler(fd, events)
+        except Exception:  # noqa: BLE001 - one connection must not end the process
+            _log.exception(
+                "A connection failed unexpectedly", extra={"action": "connection_failed"}
+            )
 
     def _next_due(self) -> int | None:
         with self._lock:

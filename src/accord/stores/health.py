@@ -29,6 +29,10 @@ class ServerHealth:
             futures = [pool.submit(self._mongodb_servers), pool.submit(self._etcd_servers)]
             return [server for future in futures for server in future.result()]
 
+    def node_names(self) -> list[str]:
+        """Return the names of all judicator nodes, dead or alive. Needs no majority. Raises Unavailable."""
+        return [member.name for member in self._etcd.members() if member.name]
+
     def _mongodb_servers(self) -> list[ServerStatus]:
         try:
             members = member_statuses(self._client, self._mongodb_key, self._etcd.credentials)

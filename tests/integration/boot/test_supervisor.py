@@ -355,3 +355,32 @@ def test_unrelated_signal_does_not_trigger_stop():
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=20, check=False
     )
     assert (completed.returncode, completed.stdout) == (0, "woken\n"), completed.stderr
+
+
+def test_a_log_counts_the_lines_that_it_could_not_write_and_goes_on(tmp_path):
+    directory = tmp_path / "logs"
+    directory.mkdir()
+    log = RotatingLog(directory / "x.log", max_bytes=300)
+    directory.rename(tmp_path / "away")  # so that the rotation fails
+    for _ in range(2):
+        log.write(b"x" * 300)
+    directory.mkdir()
+    log.write(b"later")
+    log.close()
+    gap, line = (directory / "x.log").read_bytes().splitlines()
+    assert (json.loads(gap)["lines"], line) == (2, b"later")
+
+
+def test_a_service_exits_when_one_of_its_threads_fails():
+    code = """
+import threading
+from accord import logs
+logs.configure("x")
+threading.excepthook = logs.exit_on_thread_error
+threading.Thread(target=lambda: 1 / 0).start()
+threading.Event().wait()
+"""
+    ended = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, timeout=60, check=False
+    )
+    assert (ended.returncode, json.loads(ended.stderr)["action"]) == (70, "thread_died")

@@ -407,6 +407,18 @@ def test_layers_are_shared_between_images_and_kept_across_restarts(machine: Mach
         machine.restart()
 
 
+def test_a_damaged_layer_is_fetched_again(machine: Machine) -> None:
+    image = machine.acquire_image(megabyte("file"))
+    with Path(image.directory, image.layers[0], "file").open("r+b") as file:
+        start = file.read(4)
+        file.seek(0)
+        file.write(bytes(byte ^ 1 for byte in start))
+    machine.restart()
+    image = machine.acquire_image(megabyte("file"))
+    assert Path(image.directory, image.layers[0], "file").read_bytes()[:4] == start
+    assert (len(machine.downloads), len(machine.list_files("layers"))) == (2, 1)
+
+
 def test_the_least_recently_used_idle_layer_is_evicted(machine: Machine) -> None:
     machine.restart(max_bytes=7 * MIB // 2)
     held = machine.acquire_image(megabyte("held"))

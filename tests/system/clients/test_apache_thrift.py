@@ -481,6 +481,9 @@ class Examples:
             self.client.ping().version
         ]
 
+    def problems(self) -> None:
+        assert all(problem.code for problem in self.client.problems())
+
     def servers(self) -> None:
         assert self.client.servers() == []  # there is nothing below this one
 

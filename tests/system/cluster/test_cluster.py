@@ -129,7 +129,7 @@ def test_one_judicator_leads_and_all_servers_are_reported(
     def is_complete() -> bool:
         judicators, servers = client.judicators(), client.servers()
         return (
-            {j.name for j in judicators} == names
+            {j.name for j in judicators if not j.error} == names
             and [j.term is not None for j in judicators].count(True) == 1
             and {(s.kind, s.name) for s in servers if s.healthy and s.voting}
             == {(kind, name) for kind in ("etcd", "mongodb") for name in names}
@@ -140,7 +140,7 @@ def test_one_judicator_leads_and_all_servers_are_reported(
     assert all(abs(j.clock_offset) < 2.0 for j in client.judicators())
 
     def shows_leaders() -> bool:  # each call probes the members again, and one probe may time out
-        nodes = json.loads(cluster.accord("status", "--json"))["nodes"]
+        nodes = json.loads(cluster.try_accord("status", "--json").stdout)["nodes"]
         leads = [duty_name for node in nodes for duty_name in node["leads"]]
         return sorted(leads) == ["etcd-leader", "leader", "mongodb-primary"]
 
@@ -162,7 +162,7 @@ def test_the_command_line_kills_nodes_by_their_role_and_starts_them_again(
     """What such faults do under load is the subject of ``tests/system/faults/test_cluster.py``."""
     leader = own_cluster.wait_for_leader("leader")
     own_cluster.accord("kill", "leader")
-    nodes = json.loads(own_cluster.accord("status", "--json"))["nodes"]
+    nodes = json.loads(own_cluster.try_accord("status", "--json").stdout)["nodes"]
     assert [(n["state"], n["leads"]) for n in nodes if n["name"] == leader] == [("stopped", [])]
     assert own_cluster.wait_for_leader("leader", excluding=leader) != leader
     own_cluster.start()
@@ -223,8 +223,11 @@ def grow_and_shrink(running: RunningCluster, sizes: list[int], number: int) -> N
             for name in names[: max(0, len(names) - size)]:
                 running.accord("remove", name)
         check_squares(client, batch, number)
-        members = [item.name for item in client.servers() if item.kind == "mongodb"]
-        assert len(members) == sizes[-1]
+        poll_until(
+            lambda: [item.kind for item in client.servers()].count("mongodb") == sizes[-1],
+            60.0,
+            "MongoDB has as many members",
+        )
 
 
 def back_up(cluster: RunningCluster, client: Client, load: LedgerWorkload, file: Path) -> None:
@@ -395,7 +398,11 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
         running.wait_healthy()
         assert client.get(task_id).status == "success"
         assert client.run("echo after", language="bash").status == "success"
-        assert [item.name for item in client.servers() if item.kind == "etcd"] == ["judicator-2"]
+        poll_until(
+            lambda: [s.name for s in client.servers() if s.kind == "etcd"] == ["judicator-2"],
+            60.0,
+            "one etcd member is left",
+        )
 
 
 @pytest.mark.timeout(900)

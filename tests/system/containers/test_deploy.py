@@ -245,8 +245,9 @@ def test_pods_get_no_variables_that_accord_would_take_for_settings():
 
 
 def test_probes_use_existing_endpoints_and_commands():
-    probe = dict(pods())["gateway"]["containers"][0]["readinessProbe"]["httpGet"]
-    assert probe["path"] == (is_responding.__defaults__ or ())[0]
+    gateway = dict(pods())["gateway"]["containers"][0]
+    assert gateway["livenessProbe"]["httpGet"]["path"] == (is_responding.__defaults__ or ())[0]
+    assert gateway["readinessProbe"]["httpGet"]["path"] == "/api/v1/health"
     healthcheck = re.search(r"^HEALTHCHECK .*CMD (\[.+\])", DOCKERFILE, re.M)
     probes = [json.loads(healthcheck[1]) if healthcheck else []]
     probes += [
@@ -254,9 +255,9 @@ def test_probes_use_existing_endpoints_and_commands():
         for name, pod in pods()
         if name != "gateway"
     ]
-    assert probes == [["accord", "health"]] * 3
+    assert probes == [["accord", "health", "--node"]] * 3
     with contextlib.redirect_stdout(io.StringIO()):
-        build_app()(["health", "--help"], standalone_mode=False)
+        build_app()(["health", "--node", "--help"], standalone_mode=False)
 
 
 def test_stop_grace_periods_cover_a_drain():

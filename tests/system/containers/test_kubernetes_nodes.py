@@ -66,7 +66,7 @@ class Container:
     def is_healthy(self) -> bool:
         """Run its health check."""
         try:
-            return "works" in self.accord("health")
+            return "works" in self.accord("health", "--node")
         except subprocess.CalledProcessError:
             return False
 
@@ -142,9 +142,15 @@ def test_judicators_in_pods_find_each_other_after_address_changes(network, resol
             "ip", "-n", Path(network.namespace_path(NAMES[2])).name, "link", "set", "eth0", "down"
         )
         write_hosts(NAMES[2])
-        output = gateway.accord("judicators", "--url", site.url, "--token", token)
-        assert all(name in output for name in NAMES[:2])
-        assert "unreachable" in output
+
+        def shows_the_loss() -> bool:
+            try:
+                output = gateway.accord("judicators", "--url", site.url, "--token", token)
+            except subprocess.CalledProcessError:  # users are affected until the failover ends
+                return False
+            return "unreachable" in output and all(name in output for name in NAMES[:2])
+
+        poll_until(shows_the_loss, 90.0, "the other judicators report the loss")
 
 
 @contextmanager

@@ -127,7 +127,9 @@ def test_tasks_finish_and_can_be_cancelled_and_purged_on_a_full_disk(small_disk)
         for name in ("tasks", "batches", "courses", "problems", "executors", "dead-letters"):
             # the first request of a route needs room for its counters
             assert requests.get(f"{server.url}/api/v1/{name}", timeout=60).ok
-        assert client.health()["status"] == "ok"
+        poll_until(lambda: client.health()["status"] == "degraded", description="it is noticed")
+        assert requests.get(f"{server.url}/api/v1/live", timeout=60).ok
+        assert requests.get(f"{server.url}/api/v1/ready", timeout=60).status_code == 503
         for task_id in ids:
             assert client.cancel(task_id).status == "cancelled"
         for task_id in ids:

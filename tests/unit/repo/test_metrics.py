@@ -63,7 +63,7 @@ def test_metric_names_are_unique():
 )
 def test_alerts_and_dashboard_query_only_existing_series_and_labels(location, query, text):
     metric_names = re.findall(r"\baccord_\w+", query)
-    assert metric_names or re.match(r"(rate\()?(up|process_\w+){", query), location
+    assert metric_names or re.match(r"(rate\(|max\()?(up|process_\w+){", query), location
     for name in metric_names:
         assert name in SERIES, f"{location}: there is no {name}"
     labels = PROMETHEUS_LABELS.union(*(SERIES[name] for name in metric_names))

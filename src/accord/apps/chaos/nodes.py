@@ -174,7 +174,7 @@ class ChaosCluster:
         expected = len(self.judicators)
         server_health = [server.healthy for server in servers]
         return (
-            len(judicators) == expected
+            [judicator.error for judicator in judicators] == [""] * expected
             and server_health == [True] * 2 * expected
             and len(online) == len(self.executors)
         )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from typer import Argument, Option, Typer
 
+from accord.cli.admin.health import check_cluster
 from accord.cli.admin.log_viewer import (
     DEFAULT_LINES,
     Follow,
@@ -24,6 +25,7 @@ from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemClock, poll_until
+from accord.core.model.health import describe_problem
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
@@ -227,10 +229,13 @@ def _print_location(cluster: LocalCluster, *, json: bool) -> None:
 
 @app.command()
 def status(directory: ClusterDirectory = None, json: Json = False) -> None:
-    """Show the state of all nodes, and which of them are leaders."""
+    """Show the state of all nodes, and which of them are leaders.
+
+    If users are affected, this names the cause, and the exit code is 1.
+    """
     cluster = _open_existing_cluster(directory)
-    leaders = cluster.leaders()
-    summaries = [_node_summary(node, leaders) for node in cluster.nodes()]
+    states, leaders, problems = check_cluster(cluster)
+    summaries = [_node_summary(node, states[node.name], leaders) for node in cluster.nodes()]
     columns = ("name", "role", "state", "pid", "leads")
     rows = [
         (
@@ -242,15 +247,19 @@ def status(directory: ClusterDirectory = None, json: Json = False) -> None:
         )
         for summary in summaries
     ]
-    print_json_or_table({"url": cluster.url, "nodes": summaries}, columns, rows, json=json)
+    described = [{"code": p.code, "message": describe_problem(p)} for p in problems]
+    document = {"url": cluster.url, "nodes": summaries, "problems": described}
+    print_json_or_table(document, columns, rows, json=json)
+    if problems:
+        raise CliError(" ".join(map(describe_problem, problems)))
 
 
-def _node_summary(node: LocalNode, leaders: Mapping[str, str]) -> dict[str, Any]:
+def _node_summary(node: LocalNode, state: str, leaders: Mapping[str, str]) -> dict[str, Any]:
     boot = node.boot_process
     return {
         "name": node.name,
         "role": node.role,
-        "state": node.state,
+        "state": state,
         "pid": boot.pid if boot else None,
         "leads": [title for title, name in leaders.items() if name == node.name],
         "dir": str(node.data_dir),

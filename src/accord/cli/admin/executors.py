@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Annotated
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any
 
 from typer import Option
 
-from accord.cli.connection import connect
+from accord.cli.connection import ask_status, connect
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
-from accord.client import Executor, Judicator, StoreMember
+from accord.client import Client, Executor, Judicator, StoreMember
 from accord.core.model.units import format_size
 
 
@@ -35,12 +35,15 @@ def executors(
 ) -> None:
     """List the executors, or control one of them.
 
+    If users are affected, the table is followed by the cause, and the exit code is 1.
+
     Example: accord executors --drain lab-3
     """
     actions = {"drain": drain, "quarantine": quarantine, "release": release, "forget": forget}
     requested = [(action, name) for action, name in actions.items() if name is not None]
     if len(requested) > 1:
         raise CliError("Use only one of --drain, --quarantine, --release and --forget.", EXIT_USAGE)
+    health = {} if requested else ask_status(url, token, Client.health)
     with connect(url, token) as client:
         for action, name in requested:
             client.control_executor(name, action)
@@ -52,6 +55,7 @@ def executors(
     print_table(columns, [_executor_row(executor) for executor in listed], overflow="fold")
     for line in _idle_warnings(listed):
         print(line)
+    _raise_problems(health)
 
 
 def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
@@ -67,7 +71,7 @@ def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
 def _executor_row(executor: Executor) -> tuple[object, ...]:
     return (
         executor.name,
-        executor.state,
+        f"{executor.state}, disk full" if executor.raw.get("disk_full") else executor.state,
         executor.slots,
         format_size(executor.memory),
         executor.isolation,
@@ -79,19 +83,32 @@ def _executor_row(executor: Executor) -> tuple[object, ...]:
 def judicators(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the judicators, and show which one is the leader.
 
-    In a cluster, the etcd and MongoDB members are listed too.
+    In a cluster, the etcd and MongoDB members are listed too. If users are affected, this names the
+    cause, and the exit code is 1.
     """
-    with connect(url, token) as client:
-        statuses, servers = client.judicators(), client.servers()
+    status = ask_status(url, token, Client.status)
     if json:
-        print_json({"items": [j.raw for j in statuses], "servers": [s.raw for s in servers]})
-        return
+        print_json(status)
+    else:
+        _print_judicators(
+            [Judicator.from_json(item) for item in status["items"]],
+            [StoreMember.from_json(item) for item in status["servers"]],
+        )
+    _raise_problems(status)
+
+
+def _raise_problems(status: Mapping[str, Any]) -> None:
+    if problems := status.get("problems"):
+        raise CliError(" ".join(problem["message"] for problem in problems))
+
+
+def _print_judicators(statuses: Sequence[Judicator], servers: Sequence[StoreMember]) -> None:
     rows = [
         (
             j.name,
             j.version,
             _judicator_state(j),
-            f"{round(j.clock_offset * 1000):+d} ms",
+            "" if j.error else f"{round(j.clock_offset * 1000):+d} ms",
             _format_free_disk(j),
         )
         for j in statuses

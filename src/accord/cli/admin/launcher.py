@@ -10,7 +10,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -95,7 +95,7 @@ class Launcher:
         self.url = uwsgi.gateway_url(settings.gateway)
         self.debug_url = ""
         """The URL of the debug service after startup. Empty if there is none."""
-        self._notify = notify
+        self._tell_operator = notify
         self._supervisor: Supervisor | None = None
         self._judicator: RemoteJudicator | None = None
         self._clock = SystemClock()
@@ -103,6 +103,10 @@ class Launcher:
         self._node_certificate: NodeCertificateManager | None = None
         copy_certificate = partial(privileges.copy_website_certificate, settings)
         self._certificate_copier = BackgroundLoop("website", copy_certificate, self._clock)
+
+    def _notify(self, message: str) -> None:
+        with suppress(OSError):  # the terminal is gone, or the output goes to a full disk
+            self._tell_operator(message)
 
     @contextmanager
     def claim_data_dir(self) -> Iterator[None]:
@@ -113,9 +117,11 @@ class Launcher:
         Ballast(self.layout.root / "store").release_if_full()
         with self.layout.claim():
             logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
+            previous_hook, threading.excepthook = threading.excepthook, logs.exit_on_thread_error
             try:
                 yield
             finally:
+                threading.excepthook = previous_hook
                 logs.silence()
 
     @property

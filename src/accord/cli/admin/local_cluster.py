@@ -25,6 +25,7 @@ from accord.boot.data_dir import (
     NodePlacement,
     make_private_dir,
 )
+from accord.boot.health import ask_judicator
 from accord.boot.process_tree import list_processes
 from accord.boot.services import SERVICES_BY_ROLE, with_node_defaults
 from accord.cli.admin.launcher import check_port_available, find_free_ports
@@ -33,9 +34,9 @@ from accord.cli.errors import CliError
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, debug_service_settings, dump, load
 from accord.core.cluster.join_token import JoinToken
-from accord.core.model.errors import AccordError, NotFound
+from accord.core.model.errors import NotFound
+from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
-from accord.rpc.discovery import connect_local
 from accord.tls.authority import create_authority, load_authority
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
@@ -94,23 +95,25 @@ class LocalCluster:
         Uses the first judicator that responds. Empty if none does. A dead leader is left out, although the
         others name it until its lease expires.
         """
-        running = {node.name: node for node in self.nodes("judicator") if node.boot_process}
-        for node in running.values():
-            client = connect_local(node.settings, response_timeout=5.0)
-            try:
-                statuses, servers = client.judicators(), client.servers()
-            except AccordError:
-                continue
-            finally:
-                client.close()
-            leaders = [("judicator", status.name) for status in statuses if status.leader]
-            leaders += [(server.kind, server.name) for server in servers if server.leader]
-            return {
-                _LEADER_TITLES[service]: name
-                for service, name in leaders
-                if name in running and running[name].layout.pid_file(service).read_if_alive()
-            }
+        for node in self.nodes("judicator"):
+            if node.boot_process and (
+                lists := ask_judicator(node.settings, lambda j: (j.judicators(), j.servers()))
+            ):
+                return self.name_leaders(*lists)
         return {}
+
+    def name_leaders(
+        self, judicators: Iterable[JudicatorStatus], servers: Iterable[ServerStatus]
+    ) -> dict[str, str]:
+        """Return what ``leaders`` does, given one judicator's view."""
+        running = {node.name: node for node in self.nodes("judicator") if node.boot_process}
+        leaders = [("judicator", status.name) for status in judicators if status.leader]
+        leaders += [(server.kind, server.name) for server in servers if server.leader]
+        return {
+            _LEADER_TITLES[service]: name
+            for service, name in leaders
+            if name in running and running[name].layout.pid_file(service).read_if_alive()
+        }
 
     @contextlib.contextmanager
     def lock(self) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""Commands for a standalone server: ``up``, ``maintain`` and ``health``."""
+"""Commands for a standalone server: ``up`` and ``maintain``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from accord.config import (
     Settings,
     debug_service_settings,
     is_loopback,
-    load,
     network_url,
 )
 
@@ -276,36 +275,3 @@ def _run_or_wait(command: list[str] | None) -> int:
         return subprocess.run(command, check=False).returncode
     threading.Event().wait()
     return 0
-
-
-def health(data: Data = None) -> None:
-    """Check whether the server in a data directory is healthy.
-
-    The exit code is 1 if it is not. A judicator is healthy only while a majority of all judicators is.
-    Accord restarts its own services, so do not use this check to trigger restarts.
-    """
-    from accord.boot.services import embedded_services, node_services
-    from accord.rpc.discovery import connect_local
-
-    layout = data_dir_layout(data)
-    config_paths = [layout.config_file(service) for service in ("judicator", "executor", "gateway")]
-    existing = [path for path in config_paths if path.exists()]
-    if not existing or layout.pid_file("boot").read_if_alive() is None:
-        raise CliError(
-            f"No server is running in {layout.root}. Specify another directory with --data."
-        )
-    settings = load(existing[0], {}, {})
-    services = node_services if settings.node.role else embedded_services
-    judicator = connect_local(settings, response_timeout=5.0)
-    try:
-        not_ready = [
-            service.name
-            for service in services(settings, layout, lambda: judicator)
-            if not service.ready()
-        ]
-    finally:
-        judicator.close()
-    if not_ready:
-        logs = ", ".join(str(layout.log_file(name)) for name in not_ready)
-        raise CliError(f"{' and '.join(not_ready)} cannot work now. See {logs}.")
-    print("It works.")

@@ -130,6 +130,11 @@ class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a file of ``size`` bytes leaves the floor free."""
         return self.free - size >= self.floor and not self.lacks_inodes(FLOOR_INODES)
 
+    @property
+    def has_room_for_runs(self) -> bool:
+        """True if an executor may start tasks. Their outputs need some room above the floor."""
+        return self.free >= 2 * self.floor and not self.lacks_inodes(RESERVE_INODES // 2)
+
     def reserve(self, configured: int = 0) -> int:
         """Return the bytes that new tasks must leave free: ``configured``, or the default if that is 0."""
         return configured or min(self.size // DEFAULT_RESERVE_DIVISOR, MAX_DEFAULT_RESERVE_BYTES)

@@ -122,6 +122,8 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     """True if an operator quarantined it. This survives a new registration."""
     departed: bool = False
     """True if it was drained and then stopped. It is not listed until it returns."""
+    disk_full: bool = False
+    """True if its last poll said that its disk is too full to start tasks."""
     reputations: tuple[Reputation, ...] = ()
     """One per task class, filled in when executors are listed. The underlying records are stored
     separately.

@@ -5,15 +5,19 @@ keyed by its own digest and theirs, like containerd's chain IDs. Images with the
 
 A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-RANDOM``, so that a crash leaves
 it whole or absent. A name is never reused, because idle sandboxes may still mount an evicted layer.
+
+``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched again.
 """
 
 from __future__ import annotations
 
 import errno
 import hashlib
+import math
 import os
 import re
 import shutil
+import stat
 import tempfile
 import threading
 from collections import OrderedDict
@@ -24,7 +28,7 @@ from pathlib import Path
 from typing import Protocol
 
 from accord import logs, syscalls
-from accord.core.model.errors import Invalid, NoSpace
+from accord.core.model.errors import Corrupt, Invalid, NoSpace
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
 from accord.core.model.spec import Environment
@@ -50,6 +54,8 @@ _DISK_RESERVE_DIVISOR = 20
 """1/N of the disk's bytes, up to the maximum, stays free for the results of other tasks."""
 _RESERVED_INODES = 1000
 _MAX_REMEMBERED_ERRORS = 1000
+_RECHECK_BACKOFF_FACTOR = 100.0
+"""A layer is checked at its first use, and again after this multiple of the time that the check took."""
 
 _log = logs.get_logger("executor.environments")
 
@@ -77,6 +83,8 @@ class _Layer:
     size: int
     """In bytes."""
     users: int = 0
+    trusted_until: float = -math.inf
+    """When (monotonic) its files must be checked again."""
 
 
 class EnvironmentCache:
@@ -96,6 +104,8 @@ class EnvironmentCache:
     ) -> None:
         self._layers_dir = directory / "layers"
         self._staging_dir = directory / "staging"
+        self._checksums_dir = directory / "checksums"
+        self._clock = clock
         self._max_bytes = max_bytes
         self._provider = provider
         self._inputs = inputs
@@ -113,6 +123,7 @@ class EnvironmentCache:
     def _restore(self) -> None:
         shutil.rmtree(self._staging_dir, ignore_errors=True)
         self._staging_dir.mkdir(mode=0o700, exist_ok=True)
+        self._checksums_dir.mkdir(mode=0o700, exist_ok=True)
         self._layers_dir.mkdir(exist_ok=True)
         self._layers_dir.chmod(0o755)  # sandboxes mount it
         for path in sorted(self._layers_dir.iterdir(), key=lambda path: path.stat().st_mtime_ns):
@@ -153,9 +164,12 @@ class EnvironmentCache:
             unpacked.layers if isinstance(unpacked, ImageRoot) else [Path(unpacked.source).name]
         )
 
-    def _hold(self, key: str) -> _Layer | None:
+    def _hold(self, key: str, *, unchecked: bool = False) -> _Layer | None:
+        """Use a layer, if it exists. One that is due for a check counts only with ``unchecked``."""
         with self._lock:
             if (layer := self._layers.get(key)) is None:
+                return None
+            if not unchecked and self._clock.monotonic() >= layer.trusted_until:
                 return None
             if not layer.users and not layer.path.exists():  # someone has cleaned up the disk
                 del self._layers[key]
@@ -180,7 +194,7 @@ class EnvironmentCache:
     ) -> _Layer:
         """Hold the layer above ``lower``. Fetches it, unless another run does meanwhile."""
         with self._singleflight.join(key, unpacker.stop):  # no result is shared, so runs take turns
-            if (layer := self._hold(key)) is not None:
+            if (layer := self._hold(key) or self._check_and_hold(key)) is not None:
                 return layer
             error_key = (requested.name, key, *(archive.digest for archive in requested.layers))
             if (message := self._errors.get(error_key)) is not None:
@@ -197,6 +211,30 @@ class EnvironmentCache:
                     f"The executor's disk has no room for the environment {requested.name}: "
                     f"{error.strerror}. Free some, or use a smaller environment."
                 ) from error
+
+    def _check_and_hold(self, key: str) -> _Layer | None:
+        """Use a layer if it is intact, and otherwise delete it. Raises Corrupt if other runs still use it."""
+        if (layer := self._hold(key, unchecked=True)) is None:
+            return None
+        digest, trusted_until = self._hash_layer(layer.path)
+        with suppress(OSError):  # without its checksum, it counts as damaged
+            if (self._checksums_dir / key).read_bytes() == digest:
+                layer.trusted_until = trusted_until
+                return layer
+        _log.warning("A layer is damaged", extra={"action": "cache_corrupt", "item": key})
+        with self._lock:
+            layer.users -= 1
+            if layer.users:
+                raise Corrupt("The executor's copy of the environment is damaged.")
+            del self._layers[key]
+        self._delete_layer(layer.path)
+        return None
+
+    def _hash_layer(self, path: Path) -> tuple[bytes, float]:
+        """Return the digest of a layer's files, and when (monotonic) to check it again."""
+        started_at = self._clock.monotonic()
+        digest, now = _hash_tree(path), self._clock.monotonic()
+        return digest, now + _RECHECK_BACKOFF_FACTOR * (now - started_at)
 
     def _remember_error(self, key: _ErrorKey, message: str) -> None:
         with self._lock:
@@ -233,8 +271,12 @@ class EnvironmentCache:
             syscalls.sync_file_system(str(staging))
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
             (staging / FILES_NAME).rename(path)
+            layer = _Layer(path, size, users=1)
+            digest, layer.trusted_until = self._hash_layer(path)
+            with suppress(OSError):  # its next check then fetches it again
+                (self._checksums_dir / key).write_bytes(digest)
             with self._lock:
-                layer = self._layers[key] = _Layer(path, size, users=1)
+                self._layers[key] = layer
             return layer
 
     def _unpack_packages(self, staging: Path, max_bytes: int, unpacker: Unpacker, slot: int) -> int:
@@ -308,7 +350,31 @@ class EnvironmentCache:
             if key is None:
                 return False
             path = self._layers.pop(key).path
+            (self._checksums_dir / key).unlink(missing_ok=True)
+        self._delete_layer(path)
+        return True
+
+    def _delete_layer(self, path: Path) -> None:
         with suppress(FileNotFoundError):  # see _hold
             # Renamed first, so that a crash cannot leave half a layer.
             shutil.rmtree(path.rename(self._staging_dir / path.name), ignore_errors=True)
-        return True
+
+
+def _hash_tree(root: Path) -> bytes:
+    """Return a digest of all names, modes, link targets and contents. It follows no link."""
+    tree, pending, prefix_length = hashlib.sha256(), [bytes(root)], len(bytes(root))
+    while pending:
+        path = pending.pop()
+        try:
+            mode, content = os.lstat(path).st_mode, b""
+            if stat.S_ISDIR(mode):
+                pending += sorted(path + b"/" + name for name in os.listdir(path))  # noqa: PTH208  # bytes
+            elif stat.S_ISLNK(mode):
+                content = os.readlink(path)  # noqa: PTH115  # bytes
+            elif stat.S_ISREG(mode):
+                with open(path, "rb", buffering=0) as file:  # noqa: PTH123  # bytes
+                    content = hashlib.file_digest(file, "sha256").digest()
+        except OSError as error:  # an image may have unreadable files, and paths that are too long
+            mode, content = 0, str(error.errno).encode()
+        tree.update(b"%b\0%d\0%b\0" % (path[prefix_length:], mode, content))
+    return tree.digest()

@@ -16,11 +16,13 @@ import shutil
 import threading
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 
 import msgspec
 
 from accord import disk, logs
+from accord.clock import call_in_thread
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
@@ -37,7 +39,7 @@ MOUNT_POINT = "/libraries"
 sandbox from being cleaned and reused.
 """
 HEADER_LIST_FILE = "headers"
-"""Lists a library's headers and compiler. The library is rebuilt if any of them changes."""
+"""Lists a library's headers, its compiler and its own files. It is rebuilt if any of them changes."""
 _MAX_LIBRARY_FILES = 20_000
 _MAX_LIBRARY_BYTES = 1024 * MIB
 _MAX_LIBRARIES = 8
@@ -156,7 +158,7 @@ class LibraryCache:
             build = functools.partial(
                 self._build_once, request, threading.Event(), is_required=False
             )
-            threading.Thread(target=build, name="library", daemon=True).start()
+            call_in_thread(build, "library").add_done_callback(_log_build_error)
 
     def _build_once(
         self, request: LibraryRequest, stop: threading.Event, *, is_required: bool
@@ -237,6 +239,11 @@ class LibraryCache:
             shutil.rmtree(path, ignore_errors=True)
 
 
+def _log_build_error(build: Future[None]) -> None:
+    if error := build.exception():  # programs do without the library
+        _log.warning("A library's build failed", extra={"action": "library_failed"}, exc_info=error)
+
+
 def mount_for(provider: SandboxProvider, directory: Path, target: str) -> Mount | None:
     """Return a mount of an executor directory at ``target``, or at its own path without namespaces.
 
@@ -255,24 +262,28 @@ def _is_up_to_date(directory: Path) -> bool:
         lines = (directory / HEADER_LIST_FILE).read_text().splitlines()
     except FileNotFoundError:
         return directory.exists()
-    return all(line == _file_fingerprint(line.partition(" ")[0]) for line in lines)
+    return all(line == _file_fingerprint(directory, line.rsplit(" ", 2)[0]) for line in lines)
 
 
 def _finalize_library(directory: Path) -> None:
-    """Record the fingerprints of the headers, and give all files a fixed mtime."""
-    headers = directory / HEADER_LIST_FILE
-    if headers.exists():
-        headers.write_text("\n".join(map(_file_fingerprint, headers.read_text().split())))
+    """Give all files a fixed mtime, and record their fingerprints and those of the headers."""
+    listing = directory / HEADER_LIST_FILE
+    paths = listing.read_text().split() if listing.exists() else []
     for path in directory.rglob("*"):
         os.utime(path, (_FIXED_MTIME, _FIXED_MTIME))
+        if path != listing and path.is_file():
+            paths.append(str(path.relative_to(directory)))
+    if paths:
+        listing.write_text("\n".join(_file_fingerprint(directory, path) for path in paths))
+        listing.chmod(0o644)
 
 
-def _file_fingerprint(path: str) -> str:
-    """Return a file's path, size and mtime as one line."""
+def _file_fingerprint(directory: Path, path: str) -> str:
+    """Return a file's path, size and mtime as one line. A relative path starts at ``directory``."""
     try:
-        stat = os.stat(path)  # noqa: PTH116 - hundreds of calls per compile; pathlib is slower
+        stat = os.stat(os.path.join(directory, path))  # noqa: PTH116, PTH118 - hundreds of calls per compile; pathlib is slower
     except OSError:
-        return f"{path} none"
+        return f"{path} none none"
     return f"{path} {stat.st_size} {stat.st_mtime_ns}"
 
 

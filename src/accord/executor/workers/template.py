@@ -14,6 +14,7 @@ import faulthandler
 import gc
 import os
 import signal
+import threading
 from contextlib import suppress
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
@@ -49,6 +50,7 @@ def main(fd: int) -> NoReturn:
 def _serve(executor: Connection) -> None:
     setup, sandbox_setup = executor.recv()
     logs.configure("executor", setup.settings.log_level)
+    threading.excepthook = logs.exit_on_thread_error  # the forked workers inherit it
     provider: LinuxSandboxProvider | SandboxError
     try:
         provider = LinuxSandboxProvider.from_setup(sandbox_setup, SystemClock(), setup.slots)

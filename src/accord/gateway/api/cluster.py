@@ -14,6 +14,7 @@ from pydantic import BaseModel, Field
 
 from accord import __version__
 from accord.core.model.errors import Unauthenticated
+from accord.core.model.health import PROBLEM_SUMMARIES, describe_problem
 from accord.core.model.ids import ExecutorName
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.model.languages import PRESETS
@@ -43,6 +44,7 @@ from accord.gateway.api.responses import (
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
+from accord.gateway.http.status import current_members, current_problems
 from accord.tls.credentials import PROXY_LOAD_HEADER, PROXY_USER_HEADER
 
 api = api_blueprint("cluster", "Cluster", API_PREFIX)
@@ -56,12 +58,33 @@ class ProxyLoad(BaseModel):
     capacity: int
 
 
-class Health(BaseModel):
-    """The state of the gateway and of a judicator. Without a valid token only the status is shown."""
+class ProblemOut(BaseModel):
+    """Something that affects users now."""
 
-    status: Literal["ok", "busy"] = Field(
-        description="'busy' if requests are pending in the proxy."
+    code: str = Field(description=f"One of: {', '.join(PROBLEM_SUMMARIES)}.")
+    message: str = Field(description="It names machines only to those who may see them.")
+
+
+class ProbeOut(BaseModel):
+    """The answer to a liveness or readiness probe."""
+
+    problems: list[ProblemOut]
+
+
+def problems_out(*, with_detail: bool) -> list[ProblemOut]:
+    return [
+        ProblemOut(code=problem.code, message=describe_problem(problem, with_detail=with_detail))
+        for problem in current_problems()
+    ]
+
+
+class Health(BaseModel):
+    """The state of the gateway and of a judicator. Without a valid token it has few details."""
+
+    status: Literal["ok", "busy", "degraded"] = Field(
+        description="'degraded' if there are problems; 'busy' if requests are pending in the proxy."
     )
+    problems: list[ProblemOut] = []
     version: str | None = None
     caps: dict[str, int | float] | None = Field(
         default=None, description="The highest limits that a task may request."
@@ -77,8 +100,9 @@ class ExecutorsOut(BaseModel):
 
 
 class JudicatorsOut(BaseModel):
-    """All registered judicators."""
+    """All judicators, including those that are down."""
 
+    problems: list[ProblemOut]
     items: list[JudicatorOut]
     servers: list[StoreMemberOut] = Field(
         description="The etcd and MongoDB members. Empty on a single-machine server."
@@ -109,12 +133,30 @@ class ExecutorPath(BaseModel):
     action: Literal["drain", "quarantine", "release", "forget"]
 
 
+@api.get("/live", responses={200: ProbeOut}, operation_id="get_liveness")
+def live(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Check that this gateway's process responds. It asks no other, so restarts may depend on it."""
+    return json_response(ProbeOut(problems=[]))
+
+
+@api.get("/ready", responses={200: ProbeOut, 503: ProbeOut}, operation_id="get_readiness")
+def ready(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Check that a new task would be accepted and run. Returns 503 and the problems if not."""
+    problems = problems_out(with_detail=False)
+    return json_response(ProbeOut(problems=problems), 503 if problems else 200)
+
+
 @api.get("/health", responses={200: Health}, operation_id="get_health")
 def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Check that this gateway can reach a working judicator. Returns 503 if it cannot."""
-    judicator_status = current_services().judicator.ping()
-    proxy = _proxy_load()
-    state = Health(status="busy" if proxy and proxy.pending else "ok")
+    """Check that this gateway can serve requests. Returns 503, with the cause, if it cannot.
+
+    While users can still read, cancel and purge, other problems only make the status 'degraded'.
+    """
+    proxy, problems = _proxy_load(), problems_out(with_detail=False)
+    state = Health(
+        status="degraded" if problems else "busy" if proxy and proxy.pending else "ok",
+        problems=problems,
+    )
     try:
         caller = current_caller()
     except Unauthenticated:
@@ -122,7 +164,8 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     state.version = __version__
     state.caps = msgspec.structs.asdict(current_services().settings.caps)
     if caller.sees_machines:
-        state.judicator, state.proxy = judicator_out(judicator_status), proxy
+        state.judicator, state.proxy = judicator_out(current_services().judicator.ping()), proxy
+        state.problems = problems_out(with_detail=True)
     response = json_response(state)
     if proxy:
         response.headers[PROXY_USER_HEADER] = quote(caller.user)
@@ -250,11 +293,12 @@ def storage_out() -> StorageOut:
 def judicators(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """List the judicators and the etcd and MongoDB members."""
     current_caller().require_machine_access()
-    judicator = current_services().judicator
-    items = [judicator_out(j) for j in judicator.judicators()]
+    statuses, servers = current_members()
     return json_response(
         JudicatorsOut(
-            items=items, servers=[StoreMemberOut.from_sources(s) for s in judicator.servers()]
+            problems=problems_out(with_detail=True),
+            items=[judicator_out(status) for status in statuses],
+            servers=[StoreMemberOut.from_sources(server) for server in servers],
         )
     )
 

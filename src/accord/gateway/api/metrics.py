@@ -14,11 +14,13 @@ from prometheus_client.exposition import choose_encoder
 
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.errors import AccordError
+from accord.core.model.health import PROBLEM_SUMMARIES, is_outage
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import redact_requirements
 from accord.gateway.extension import current_extensions
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller, current_services, is_token_required
 from accord.gateway.http.middleware import request_metrics
+from accord.gateway.http.status import current_members, current_problems
 from accord.metrics import catalog
 from accord.metrics.catalog import Sample
 from accord.metrics.counters import SampleCollector
@@ -30,11 +32,17 @@ blueprint = Blueprint("metrics", __name__)
 @blueprint.get("/metrics")
 def show() -> Response:
     """Serve the metrics to Prometheus."""
-    current_caller().require_machine_access()
-    judicator = current_services().judicator
-    registry = CollectorRegistry()
-    registry.register(SampleCollector(lambda: cluster_samples(judicator)))
-    registry.register(request_metrics().collector)
+    problems, registry = current_problems(), CollectorRegistry()
+    codes = {problem.code for problem in problems}
+    samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in PROBLEM_SUMMARIES]
+    if is_outage(problems):  # no token can be checked now, and /api/v1/ready tells anyone as much
+        samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))
+    else:
+        current_caller().require_machine_access()
+        samples += cluster_samples(current_services().judicator)
+    if not (is_outage(problems) and is_token_required(current_services().settings.gateway)):
+        registry.register(request_metrics().collector)
+    registry.register(SampleCollector(lambda: samples))
     encode, content_type = choose_encoder(request.headers.get("Accept", ""))
     return Response(encode(registry), content_type=content_type)
 
@@ -42,8 +50,7 @@ def show() -> Response:
 def cluster_samples(judicator: Judicator) -> list[Sample]:
     """Return the cluster's samples. If no judicator responds, return only a sample that says so."""
     try:
-        stats, judicators = judicator.cluster_stats(), judicator.judicators()
-        servers = judicator.servers()
+        stats, (judicators, servers) = judicator.cluster_stats(), current_members()
         app_samples = [sample for app in current_extensions() for sample in app.metrics()]
     except AccordError:
         return [Sample(catalog.JUDICATOR_REACHABLE, 0)]

@@ -546,6 +546,7 @@ class ExecutorOut(ApiDocument):
 
     name: str
     state: str = Field(description="online, draining, quarantined or lost.")
+    disk_full: bool = Field(description="Whether its disk is too full to start tasks.")
     owner: str
     address: str
     tags: list[str] = Field(description="Capabilities that tasks can require, such as gpu.")

@@ -30,6 +30,7 @@ from accord.gateway.http.parsing import (
     needs_upload_slot,
     unwrap_proxy,
 )
+from accord.gateway.http.status import check_before_status_request
 from accord.metrics import catalog
 
 WARNING_HEADER = "Accord-Warning"
@@ -70,8 +71,12 @@ def install(app: Flask) -> None:
 
 
 def _before_request() -> None:
-    current_request, services = unwrap_proxy(request), current_services()
+    current_request, services = (
+        unwrap_proxy(request),
+        unwrap_proxy(current_app).extensions["accord"],
+    )
     unwrap_proxy(g).started = services.clock.monotonic()
+    check_before_status_request(current_request.endpoint, services)
     check_csrf(current_request, services.settings.gateway)
     limit_body_size(current_request)
     check_query(current_request)

@@ -10,7 +10,6 @@ import os
 import socket
 import stat
 import sys
-import threading
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -104,12 +103,9 @@ class SlowClientReaper:
         """Record the connection's user. An empty name exempts the connection from the limit."""
         self._users[os.fstat(fd).st_ino] = user
 
-    def run(self) -> None:
-        never, closed_count = threading.Event(), 0
-        while not self._clock.wait_event(
-            never, _BUSY_POLL_SECONDS if closed_count else _POLL_SECONDS
-        ):
-            closed_count = self.reap()
+    def step(self) -> float:
+        """Reap once, and return the seconds until the next time."""
+        return _BUSY_POLL_SECONDS if self.reap() else _POLL_SECONDS
 
     def reap(self) -> int:
         """Close expired and excess connections, and return how many were closed."""

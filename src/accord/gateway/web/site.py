@@ -26,6 +26,7 @@ from flask import (
 from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.model.errors import AccordError, AlreadyDone, Unauthenticated
+from accord.core.model.health import describe_problem
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import accepts_work
@@ -48,6 +49,7 @@ from accord.gateway.http.auth import (
     needs_tokens,
 )
 from accord.gateway.http.errors import error_response
+from accord.gateway.http.status import current_members, current_problems
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
@@ -94,7 +96,10 @@ class Viewer(msgspec.Struct, frozen=True):
 
 @blueprint.app_context_processor
 def _base_context() -> dict[str, Any]:
-    return {"viewer": _current_viewer()}
+    viewer = _current_viewer()
+    is_shown = viewer and viewer.can_see_machines
+    problems = [describe_problem(problem) for problem in current_problems() if is_shown]
+    return {"viewer": viewer, "problems": problems}
 
 
 @blueprint.app_template_global()
@@ -104,9 +109,12 @@ def app_includes(template: str) -> list[str]:
 
 
 def _current_viewer() -> Viewer | None:
+    is_outage = g.get("is_outage")  # then the store must not be asked
+    if is_outage and is_token_required(current_services().settings.gateway):
+        return None
     try:
         principal = current_caller()
-        warning = current_services().storage_warning(principal.user)
+        warning = "" if is_outage else current_services().storage_warning(principal.user)
     except AccordError:  # the error page must render even if no judicator is reachable
         return None
     signed_in = is_token_required(current_services().settings.gateway)
@@ -237,9 +245,8 @@ def executor_action(name: str, action: str) -> PageResponse:
 def judicators() -> PageResponse:
     """Show the judicators, and in a cluster the etcd and MongoDB members."""
     current_caller().require_machine_access()
-    judicator = current_services().judicator
-    servers = [StoreMemberOut.from_sources(node) for node in judicator.servers()]
-    statuses = judicator.judicators()
+    statuses, members = current_members()
+    servers = [StoreMemberOut.from_sources(node) for node in members]
     return render_template(
         "judicators.html",
         judicators=[judicator_out(node) for node in statuses],

@@ -42,6 +42,8 @@ class JobCounters:
         self.work_done = 0
         self.failures = 0
         self.consecutive_failures = 0
+        self.last_error: tuple[type[Exception], str] = (Exception, "")
+        """The type and message of the last failure. Its traceback would keep the job's data in memory."""
         self.next_run_at = 0.0
         """In monotonic time."""
 
@@ -78,6 +80,11 @@ class JobRunner:
         """Stop, and wait for the pass in progress to end."""
         self._loop.stop()
 
+    def failing_jobs(self) -> dict[str, tuple[type[Exception], str]]:
+        """Return the last error of each job that keeps failing, by name."""
+        counters = self.counters.items() if self._may_run() else ()
+        return {name: job.last_error for name, job in counters if job.consecutive_failures > 1}
+
     def kick(self) -> None:
         self._loop.wake()
 
@@ -107,6 +114,7 @@ class JobRunner:
     def _record_failure(self, job: PeriodicJob, counters: JobCounters, error: Exception) -> None:
         counters.failures += 1
         counters.consecutive_failures += 1
+        counters.last_error = type(error), str(error)
         delay = exponential_delay(
             counters.consecutive_failures, self._interval, MAX_LOOP_BACKOFF_SECONDS
         )

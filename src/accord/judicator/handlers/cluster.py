@@ -13,22 +13,31 @@ import msgspec
 from accord import __version__
 from accord.clock import map_with_timeout
 from accord.core.model.errors import AccordError, NotFound
+from accord.core.model.health import Problem
 from accord.core.scheduling.activity import Activity
 from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.problems import PROBE_TIMEOUT_SECONDS, FailingJobs, ProblemFinder
 from accord.judicator.state.election import LeaderElector
+from accord.judicator.state.probe import Probe
 from accord.ports.judicator import ClusterCalls, Judicator, JudicatorStatus, ServerStatus
 from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
 from accord.ports.registry import RegisteredJudicator
 
 PeerCaller = Callable[[str, Callable[[Judicator], Any]], Any]
 """Calls another judicator by address, with a timeout of seconds. Raises its errors, or Unavailable."""
-PEER_TIMEOUT_SECONDS = 2.0
+PEER_TIMEOUT_SECONDS = 1.5
+REGISTRY_TIMEOUT_SECONDS = 0.5
+"""After this, the last known judicators are asked. The registry needs a majority."""
+MAX_SERVERS_AGE_SECONDS = 10.0
 MEMBER_CACHE_TTL_SECONDS = 1.0
 _NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only clusters do."
 
 
 class ClusterHandler(ClusterCalls):
-    """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``."""
+    """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``.
+
+    ``list_nodes`` returns the names of all judicator nodes, including those that are down.
+    """
 
     def __init__(
         self,
@@ -37,6 +46,8 @@ class ClusterHandler(ClusterCalls):
         data_dir: Path,
         call_peer: PeerCaller | None,
         list_servers: Callable[[], Sequence[ServerStatus]],
+        list_nodes: Callable[[], Sequence[str]],
+        failing_jobs: FailingJobs,
     ) -> None:
         self._store = context.store
         self._recent_runs = context.recent_runs
@@ -47,7 +58,12 @@ class ClusterHandler(ClusterCalls):
         self._local_member = elector.member
         self._data_dir = data_dir
         self._call_peer = call_peer
-        self._list_servers = list_servers
+        self._servers = Probe(lambda: list(list_servers()), context.clock)
+        self._registered = Probe(
+            lambda: (self._registry.judicators(), self._registry.leader()), context.clock
+        )
+        self._nodes = Probe(list_nodes, context.clock)
+        self._problem_finder = ProblemFinder(context, elector, self._servers, failing_jobs)
         self._member_cache: tuple[float, list[RegisteredJudicator]] = (-math.inf, [])
 
     def ping(self) -> JudicatorStatus:
@@ -71,33 +87,43 @@ class ClusterHandler(ClusterCalls):
         )
 
     def judicators(self) -> list[JudicatorStatus]:
-        """Return the status of every judicator. Unresponsive ones delay the call by two seconds."""
-        members = self._registry.judicators()
-        statuses = map_with_timeout(self._fetch_status, members, PEER_TIMEOUT_SECONDS)
-        return [
-            status
-            or self._unreachable_status(
-                member, f"It did not respond within {PEER_TIMEOUT_SECONDS:g} s."
-            )
-            for member, status in zip(members, statuses, strict=True)
-        ]
+        """Return the status of every judicator. Unresponsive ones delay the call by up to two seconds."""
+        members, leader = self._known_members()
+        answers = map_with_timeout(self._fetch_status, members, PEER_TIMEOUT_SECONDS)
+        statuses = {
+            member.name: answer
+            if isinstance(answer, JudicatorStatus)
+            else self._unreachable_status(member, answer or "It does not respond.", leader)
+            for member, answer in zip(members, answers, strict=True)
+        }
+        reason = "It is down." if leader else "It is down, or cannot register."
+        for name in self._nodes.ask(REGISTRY_TIMEOUT_SECONDS, math.inf) or ():
+            absent = RegisteredJudicator(name=name, address="")
+            statuses.setdefault(name, self._unreachable_status(absent, reason, None))
+        return [statuses[name] for name in sorted(statuses)]
 
-    def _fetch_status(self, member: RegisteredJudicator) -> JudicatorStatus:
+    def _known_members(self) -> tuple[Sequence[RegisteredJudicator], str | None]:
+        """Return the registered judicators and the leader's name, as last known."""
+        known = self._registered.ask(REGISTRY_TIMEOUT_SECONDS, math.inf)
+        return known or ([self._local_member], None)
+
+    def _fetch_status(self, member: RegisteredJudicator) -> JudicatorStatus | str:
+        """Return a judicator's status, or why there is none."""
         if member.name == self._local_member.name or self._call_peer is None:
             return self._local_status()
         try:
             return cast(JudicatorStatus, self._call_peer(member.address, lambda peer: peer.ping()))
         except AccordError as error:
-            return self._unreachable_status(member, error.message)
+            return "" if "tried" in error.fields else error.message
 
     def _unreachable_status(
-        self, member: RegisteredJudicator, error_message: str
+        self, member: RegisteredJudicator, error_message: str, leader: str | None
     ) -> JudicatorStatus:
         return JudicatorStatus(
             name=member.name,
             version="",
             now=self._store.now(),
-            leader=member.name == self._registry.leader(),
+            leader=member.name == leader,
             address=member.address,
             error=error_message,
         )
@@ -112,7 +138,7 @@ class ClusterHandler(ClusterCalls):
             return local
         activities = [local, Activity(now=now, history=self._run_counter.stored_counts())]
         if self._call_peer is not None:
-            peers = [m for m in self._registry.judicators() if m.name != self._local_member.name]
+            peers = [m for m in self._known_members()[0] if m.name != self._local_member.name]
             activities += filter(
                 None, map_with_timeout(self._fetch_activity, peers, PEER_TIMEOUT_SECONDS)
             )
@@ -148,7 +174,10 @@ class ClusterHandler(ClusterCalls):
         return members
 
     def servers(self) -> list[ServerStatus]:
-        return list(self._list_servers())
+        return self._servers.ask(PROBE_TIMEOUT_SECONDS, MAX_SERVERS_AGE_SECONDS) or []
+
+    def problems(self) -> list[Problem]:
+        return self._problem_finder.find()
 
 
 class NullCertificateAuthority(NodeCalls):

@@ -9,12 +9,14 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
 from accord import logs
 from accord.core.model.errors import (
     AccordError,
+    DiskFull,
     Forbidden,
     Invalid,
     NameTaken,
@@ -130,7 +132,20 @@ class SessionRegistry(ConnectionListener):
             self._on_arrival()
         if report.draining:
             self._mark_draining(session)
+        if report.poll:
+            self._record_disk(report)
         return session
+
+    def _record_disk(self, report: Report) -> None:
+        def change(stored: Executor | None) -> Executor:
+            if stored is None:
+                raise NotRegistered(executor=report.executor)
+            return _replace(stored, disk_full=report.disk_full)
+
+        cached = self._executors.get(report.executor)
+        if cached is not None and cached.disk_full != report.disk_full:
+            with suppress(DiskFull):  # the store may share that disk; the next poll tries again
+                self._executors.update(report.executor, change)
 
     def _find_session(self, report: Report) -> ExecutorSession | None:
         with self._lock:

@@ -59,7 +59,7 @@ def stack(engine: Engine) -> Iterator[Client]:
         file.write_text(yaml.safe_dump(single_host_stack(generated, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
         poll_until(
-            lambda: succeeds_in_judicator(engine, "accord", "health"),
+            lambda: succeeds_in_judicator(engine, "accord", "health", "--node"),
             TIMEOUT_SECONDS,
             "a judicator works",
         )

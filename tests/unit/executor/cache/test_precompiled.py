@@ -131,6 +131,14 @@ def test_least_recently_used_library_is_evicted(tmp_path, monkeypatch):
     assert len(list(tmp_path.iterdir())) == 2
 
 
+def test_a_library_whose_file_has_changed_is_built_again(tmp_path):
+    provider = ScriptedSandboxProvider({"make it": ScriptedProgram(files={"a b": b"good"})})
+    for _ in range(2):
+        file = tmp_path / Path(library_path(tmp_path, provider, "1") or "").name / "a b"
+        assert file.read_bytes() == b"good"
+        file.write_bytes(b"evil")
+
+
 def test_background_builds_are_rate_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(precompiled, "_MAX_LIBRARIES", 1)
     provider, clock = (

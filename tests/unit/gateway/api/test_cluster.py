@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import re
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ import pytest
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import Pools
 from accord.core.model.errors import Corrupt, Unavailable
+from accord.core.model.health import Problem
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.languages import PRESETS
 from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict
@@ -55,6 +57,35 @@ def test_without_a_judicator_all_is_503_with_retry_after(shared_site: Site, path
     response = app.test_client().get(path, base_url=BASE_URL)
     assert response.status_code == 503
     assert response.headers["Retry-After"]
+
+
+def test_status_names_the_cause_while_no_executor_takes_tasks(site: Site) -> None:
+    site.submit()
+    site.executor.take()
+    site.post("/api/v1/executors/box1/drain")
+    assert [site.get(f"/api/v1/{p}").status_code for p in ("live", "health", "ready")] == [
+        200,
+        200,
+        503,
+    ]
+    assert "box1" not in site.get("/api/v1/ready").text  # it needs no token
+    assert (site.get("/api/v1/health").json or {})["status"] == "degraded"
+    assert 'accord_problem{problem="no_executor"} 1.0' in site.get("/metrics").text
+    for path in ("/", "/judicators", "/executors", "/api/v1/judicators"):
+        assert "No executor takes tasks. box1 is draining." in site.get(path).text, path
+    site.post("/api/v1/executors/box1/release")
+    assert site.get("/api/v1/ready").status_code == 200
+
+
+def test_only_liveness_succeeds_without_a_judicator(shared_site: Site) -> None:
+    app = make_app(BrokenJudicator(Unavailable()), shared_site.settings, FakeClock(), FakeIds())
+    get = partial(app.test_client().get, base_url=BASE_URL, headers={"Authorization": "Bearer x"})
+    assert get("/api/v1/live").status_code == 200
+    for path in ("/api/v1/ready", "/api/v1/health", "/api/v1/judicators", "/"):
+        assert (get(path).status_code, "No judicator responds" in get(path).text) == (503, True), (
+            path
+        )
+    assert 'accord_problem{problem="no_judicator"} 1.0' in get("/metrics").text
 
 
 def test_page_without_a_judicator_refreshes_itself(shared_site: Site) -> None:
@@ -198,6 +229,9 @@ class DegradedCluster(BrokenJudicator):
             if call is remote_call_of(PoolCalls.list_pools)
             else super().send(call, arguments)
         )
+
+    def problems(self) -> list[Problem]:
+        return []
 
     def pools(self) -> Pools:
         return Pools()

@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.config import PoolSettings
 from accord.core.model.errors import Unavailable
+from accord.core.model.health import Problem
 from accord.core.model.user import Role
 from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
@@ -52,6 +53,9 @@ class Cluster(JudicatorStub):
     def __init__(self) -> None:
         super().__init__(PoolChannel())
 
+    def problems(self) -> list[Problem]:
+        return [Problem(code="disk_full")]
+
     def cluster_stats(self) -> ClusterStats:
         return ClusterStats(
             tasks={"pending": 7}, pending={"any": 5}, executors={"online": 2}, slots=8
@@ -82,7 +86,7 @@ class Cluster(JudicatorStub):
 def scrape(site: Site, judicator: Any) -> Samples:
     """Return the second scrape, so that one request has been counted."""
     client = make_app(judicator, site.settings, FakeClock(), FakeIds(), APPS).test_client()
-    client.get("/metrics", base_url=BASE_URL)
+    client.get("/metrics", base_url=BASE_URL).close()  # which counts it
     response = client.get("/metrics", base_url=BASE_URL)
     assert response.status_code == 200
     return parse_metrics(response.text)

@@ -64,7 +64,7 @@ def test_health_without_a_token_returns_only_the_status(auth_site: Site) -> None
         response = auth_site.get("/api/v1/health", token=token)
         assert response.status_code == 200
         fields = {name: value for name, value in (response.json or {}).items() if value is not None}
-        assert fields == {"status": "ok"}
+        assert fields == {"status": "ok", "problems": []}
     response = auth_site.get("/api/v1/health", token=auth_site.token("ann", Role.READER))
     assert (response.json or {})["judicator"]["name"]
 

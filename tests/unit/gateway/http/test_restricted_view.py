@@ -29,6 +29,7 @@ def test_the_calls_about_machines_are_hidden():
             "credit",
             "cluster_stats",
             "judicators",
+            "problems",
             "servers",
             "drain_executor",
             "quarantine_executor",

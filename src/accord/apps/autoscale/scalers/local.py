@@ -199,6 +199,7 @@ def run_machine(settings: Settings) -> int:
 
 def _supervise_executor(settings: Settings, layout: DataLayout) -> int:
     logs.configure("boot", settings.log_level, layout.log_file("boot"))
+    threading.excepthook = logs.exit_on_thread_error
     supervisor = Supervisor(
         [services.executor_service(settings, layout)],
         layout,

@@ -1,0 +1,67 @@
+"""Check a running node from outside: for ``accord health`` and ``accord cluster status``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import TypeVar
+
+from accord import disk
+from accord.boot import services
+from accord.boot.data_dir import DataLayout
+from accord.boot.process import ServiceSpec
+from accord.clock import SystemClock, map_with_timeout
+from accord.config import Settings, local_judicator_address
+from accord.core.model.errors import AccordError
+from accord.ports.judicator import Judicator
+from accord.rpc.discovery import connect_local, connect_to
+
+T = TypeVar("T")
+
+CHECK_TIMEOUT_SECONDS = 3.0
+"""Longer than a judicator needs to report an outage, and short enough for a command to end in 5 s."""
+MAX_HEARTBEAT_AGE_SECONDS = 10.0
+
+
+def ask_judicator(
+    settings: Settings, call: Callable[[Judicator], T], address: str = ""
+) -> T | None:
+    """Call a judicator, by default the node's own. Return None if that fails."""
+    address = address or local_judicator_address(settings)
+    try:
+        with closing(
+            connect_to(settings, address, response_timeout=CHECK_TIMEOUT_SECONDS)
+        ) as judicator:
+            return call(judicator)
+    except AccordError:
+        return None
+
+
+def find_node_faults(settings: Settings, layout: DataLayout) -> dict[str, str]:
+    """Return what is wrong with each of the node's services that cannot work, such as "does not respond"."""
+    build = services.node_services if settings.node.role else services.embedded_services
+    with closing(connect_local(settings, response_timeout=CHECK_TIMEOUT_SECONDS)) as judicator:
+        specs = build(settings, layout, lambda: judicator)
+        faults = map_with_timeout(partial(_find_fault, layout), specs, CHECK_TIMEOUT_SECONDS)
+    return {
+        spec.name: fault or "does not respond"
+        for spec, fault in zip(specs, faults, strict=True)
+        if fault != ""
+    }
+
+
+def _find_fault(layout: DataLayout, service: ServiceSpec) -> str:
+    if not service.ready():
+        return "is not ready"
+    if service.name != "executor":
+        return ""
+    try:
+        heartbeat = layout.heartbeat_file(service.name).stat()
+    except FileNotFoundError:  # it has just been restarted
+        return "is not ready"
+    if SystemClock().now() - heartbeat.st_mtime > MAX_HEARTBEAT_AGE_SECONDS:
+        return "does not respond"
+    if heartbeat.st_size:
+        return "cannot reach a judicator"
+    return "" if disk.measure(layout.root / "executor").has_room_for_runs else "has a full disk"

@@ -1,0 +1,124 @@
+"""``accord health``, and the checks behind ``accord cluster status``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+
+from typer import Option
+
+from accord.cli.connection import data_dir_layout
+from accord.cli.errors import CliError
+from accord.cli.options import Data
+from accord.clock import call_in_thread, map_with_timeout
+from accord.config import Settings, load
+from accord.core.model.health import Problem, describe_problem, is_outage
+
+if TYPE_CHECKING:
+    from accord.boot.data_dir import LocalNode
+    from accord.cli.admin.local_cluster import LocalCluster
+
+
+def health(
+    node: Annotated[
+        bool,
+        Option("--node", help="Check only the services of this node, as a readiness probe should."),
+    ] = False,
+    data: Data = None,
+) -> None:
+    """Check whether the server or node in a data directory serves its users.
+
+    If it does not, this names the cause, and the exit code is 1. Accord restarts its own services,
+    so do not use this check to trigger restarts.
+    """
+    from accord.boot.health import find_node_faults
+
+    layout = data_dir_layout(data)
+    config_paths = [layout.config_file(service) for service in ("judicator", "executor", "gateway")]
+    existing = [path for path in config_paths if path.exists()]
+    if not existing or layout.pid_file("boot").read_if_alive() is None:
+        raise CliError(
+            f"No server is running in {layout.root}. Specify another directory with --data."
+        )
+    settings = load(existing[0], {}, {})
+    faults = call_in_thread(partial(find_node_faults, settings, layout))
+    causes = []
+    if not node and settings.node.role != "executor":
+        problems = _fetch_problems(settings)
+        causes = list(map(describe_problem, [_NO_JUDICATOR] if problems is None else problems))
+    causes += [
+        f"The {name} {fault}; see {layout.log_file(name)}."
+        for name, fault in faults.result().items()
+    ]
+    if causes:
+        raise CliError(" ".join(causes))
+    print("It works.")
+
+
+_NO_JUDICATOR = Problem(code="no_judicator")
+
+
+def _fetch_problems(settings: Settings) -> list[Problem] | None:
+    from accord.boot.health import CHECK_TIMEOUT_SECONDS, ask_judicator
+    from accord.rpc.discovery import known_judicators
+
+    # A gateway uses any judicator that works.
+    addresses = known_judicators(settings) if settings.node.role == "gateway" else [""]
+    ask = partial(ask_judicator, settings, lambda judicator: judicator.problems())
+    answers = map_with_timeout(ask, addresses, CHECK_TIMEOUT_SECONDS)
+    return min((answer for answer in answers if answer is not None), key=_severity, default=None)
+
+
+def _severity(problems: list[Problem]) -> tuple[bool, int]:
+    """Order the judicators' answers. One that is cut off does not stop the others."""
+    return is_outage(problems), len(problems)
+
+
+class ClusterStatus(NamedTuple):
+    """The state of a local cluster."""
+
+    states: dict[str, str]
+    """By node name: ``ready``, ``starting``, ``stopped``, or what is wrong with it."""
+    leaders: dict[str, str]
+    """As ``LocalCluster.leaders`` returns them."""
+    problems: list[Problem]
+
+
+def check_cluster(cluster: LocalCluster) -> ClusterStatus:
+    """Check all nodes at once, so that hung ones cost one timeout."""
+    from accord.boot.health import CHECK_TIMEOUT_SECONDS, ask_judicator
+
+    nodes = cluster.nodes()
+    states = {node.name: call_in_thread(partial(_node_state, node)) for node in nodes}
+    calls: Sequence[Callable[[Any], Any]] = (
+        lambda judicator: judicator.problems(),
+        lambda judicator: judicator.judicators(),
+        lambda judicator: judicator.servers(),
+    )
+    running = [node for node in nodes if node.role == "judicator" and node.boot_process]
+    questions = [(node.settings, call) for node in running for call in calls]
+    answers = map_with_timeout(lambda pair: ask_judicator(*pair), questions, CHECK_TIMEOUT_SECONDS)
+    views = [
+        view for view in zip(*[iter(answers)] * len(calls), strict=True) if view[0] is not None
+    ]
+    problems, judicators, servers = min(
+        views, key=lambda view: _severity(view[0] or []), default=(None,) * 3
+    )
+    problems = [_NO_JUDICATOR] if problems is None else problems
+    gateways = [states[node.name].result() for node in nodes if node.role == "gateway"]
+    if gateways and "ready" not in gateways:
+        problems.append(Problem(code="no_gateway"))
+    leaders = cluster.name_leaders(judicators or (), servers or ())
+    return ClusterStatus(
+        {name: state.result() for name, state in states.items()}, leaders, problems
+    )
+
+
+def _node_state(node: LocalNode) -> str:
+    from accord.boot.health import find_node_faults
+
+    if (state := node.state) != "ready":
+        return state
+    faults = find_node_faults(node.settings, node.layout)
+    return ", ".join(f"{name} {fault}" for name, fault in faults.items()) or state

@@ -1,0 +1,45 @@
+"""Why users are not served. Every status command, page and metric reports these problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+PROBLEM_SUMMARIES = {
+    "no_judicator": "No judicator responds.",
+    "no_majority": "The cluster has lost its majority of judicators.",
+    "store_down": "The database does not respond.",
+    "store_failing": "The database cannot be written.",
+    "store_damaged": "The database is damaged.",
+    "no_leader": "No judicator leads, so no task is retried and no batch advances.",
+    "disk_full": "The disk of the server is full, so new tasks are rejected.",
+    "no_executor": "No executor takes tasks.",
+    "no_gateway": "No gateway responds.",
+}
+"""By code. A summary names no machine, so anyone may see it."""
+_OUTAGE_CODES = frozenset({"no_judicator", "no_majority", "store_down"})
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that affects users now. A fault that the cluster tolerates is none."""
+
+    code: str
+    """A key of ``PROBLEM_SUMMARIES``."""
+    detail: str = ""
+    """The cause, and what to do. It may name machines."""
+
+
+def describe_problem(problem: Problem, *, with_detail: bool = True) -> str:
+    """Return the summary, and optionally the detail.
+
+    >>> describe_problem(Problem(code="no_executor", detail="lab-1 is lost."))
+    'No executor takes tasks. lab-1 is lost.'
+    """
+    summary = PROBLEM_SUMMARIES.get(problem.code, problem.code)
+    return f"{summary} {problem.detail}".strip() if with_detail else summary
+
+
+def is_outage(problems: Iterable[Problem]) -> bool:
+    """Return whether not even reading works, so that requests would wait for their timeouts."""
+    return any(problem.code in _OUTAGE_CODES for problem in problems)

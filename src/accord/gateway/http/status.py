@@ -1,0 +1,67 @@
+"""Lets status requests answer within seconds, also when all others wait for a judicator or its store."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from flask import g
+
+from accord.clock import call_in_thread, map_with_timeout
+from accord.core.model.errors import Unavailable
+from accord.core.model.health import Problem, describe_problem, is_outage
+from accord.gateway.http.auth import Services, current_services, is_token_required
+from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus
+
+STATUS_TIMEOUT_SECONDS = 3.0
+"""Longer than a judicator needs to report an outage of its store."""
+_NEED_STORE = frozenset({"cluster.health", "cluster.executors", "web.home", "web.executors"})
+_NEED_JUDICATOR = frozenset({"cluster.judicators", "web.judicators"})
+_ALWAYS_ANSWER = frozenset({"cluster.ready", "metrics.show"})
+_NO_JUDICATOR = Problem(code="no_judicator")
+
+
+def fetch_problems(judicator: Judicator) -> list[Problem]:
+    """Return why users are not served, within ``STATUS_TIMEOUT_SECONDS``."""
+    try:
+        (problems,) = map_with_timeout(lambda j: j.problems(), [judicator], STATUS_TIMEOUT_SECONDS)
+    except Unavailable as error:
+        return [Problem(code="no_judicator", detail=f"Tried: {error.fields.get('tried', error)}")]
+    return [_NO_JUDICATOR] if problems is None else problems
+
+
+def check_before_status_request(endpoint: str | None, services: Services) -> None:
+    """Raise Unavailable, with the cause, if this is a status request that an outage would make wait."""
+    if endpoint == "cluster.live":
+        g.services = services  # which otherwise looks up the caller's token
+    if not (endpoint in _NEED_STORE or endpoint in _NEED_JUDICATOR or endpoint in _ALWAYS_ANSWER):
+        return
+    is_local = not is_token_required(services.settings.gateway)
+    if is_local and endpoint in _NEED_JUDICATOR:  # at once, because an outage delays both
+        g.members = call_in_thread(partial(_fetch_members, services.judicator))
+    g.problems = problems = services.problems("")
+    if problems:
+        services.problems.discard("")  # their end is reported at once
+    if not is_outage(problems):
+        return
+    # No token can be checked now, so only the local administrator learns about machines.
+    g.services, g.is_outage = services, True
+    can_list = is_local and endpoint in _NEED_JUDICATOR and problems[0].code != "no_judicator"
+    if not (can_list or endpoint in _ALWAYS_ANSWER):
+        causes = (describe_problem(problem, with_detail=is_local) for problem in problems)
+        raise Unavailable(" ".join(causes), problem=problems[0].code)
+
+
+def current_problems() -> list[Problem]:
+    """Return the problems that were found for this status request."""
+    problems: list[Problem] = g.get("problems", [])
+    return problems
+
+
+def current_members() -> tuple[list[JudicatorStatus], list[ServerStatus]]:
+    """Return the judicators and the etcd and MongoDB members. It takes up to two seconds if some hang."""
+    return g.members.result() if "members" in g else _fetch_members(current_services().judicator)
+
+
+def _fetch_members(judicator: Judicator) -> tuple[list[JudicatorStatus], list[ServerStatus]]:
+    servers = call_in_thread(judicator.servers)
+    return judicator.judicators(), servers.result()

@@ -1,0 +1,153 @@
+"""Finds out whether users are served, and if not, why."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
+from typing import Any
+
+from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
+from accord.core.model.health import Problem
+from accord.core.model.ids import ExecutorName
+from accord.core.scheduling.executor import Executor, ExecutorState, own_executors
+from accord.judicator.context import JudicatorContext
+from accord.judicator.state.election import LeaderElector
+from accord.judicator.state.probe import Probe
+from accord.ports.judicator import ServerStatus
+
+PROBE_TIMEOUT_SECONDS = 2.0
+_SUSPICION_SECONDS = 0.2
+"""The members of etcd and MongoDB are queried only if a probe fails or takes longer, as that is costly."""
+_SILENT_LEASE_FRACTION = 2 / 3
+"""An executor reports thrice per lease, and the time of its report is stored within a fifth of one."""
+_MAX_NAMED_EXECUTORS = 5
+_STORE_JOB = "presence"
+"""It writes every few seconds, so its failure shows that writes fail."""
+
+FailingJobs = Callable[[], Mapping[str, tuple[type[Exception], str]]]
+"""Returns the type and message of the last error of each periodic job that keeps failing, by name."""
+
+
+class ProblemFinder:
+    """Probes the store, the registry and the executors' records. Thread-safe."""
+
+    def __init__(
+        self,
+        context: JudicatorContext,
+        elector: LeaderElector,
+        servers: Probe[list[ServerStatus]],
+        failing_jobs: FailingJobs,
+    ) -> None:
+        self._context = context
+        self._servers = servers
+        self._failing_jobs = failing_jobs
+        self._read = Probe(self._check_executors, context.clock)
+        # It changes nothing, but waits for the write lock, or for a majority.
+        self._write = Probe(lambda: context.store.touch({ExecutorName(""): 0.0}), context.clock)
+        self._leader = Probe(elector.registry.leader, context.clock)
+
+    def find(self) -> list[Problem]:
+        """Return the problems within ``PROBE_TIMEOUT_SECONDS``."""
+        read, write, leader = self._read.start(), self._write.start(), self._leader.start()
+        probes: list[Future[Any]] = [read, write, leader]
+        wait(probes, _SUSPICION_SECONDS)
+        servers = self._servers.start() if any(map(_describe_failure, probes)) else None
+        deadline = self._context.clock.monotonic() + PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS
+        wait(probes, PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS)
+        read_failure, write_failure, leader_failure = map(_describe_failure, probes)
+        members: Sequence[ServerStatus] = ()
+        if servers and (read_failure or write_failure or leader_failure):
+            wait([servers], max(0.0, deadline - self._context.clock.monotonic()))
+            members = () if _describe_failure(servers) else servers.result()
+        if (read_failure or write_failure) and (lost := _describe_lost_majority(members)):
+            return [Problem(code="no_majority", detail=lost)]
+        if read_failure:
+            is_damaged = read.done() and isinstance(read.exception(), Corrupt)
+            code = "store_damaged" if is_damaged else "store_down"
+            return [
+                Problem(code=code, detail=f"{read_failure} {_describe_members(members)}".strip())
+            ]
+        problems = list(self._find_store_problems(write_failure))
+        if leader_failure:
+            detail = _describe_lost_majority(members) or f"etcd: {leader_failure}"
+            problems.append(Problem(code="no_leader", detail=detail))
+        elif leader.result() is None:
+            problems.append(Problem(code="no_leader", detail="An election takes a few seconds."))
+        return problems + read.result()
+
+    def _find_store_problems(self, write_failure: str) -> Iterator[Problem]:
+        failing = self._failing_jobs()
+        if detail := self._context.storage.disk_problem:
+            yield Problem(code="disk_full", detail=detail)
+        elif write_failure:
+            yield Problem(code="store_failing", detail=write_failure)
+        elif _STORE_JOB in failing and issubclass(failing[_STORE_JOB][0], Unavailable):
+            kind, message = failing[_STORE_JOB]
+            yield Problem(code="disk_full" if kind is DiskFull else "store_failing", detail=message)
+        if damage := next((text for kind, text in failing.values() if kind is Corrupt), ""):
+            yield Problem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
+
+    def _check_executors(self) -> list[Problem]:
+        """Having no executor at all is a problem only once a task waits: a pool may have scaled to zero."""
+        store = self._context.store
+        store.next_due_time()  # fails if the store does, even while the executors are cached
+        self._context.executors.refresh_if_stale()
+        listed = [e for e in self._context.executors.all() if not e.departed]
+        known = own_executors(listed) or listed  # volunteers run only public tasks
+        now, reasons = store.now(), []
+        for executor in known:
+            if not (reason := self._explain_idleness(executor, now)):
+                return []
+            reasons.append(f"{executor.name} {reason}.")
+        if not (known or store.queues()):
+            return []
+        detail = " ".join(reasons[:_MAX_NAMED_EXECUTORS]) or "Tasks are pending, and there is none."
+        return [Problem(code="no_executor", detail=detail)]
+
+    def _explain_idleness(self, executor: Executor, now: float) -> str:
+        """Return why the executor takes no task at all, or an empty string if it does."""
+        context = self._context
+        silence = now - context.sessions.last_report(executor)
+        if executor.state is not ExecutorState.ONLINE:
+            return f"is {executor.state}"
+        if silence > _SILENT_LEASE_FRACTION * context.settings.lease:
+            return f"has not reported for {silence:.0f} s"
+        if executor.disk_full:
+            return "has a full disk"
+        records = context.reputation.reputations(executor, now)
+        if records and all(max(r.quarantined_until, r.suspended_until) > now for r in records):
+            return f"is restricted: {records[0].note}"
+        return ""
+
+
+def _describe_failure(probe: Future[Any]) -> str:
+    """Return an empty string if the probe has succeeded."""
+    if not probe.done():
+        return f"There was no response within {PROBE_TIMEOUT_SECONDS:g} s."
+    error = probe.exception()
+    if error is not None and not isinstance(error, AccordError):
+        raise error
+    return error.message if error else ""
+
+
+def _is_down(member: ServerStatus) -> bool:
+    return not member.healthy and member.state != "without a leader"
+
+
+def _describe_members(members: Sequence[ServerStatus]) -> str:
+    return " ".join(
+        f"The {m.kind} of {m.name or m.address} is {m.state}." for m in members if _is_down(m)
+    )
+
+
+def _describe_lost_majority(members: Sequence[ServerStatus]) -> str:
+    """Return an empty string if both etcd and MongoDB have a majority, or that is unknown."""
+    for kind in ("mongodb", "etcd"):
+        voters = [member for member in members if member.kind == kind and member.voting]
+        down = sorted(member.name or member.address for member in voters if _is_down(member))
+        if down and 2 * len(down) >= len(voters):
+            return (
+                f"The {kind} of {len(down)} of {len(voters)} is down or unreachable: {', '.join(down)}. "
+                "Start these nodes, or repair the network."
+            )
+    return ""

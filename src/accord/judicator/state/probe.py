@@ -1,0 +1,46 @@
+"""A status query that may hang, shared by everyone who asks while it runs."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Generic, TypeVar
+
+from accord.clock import call_in_thread
+from accord.core.model.errors import Unavailable
+from accord.ports.clock import Clock
+
+T = TypeVar("T")
+
+
+class Probe(Generic[T]):
+    """Runs ``query`` on a thread of its own, at most once at a time. Thread-safe."""
+
+    def __init__(self, query: Callable[[], T], clock: Clock) -> None:
+        self._query = query
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._running: Future[T] | None = None
+        self._last: tuple[float, T | None] = (-math.inf, None)
+
+    def start(self) -> Future[T]:
+        """Start the query unless it is running."""
+        with self._lock:
+            if self._running is None or self._running.done():
+                self._running = call_in_thread(self._run)
+            return self._running
+
+    def _run(self) -> T:
+        result = self._query()
+        self._last = self._clock.monotonic(), result
+        return result
+
+    def ask(self, timeout: float, max_age: float) -> T | None:
+        """Return a new result, or after ``timeout`` seconds one at most ``max_age`` seconds old, or None."""
+        try:
+            return self.start().result(timeout)
+        except (TimeoutError, Unavailable):
+            finished_at, result = self._last
+            return result if self._clock.monotonic() - finished_at <= max_age else None
