@@ -37,8 +37,8 @@ from accord.ports.registry import Registry
 from accord.ports.store import ExpiringMap, Store
 from accord.rpc.discovery import connect_to
 from accord.rpc.server import MAX_CONNECTIONS, RpcServer, ServerTls
+from accord.stores.directory import TERM_FILE_NAME
 from accord.stores.factory import (
-    TERM_FILE_NAME,
     etcd_client,
     mongo_client,
     open_blobs,

@@ -11,7 +11,6 @@ import hashlib
 import zlib
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from typing import NamedTuple
 
 from accord import logs
@@ -21,6 +20,7 @@ from accord.ports.blobs import BlobStore
 
 BLOCK_BYTES = 512 << 10
 """Must not change: stored checksums and the chunks in GridFS depend on it."""
+_MAX_UNSAVED_BLOBS = 100
 _SIZE_BYTES, _CRC_BYTES = 8, 4
 
 _log = logs.get_logger("store")
@@ -42,6 +42,10 @@ class BlobInfo(NamedTuple):
 class CheckedBlobStore(BlobStore):
     """Implements ``read`` and ``verify`` on top of a backend's unchecked blocks."""
 
+    def __init__(self) -> None:
+        self._unsaved: dict[Digest, BlobInfo] = {}
+        """Checksums that could not be stored. Otherwise each range would cost a read of the whole blob."""
+
     @abstractmethod
     def _load_info(self, digest: Digest) -> BlobInfo | None:
         """Return None if there is no such blob."""
@@ -56,10 +60,10 @@ class CheckedBlobStore(BlobStore):
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         info = self._require_info(digest)
+        if not info.is_checked:
+            info = self._unsaved.get(digest) or self._check_digest(digest)
         stop = info.size if size is None else min(info.size, start + size)
-        return self._read_range(
-            digest, info if info.is_checked else self._check_digest(digest), start, stop
-        )
+        return self._read_range(digest, info, start, stop)
 
     def verify(self, digest: Digest) -> None:
         self._check_digest(digest)
@@ -97,11 +101,13 @@ class CheckedBlobStore(BlobStore):
             self._require_info(digest)  # a sweep is no damage
             info = BlobInfo(stored.size, b"")
         if info != stored:
-            with suppress(
-                Unavailable
-            ):  # a full disk must not fail a read; the next one tries again
+            try:
                 self._save_checksums(digest, info)
+            except Unavailable:  # a full disk must not fail a read
+                kept = self._unsaved if len(self._unsaved) < _MAX_UNSAVED_BLOBS else {}
+                self._unsaved = {**kept, digest: info}
         if not info.is_checked:
+            self._unsaved.pop(digest, None)
             _log.error("A blob is damaged", extra={"action": "blob_damaged", "digest": digest})
             raise Corrupt(
                 f"The stored file {digest} is damaged. Uploading it again repairs it. On the server, "

@@ -17,7 +17,6 @@ from accord.ports.blobs import BlobStore
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import Store
 from accord.stores.sqlite.blobs import FileBlobStore
-from accord.stores.sqlite.database import lost_database_error
 from accord.stores.sqlite.registry import StaticRegistry
 from accord.stores.sqlite.store import ReplacementDatabase, SqliteStore
 from accord.tls.credentials import credentials_of
@@ -25,10 +24,6 @@ from accord.tls.credentials import credentials_of
 if TYPE_CHECKING:
     from accord.stores.etcd.client import EtcdClient
     from accord.stores.mongodb.client import Client
-
-
-TERM_FILE_NAME = "term"
-"""Beside the database. It exists once a judicator has run there."""
 
 
 def store_path(settings: Settings) -> Path:
@@ -40,10 +35,7 @@ def open_store(settings: Settings) -> Store:
         from accord.stores.mongodb.store import MongoStore
 
         return MongoStore(mongo_client(settings), SystemClock())
-    path = store_path(settings)
-    if not path.exists() and (path.parent / TERM_FILE_NAME).exists():
-        raise lost_database_error(path, "is missing")
-    return SqliteStore(path, SystemClock())
+    return SqliteStore(store_path(settings), SystemClock())
 
 
 def open_blobs(settings: Settings) -> BlobStore:

@@ -17,8 +17,9 @@ from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
 from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
+from accord.stores.directory import Ballast
 from accord.stores.sqlite import SqliteStore, database
-from accord.stores.sqlite.database import Ballast, connect, load_migrations, migrate
+from accord.stores.sqlite.database import connect, load_migrations, migrate
 from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
 from tests.support.clock import FakeClock
@@ -325,9 +326,10 @@ class FullDiskBallast(Ballast):
         pages = db.execute("PRAGMA page_count").fetchone()[0]
         db.execute(f"PRAGMA max_page_count={pages}")
 
-    def release(self):
-        super().release()
-        self.db.execute("PRAGMA max_page_count=1000")
+    def release(self, size):
+        if size:
+            self.db.execute("PRAGMA max_page_count=1000")
+        return super().release(size)
 
 
 def test_full_disk_releases_the_ballast_and_loses_no_write(tmp_path):
@@ -335,11 +337,11 @@ def test_full_disk_releases_the_ballast_and_loses_no_write(tmp_path):
     db.execute("CREATE TABLE t (data BLOB)")
     ballast = FullDiskBallast(tmp_path, db)
     ballast.reserve()
-    assert (tmp_path / "ballast").stat().st_size > 0
+    reserved = ballast.size
     writer = GroupCommitWriter(db, ballast)
     insert = "INSERT INTO t VALUES (zeroblob(100000))"
     assert writer.execute(lambda db: db.execute(insert).rowcount) == 1
-    assert not (tmp_path / "ballast").exists()
+    assert 0 < ballast.size < reserved  # the rest is kept from whatever fills the disk
     assert writer.execute(lambda db: db.execute("SELECT count(*) FROM t").fetchone()) == (1,)
     writer.close()
 

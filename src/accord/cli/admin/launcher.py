@@ -32,7 +32,7 @@ from accord.clock import BackgroundLoop, SystemClock
 from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
-from accord.stores.sqlite.database import Ballast
+from accord.stores.directory import Ballast, check_not_lost
 
 if TYPE_CHECKING:
     from accord.boot.enrollment import NodeCertificateManager
@@ -114,7 +114,7 @@ class Launcher:
 
         Raises AlreadyRunning.
         """
-        Ballast(self.layout.root / "store").release_if_full()
+        Ballast(self.layout.root / "store").make_room_to_start()
         with self.layout.claim():
             logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
             previous_hook, threading.excepthook = threading.excepthook, logs.exit_on_thread_error
@@ -135,6 +135,8 @@ class Launcher:
     def start(self) -> None:
         """Start all services and wait until they are ready. Raises BootError, CliError or Invalid."""
         _check_judicator_exposure(self.settings)
+        if not self.settings.node.role:  # the judicator would refuse it too, but only in its log
+            check_not_lost(self.layout.root / "store" / "accord.db")
         if self.settings.node.role:
             self._obtain_certificate()
         elif self.settings.judicator.join:

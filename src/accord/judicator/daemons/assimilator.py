@@ -14,7 +14,7 @@ from typing import IO
 
 import msgspec
 
-from accord import logs
+from accord import disk, logs
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.events import Assimilated, Tick
 from accord.core.model import ids
@@ -66,6 +66,7 @@ class AppendAssimilator:
         with self._lock:
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             path.parent.mkdir(exist_ok=True)
+            disk.require_room(path.parent, len(line))
             with path.open("a+b") as file:
                 file.write(b"\n" + line if _ends_with_partial_line(file) else line)
                 file.flush()

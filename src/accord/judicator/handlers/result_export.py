@@ -21,10 +21,10 @@ from accord.core.lifecycle.status import (
     result_of,
     status_of,
 )
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import TaskId, index_and_attempt
-from accord.core.model.result import Content, Result
+from accord.core.model.result import Content, Result, is_damaged
 from accord.core.model.task import Task
 from accord.ports.blobs import BlobStore
 from accord.ports.store import BatchStore
@@ -101,14 +101,16 @@ def _read_stdout(result: Result | None, blobs: BlobStore) -> tuple[str, bool]:
         return "", False
     try:
         data = b"".join(read_content(step.stdout, blobs, MAX_STDOUT_BYTES))
-    except NotFound:  # the blob has expired: export the line without it
+    except (NotFound, Corrupt):  # it has expired or is damaged: export the line without it
         data = b""
     is_truncated = step.stdout.size > len(data) or step.stdout_truncated
     return data.decode("utf-8", "ignore" if is_truncated else "replace"), is_truncated
 
 
 def read_content(content: Content, blobs: BlobStore, size: int | None = None) -> Iterator[bytes]:
-    """Yield up to ``size`` bytes of the content in chunks. Raises NotFound if its blob is gone."""
+    """Yield up to ``size`` bytes of the content in chunks. Raises NotFound or Corrupt."""
+    if is_damaged(content):
+        raise Corrupt("An output is damaged. Run 'accord verify-store' on the server.")
     if content.inline is not None:
         yield content.inline[:size]
     else:

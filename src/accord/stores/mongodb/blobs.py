@@ -52,6 +52,7 @@ class GridFsBlobStore(CheckedBlobStore):
         database: str = DATABASE_NAME,
         server_time: Callable[[], float] | None = None,
     ) -> None:
+        super().__init__()
         self._database = Database(client, database)
         self._files = self._database["blobs.files"]
         self._chunks = self._database["blobs.chunks"]

@@ -33,6 +33,7 @@ class FileBlobStore(CheckedBlobStore):
     """Stores blobs under ``root``, which is created if missing. A blob's age is its file's mtime."""
 
     def __init__(self, root: Path, clock: Clock) -> None:
+        super().__init__()
         self._root = root
         self._clock = clock
         self._temp_dir = root / "tmp"
@@ -153,8 +154,11 @@ class FileBlobStore(CheckedBlobStore):
         with _translate_os_errors():
             if not info.checksums:
                 path.unlink(missing_ok=True)
-            elif info.size > BLOCK_BYTES and os.geteuid() == self._root.stat().st_uid:
-                # Only the owner writes: the judicator could not replace what a command of root's left.
+            elif info.size > BLOCK_BYTES:
+                if (
+                    os.geteuid() != self._root.stat().st_uid
+                ):  # root must not follow the owner's links
+                    raise Unavailable("Only the owner of the store writes checksums.")
                 path.parent.mkdir(exist_ok=True, mode=0o700)
                 path.write_bytes(info.checksums)
 

@@ -23,21 +23,16 @@ import msgspec
 
 from accord import disk
 from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
-from accord.core.model.user import RESERVE_INODES
+from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
+from accord.stores.directory import check_not_lost
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
 """Marks the file header. Databases in the pre-release format do not have it."""
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to wait for another process's write."""
 WAL_CHECKPOINT_BYTES = 64 << 20
-"""The write-ahead log is checkpointed when it reaches this size."""
-DISK_SIZE_DIVISOR = 64
-"""The checkpoint threshold and the ballast file are each capped at the disk size divided by this."""
-BALLAST_BYTES = 8 << 20
-"""The size of the placeholder file that is deleted to free space when the disk is full."""
-BALLAST_INODES = 40
-"""Enough for the pid files, sockets and settings of a start."""
+"""The write-ahead log is checkpointed when it reaches this size, or less on a small disk."""
 MAX_IDLE_READERS = 32
 """Further connections are opened on demand and closed after use."""
 TASK_DOCUMENT = (
@@ -78,17 +73,9 @@ def lock_directory(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def lost_database_error(path: Path, state: str) -> Corrupt:
-    return Corrupt(
-        f"The database {path} {state}, so its tasks and users are lost. Restore a backup: accord restore "
-        f"FILE --force. Or move {path.parent} away to start empty."
-    )
-
-
 def check_format(path: Path) -> None:
-    """Raise Corrupt if the file is empty, or a database in the pre-release format. Writes nothing."""
-    if path.exists() and not path.stat().st_size:  # SQLite would take it for a new database
-        raise lost_database_error(path, "is empty")
+    """Raise Corrupt if the file is lost, or a database in the pre-release format. Writes nothing."""
+    check_not_lost(path)
     try:
         # An ordinary connection would create a write-ahead log, or checkpoint an existing one.
         uri = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
@@ -127,7 +114,7 @@ def connect(path: Path, *, writable: bool) -> sqlite3.Connection:
 def _pragmas(path: Path, *, writable: bool) -> tuple[str, ...]:
     if not writable:
         return ("temp_store=MEMORY", "cache_size=-4000", "query_only=1")
-    wal_bytes = min(WAL_CHECKPOINT_BYTES, shutil.disk_usage(path.parent).total // DISK_SIZE_DIVISOR)
+    wal_bytes = min(WAL_CHECKPOINT_BYTES, shutil.disk_usage(path.parent).total // FLOOR_DIVISOR)
     return (
         "temp_store=MEMORY",
         "journal_mode=WAL",
@@ -179,40 +166,6 @@ def _split_statements(script: str) -> Iterator[str]:
             statement = ""
     if statement.strip():
         yield statement
-
-
-class Ballast:
-    """Placeholder files that are deleted to free bytes and inodes when the disk is full."""
-
-    def __init__(self, directory: Path) -> None:
-        self._path = directory / "ballast"
-        self._inodes = directory / "ballast.d"
-
-    def reserve(self) -> None:
-        """Create the files, unless they exist or free space is low."""
-        if self._path.exists():
-            return
-        space = disk.measure(self._path.parent)
-        ballast_size = min(BALLAST_BYTES, space.size // DISK_SIZE_DIVISOR)
-        if space.free <= 4 * ballast_size or space.lacks_inodes(RESERVE_INODES + BALLAST_INODES):
-            return
-        try:
-            with self._path.open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, ballast_size)
-            self._inodes.mkdir(mode=0o700, exist_ok=True)
-            for number in range(BALLAST_INODES):
-                (self._inodes / str(number)).touch(0o600)
-        except OSError:  # the disk has filled meanwhile; a later call tries again
-            self.release()
-
-    def release(self) -> None:
-        self._path.unlink(missing_ok=True)
-        shutil.rmtree(self._inodes, ignore_errors=True)
-
-    def release_if_full(self) -> None:
-        """Make room for the files that a start must create."""
-        if self._path.exists() and not disk.measure(self._path).has_room():
-            self.release()
 
 
 class ReaderPool:

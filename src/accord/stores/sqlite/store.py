@@ -38,13 +38,13 @@ from accord.stores.common import (
     next_version,
     task_notices,
 )
+from accord.stores.directory import Ballast
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import (
     TASK_DOCUMENT,
-    Ballast,
     ReaderPool,
     check_format,
     connect,
@@ -82,7 +82,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         self._feeds = FeedPublisher()
         self._directory = path.parent
         self._ballast = Ballast(path.parent)
-        self._ballast.release_if_full()
+        self._ballast.make_room_to_start()
         db = _open_and_migrate(path, clock)
         writer, readers = GroupCommitWriter(db, self._ballast), ReaderPool(path)
         SqliteRecordStore.__init__(self, writer, readers)

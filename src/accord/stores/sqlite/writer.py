@@ -7,20 +7,25 @@ thread commits.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from accord import logs
 from accord.core.model.errors import Unavailable
-from accord.stores.sqlite.database import Ballast, is_disk_full, translate_error
+from accord.stores.directory import Ballast
+from accord.stores.sqlite.database import is_disk_full, translate_error
 
 A = TypeVar("A")
 T = TypeVar("T")
 
 MAX_JOBS_PER_COMMIT = 1000
 """Limits the latency of the first job in a commit."""
+BALLAST_STEP_BYTES = 64 << 10
+"""About what a small commit adds to the write-ahead log."""
 
 _log = logs.get_logger("store")
 
@@ -186,21 +191,42 @@ class GroupCommitWriter:
             _log.exception("A post-commit callback failed", extra={"action": "post_commit_failed"})
 
     def _transact_with_disk_full_retry(self, jobs: list[_Job[Any]]) -> None:
-        """Run all jobs. If the disk is full, release the ballast and retry the affected jobs once."""
-        try:
-            self._transact(jobs)
-            to_retry = [job for job in jobs if is_disk_full(job.error)]
-        except sqlite3.Error as error:
-            if not is_disk_full(error):
-                raise
-            to_retry = jobs
-        if to_retry:
-            self._ballast.release()
-            # Not TRUNCATE: the log's blocks must stay ours, or whatever fills the disk would take them.
-            self._db.execute("PRAGMA wal_checkpoint(RESTART)")
-            for job in to_retry:
+        """Run all jobs. While the disk is full, make room and retry the affected jobs."""
+        for attempt in itertools.count():
+            try:
+                self._transact(jobs)
+            except sqlite3.Error as error:
+                if not is_disk_full(error):
+                    raise
+                for job in jobs:
+                    job.error = error
+            jobs = [job for job in jobs if is_disk_full(job.error)]
+            if not jobs:
+                return
+            has_room = not attempt and self._restart_log()
+            if not (has_room or self._ballast.release(BALLAST_STEP_BYTES << attempt)):
+                _log.error("The disk is full", extra={"action": "commit_failed", "jobs": len(jobs)})
+                return
+            for job in jobs:
                 job.error = None
-            self._transact(to_retry)
+
+    def _restart_log(self) -> bool:
+        """Checkpoint, if the ballast covers the database's growth. Return whether the log can be reused.
+
+        The log is not truncated, or whatever fills the disk would take its blocks.
+        """
+        pages, page_size, path = self._db.execute(
+            "SELECT page_count, page_size, file "
+            "FROM pragma_page_count, pragma_page_size, pragma_database_list WHERE name = 'main'"
+        ).fetchone()
+        growth = pages * page_size - Path(path).stat().st_size
+        if growth > self._ballast.size:
+            return False
+        self._ballast.release(max(0, growth))
+        try:
+            return not self._db.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()[0]
+        except sqlite3.OperationalError:  # another program was faster, or the disk fails
+            return False
 
     def _transact(self, jobs: list[_Job[Any]]) -> None:
         """Run all jobs in one transaction. If one fails, start over with a savepoint around each job."""

@@ -1,0 +1,78 @@
+"""The files beside a single machine's database. Boot needs them too, so this imports no driver."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from accord import disk
+from accord.core.model.errors import Corrupt
+from accord.core.model.user import RESERVE_INODES
+
+TERM_FILE_NAME = "term"
+"""It exists once a judicator has run there."""
+MAX_BALLAST_BYTES = 8 << 20
+START_BYTES, START_INODES = 1 << 20, 40
+"""Enough for the pid files, sockets and settings of a start."""
+
+
+def check_not_lost(path: Path) -> None:
+    """Raise Corrupt if the database is empty, or has vanished. SQLite would start a new one."""
+    if path.exists():
+        is_lost, state = not path.stat().st_size, "is empty"
+    else:
+        is_lost, state = (path.parent / TERM_FILE_NAME).exists(), "is missing"
+    if is_lost:
+        raise Corrupt(
+            f"The database {path} {state}, so its tasks and users are lost. Restore a backup: accord "
+            f"restore FILE --force. Or move {path.parent} away to start empty."
+        )
+
+
+class Ballast:
+    """Placeholder files that hold space for a full disk.
+
+    It is released bit by bit, because whatever has filled the disk takes all that is not used at once.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / "ballast"
+        self._inodes = directory / "ballast.d"
+
+    @property
+    def size(self) -> int:
+        """In bytes."""
+        return self._path.stat().st_size if self._path.exists() else 0
+
+    def reserve(self) -> None:
+        """Fill it up, unless free space is low."""
+        space = disk.measure(self._path.parent)
+        size = min(MAX_BALLAST_BYTES, space.floor)
+        is_low = space.free <= 4 * size or space.lacks_inodes(RESERVE_INODES + START_INODES)
+        if is_low or (self.size >= size and self._inodes.exists()):
+            return
+        with suppress(OSError):  # the disk has filled meanwhile; a later call tries again
+            self._inodes.mkdir(mode=0o700, exist_ok=True)
+            for number in range(START_INODES):
+                (self._inodes / str(number)).touch(0o600)
+            with self._path.open("ab") as file:
+                os.posix_fallocate(file.fileno(), 0, size)
+
+    def release(self, size: int) -> bool:
+        """Free up to ``size`` bytes. Return False if there were none."""
+        if remaining := self.size:
+            # Root may run this in the judicator's directory.
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            try:
+                os.ftruncate(descriptor, max(0, remaining - size))
+            finally:
+                os.close(descriptor)
+        return bool(remaining)
+
+    def make_room_to_start(self) -> None:
+        """Release what a start needs, if the disk is full."""
+        if self._path.exists() and not disk.measure(self._path).has_room():
+            self.release(START_BYTES)
+            shutil.rmtree(self._inodes, ignore_errors=True)
