@@ -127,6 +127,11 @@ class StoreClock:
         self._now = self._wall()
         self._monotonic = clock.monotonic()
 
+    def advance_to(self, time: float) -> None:
+        """Continue from ``time`` if that is later than now."""
+        with self._lock:
+            self._now = max(self._now, time)
+
     def now(self) -> float:
         with self._lock:
             monotonic = self._clock.monotonic()

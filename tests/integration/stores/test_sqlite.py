@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -43,6 +44,17 @@ def store(path):
 def open_files(path):
     """How many descriptors of this process are open on the store's files."""
     return sum(str(target).startswith(str(path)) for _, target in open_descriptors())
+
+
+@pytest.mark.parametrize("is_unfinished", [True, False])
+def test_time_does_not_run_backwards_across_a_restart_while_tasks_are_unfinished(
+    store, path, is_unfinished
+):
+    store.add([task(1) if is_unfinished else succeeded(task(1))])
+    store.close()
+    earlier = task(1).add_time - 3600
+    with closing(SqliteStore(path, FakeClock(earlier))) as reopened:
+        assert reopened.now() == (task(1).add_time if is_unfinished else earlier)
 
 
 # -- durability ----------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from accord import disk
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
-from accord.core.lifecycle.status import Status, TaskIndex
+from accord.core.lifecycle.status import OPEN_STATUSES, Status, TaskIndex
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder
@@ -66,6 +66,9 @@ _WriteCalls = Sequence[tuple[Sequence[rows.TaskRow], float]]
 _FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
 ALL_TASKS_SQL = f"SELECT {TASK_DOCUMENT} FROM tasks AS t ORDER BY seq"
+NEWEST_TASKS_SQL = (
+    f"SELECT {TASK_DOCUMENT} FROM tasks AS t WHERE status = ? ORDER BY id DESC LIMIT 10"
+)
 ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
 STORED_BYTES_SQL = "SELECT user, bytes FROM stored_bytes WHERE bytes"
 
@@ -90,6 +93,18 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         SqliteSearchStore.__init__(self, readers, self._progress)
         SqliteQueueStore.__init__(self, readers, self._time, TaskCache())
         self._queue_ids = QueueIdCache(self._writer, clock)
+        self._resume_time()
+
+    def _resume_time(self) -> None:
+        """If the clock was set back, continue from the unfinished tasks' time, or they would wait for it.
+
+        Without any, the store returns to the machine's time.
+        """
+        for status in OPEN_STATUSES:
+            for (document,) in self._readers.fetch_all(NEWEST_TASKS_SQL, status.value):
+                task = rows.decode_task(document)
+                times = (t or 0.0 for r in task.replicas for t in (r.sent_time, r.over_time))
+                self._time.advance_to(max(task.add_time, *times, 0.0))
 
     def now(self) -> float:
         return self._time.now()
