@@ -50,7 +50,7 @@ def open_files(path):
 def test_time_does_not_run_backwards_across_a_restart_while_tasks_are_unfinished(
     store, path, is_unfinished
 ):
-    store.add([task(1) if is_unfinished else succeeded(task(1))])
+    store.add([task(1) if is_unfinished else succeeded(1)])
     store.close()
     earlier = task(1).add_time - 3600
     with closing(SqliteStore(path, FakeClock(earlier))) as reopened:

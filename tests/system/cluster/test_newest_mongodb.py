@@ -40,7 +40,9 @@ def started(
     counts = {"judicator": 3, "executor": 1, "gateway": 1}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("ACCORD_MONGODB_PROGRAM", str(mongod))
-        with running_cluster(tmp_path_factory.mktemp("machines"), counts, ["disk"]) as machines:
+        with running_cluster(
+            tmp_path_factory.mktemp("machines"), counts, ["disk", "toolchain"]
+        ) as machines:
             yield machines, read_warnings(machines)
 
 

@@ -9,20 +9,24 @@ from pathlib import Path
 import msgspec
 
 from accord.apps.chaos.faults import Fault, shuffle_forever
-from accord.apps.chaos.invariants import History, find_violations
+from accord.apps.chaos.invariants import History, Violation, find_violations
 from accord.apps.chaos.judged_workload import JudgedWorkload
 from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from accord.apps.chaos.workload import LedgerWorkload
 from accord.client import AccordClientError
 from accord.clock import SystemClock, format_timestamp, poll_until
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 
 LEDGER_MOUNT = Path("/ledger")
 """Where the ledger directory is mounted in every sandbox."""
 LEASE_SECONDS = 8.0
 """Short, so that waiting for a lease to expire is quick."""
-TASKS_IN_FLIGHT, TASKS_IN_FLIGHT_WHILE_JUDGING = 8, 2
+TASKS_IN_FLIGHT = 2
+"""Of the ledger workload. They leave two of the four slots to the judged workload."""
 TASK_SECONDS = 1.5
+_MAX_PROGRAMS_PER_FAULT = 100
+"""A run's programs are spread over two rounds of faults, or more if each would have to wait for more."""
 
 
 def node_settings(ledgers: Path) -> dict[str, object]:
@@ -54,6 +58,8 @@ class FaultResult(msgspec.Struct, frozen=True, kw_only=True):
     retried: int
     """Tasks that needed more than one run."""
     violations: list[str]
+    programs: int = 0
+    """The number of programs whose verdict was checked, in addition to ``added``."""
 
 
 class Campaign:
@@ -64,7 +70,6 @@ class Campaign:
         machines: ChaosCluster,
         ledgers: Path,
         echo: Callable[[str], object],
-        programs: int = 0,
         clock: Clock = SystemClock(),
     ) -> None:
         self.history = History()
@@ -72,8 +77,6 @@ class Campaign:
         self.results: list[FaultResult] = []
         self.violations: list[str] = []
         self.machines = machines
-        self.judged_workload = JudgedWorkload(machines.client.url, programs)
-        self._in_flight = TASKS_IN_FLIGHT_WHILE_JUDGING if programs else TASKS_IN_FLIGHT
         self._ledgers = ledgers
         self._echo = echo
         self._clock = clock
@@ -85,29 +88,32 @@ class Campaign:
     def elapsed_seconds(self) -> float:
         return self._clock.monotonic() - self._started_monotonic
 
-    def run(self, faults: Sequence[Fault], seed: int, seconds: float) -> None:
-        """Inject faults for ``seconds`` and until all programs are judged, stopping at the first
-        violation.
+    def run(self, faults: Sequence[Fault], seed: int, seconds: float, programs: int = 0) -> None:
+        """Inject faults for ``seconds`` and until ``programs`` are judged. Stop at the first violation.
 
         Finally, read every task again to check that its status has not changed.
         """
         deadline = self.elapsed_seconds + seconds
-        with self.judged_workload as programs:
-            for fault, pick in shuffle_forever(faults, seed):
-                if self.violations or (programs.done and self.elapsed_seconds >= deadline):
-                    break
-                self.run_fault(fault, pick)
-                self.violations += programs.violations
+        for fault, pick in shuffle_forever(faults, seed):
+            judged = sum(result.programs for result in self.results)
+            if self.violations or (judged >= programs and self.elapsed_seconds >= deadline):
+                break
+            self.run_fault(fault, pick, min(programs // (2 * len(faults)), _MAX_PROGRAMS_PER_FAULT))
         if not self.violations:
             self.history.update_statuses({t.id: t.status for t in self.machines.client.list()})
             self.violations += find_violations(self.history)
 
-    def run_fault(self, fault: Fault, pick: int = 0) -> FaultResult:
+    def run_fault(self, fault: Fault, pick: int = 0, min_programs: int = 0) -> FaultResult:
+        """Inject one fault. The load continues until all nodes are back and ``min_programs`` are judged."""
         scene = f"scene-{len(self.results) + 1}"
         history, new_violations, target = History(), list[str](), ""
         started, recovery_seconds = self.elapsed_seconds, None
+        judged = list[int]()
         try:
-            with self._create_workload(scene) as load:
+            with (
+                self._create_workload(scene) as load,
+                JudgedWorkload(self.machines.client.url, scene) as programs,
+            ):
                 poll_until(load.has_started, RECOVERY_TIMEOUT_SECONDS, "programs run")
                 target = fault.choose_target(self.machines, pick)
                 started = self.elapsed_seconds
@@ -117,16 +123,20 @@ class Campaign:
                     self._wait_for_recovery()
                     recovery_seconds = self.elapsed_seconds - injected_at
                     self._echo(f"work flowed again after {recovery_seconds:.1f} s\n")
+                self.machines.wait_healthy()
+                load.stop()
+                programs.wait_for(min_programs)
+                judged, new_violations = programs.finish()
                 history = load.finish()
-            self.machines.wait_healthy()
-        except (TimeoutError, AccordClientError) as error:
+        except (TimeoutError, AccordClientError, Unavailable, Violation) as error:
             new_violations.append(f"stopped: {fault.description} ({target}), and then: {error}")
-            self._echo(f"{new_violations[0]}\n")
+            self._echo(f"{new_violations[-1]}\n")
         self.machines.add_log_events(history)
         new_violations += find_violations(history)
         self.history.merge(history)
         self.violations += new_violations
         replica_counts = [len(task["replicas"]) for task in history.tasks.values()]
+        replica_counts += judged
         self.results.append(
             FaultResult(
                 at=round(started, 3),
@@ -138,6 +148,7 @@ class Campaign:
                 done=sum(task["status"] == "success" for task in history.tasks.values()),
                 retried=sum(runs > 1 for runs in replica_counts),
                 violations=new_violations,
+                programs=len(judged),
             )
         )
         return self.results[-1]
@@ -149,7 +160,7 @@ class Campaign:
         return LedgerWorkload(
             self.machines.client.url,
             LEDGER_MOUNT / scene,
-            self._in_flight,
+            TASKS_IN_FLIGHT,
             ledger,
             scene,
             TASK_SECONDS,

@@ -42,6 +42,7 @@ class _CampaignPlan(msgspec.Struct, frozen=True, kw_only=True):
     disabled_kinds: Collection[str]
     """Fault kinds that need no setup, because they were not requested or are unsupported here."""
     node_counts: Mapping[str, int]
+    """Empty for a standalone server."""
     minutes: float
     programs: int
     seed: int
@@ -64,17 +65,21 @@ def chaos(
         str | None,
         Option(
             metavar="KINDS",
-            help="Only these faults, separated by commas: kill, freeze, partition, power, disk, clock."
-            " Default: all.",
+            help="Only these faults, separated by commas: kill, freeze, pause, oom, toolchain, blob,"
+            " partition, power, disk, clock. Default: all.",
         ),
     ] = None,
     programs: Annotated[
         int,
         Option(
             min=0,
-            help="Also judge this many correct programs. Faults continue until all are judged.",
+            help="Continue until the verdicts of this many programs have been checked.",
         ),
     ] = 0,
+    standalone: Annotated[
+        bool,
+        Option("--standalone", help="Test a single server, as accord up runs it, not a cluster."),
+    ] = False,
     judicators: Annotated[
         int, Option(min=1, max=_MAX_NODES_PER_ROLE, help="The number of judicators: 3 or 5.")
     ] = _DEFAULT_NODE_COUNTS["judicator"],
@@ -99,21 +104,25 @@ def chaos(
 ) -> None:
     """Test a cluster by injecting random faults while it runs tasks.
 
-    A new cluster is started on this machine, and a report says whether any task or result was lost. The
-    exit code is 0 only if no guarantee was violated. Faults that need root are skipped without it.
+    A new cluster is started on this machine, and a report says whether any task was lost or got a wrong
+    verdict. The exit code is 0 only if no guarantee was violated. Faults that need root are skipped
+    without it.
 
     Examples:
       accord chaos --minutes 5
 
       accord chaos --minutes 60 --faults kill,freeze --seed 4711 --dir ./proof
 
-      accord chaos --programs 10000
+      accord chaos --standalone --programs 2000
     """
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
     if minutes < _MIN_MINUTES:
         raise CliError(f"--minutes must be at least {_MIN_MINUTES}.", EXIT_USAGE)
-    _ensure_servers()
-    plan = _build_plan(_parse_kinds(faults), counts, minutes, programs, seed)
+    if standalone and counts != _DEFAULT_NODE_COUNTS:
+        raise CliError("--standalone has no nodes to count. Leave out their numbers.", EXIT_USAGE)
+    if not standalone:
+        _ensure_servers()
+    plan = _build_plan(_parse_kinds(faults), {} if standalone else counts, minutes, programs, seed)
     echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
     echo(f"Seed {plan.seed}. To repeat it: {plan.repeat_command}\n")
     for skip_reason in sorted({*plan.skipped.values()}):
@@ -157,23 +166,34 @@ def _build_plan(
 ) -> _CampaignPlan:
     """Select the faults. Raises CliError if none is possible on this machine."""
     from accord.apps.chaos import network, nodes
-    from accord.apps.chaos.faults import FAULT_KINDS, FAULTS, ChaosCapabilities, skipped_faults
+    from accord.apps.chaos.faults import FAULT_KINDS, ChaosCapabilities, faults_for, skipped_faults
     from accord.clock import SystemIds
 
-    probes = {"partition": network.probe_namespaces, "disk": nodes.probe_small_disks}
+    candidates = [fault for fault in faults_for(standalone=not counts) if fault.kind in kinds]
+    wanted = {fault.kind for fault in candidates}
+    probes = {
+        "partition": network.probe_namespaces,
+        "disk": nodes.probe_small_disks,
+        "toolchain": nodes.probe_private_compiler,
+    }
     missing = {
-        kind: reason for kind, probe in probes.items() if kind in kinds and (reason := probe())
+        kind: reason for kind, probe in probes.items() if kind in wanted and (reason := probe())
     }
     capabilities = ChaosCapabilities(
-        judicators=counts["judicator"], executors=counts["executor"], unsupported=missing
+        judicators=counts.get("judicator", 1),
+        executors=counts.get("executor", 1),
+        standalone=not counts,
+        unsupported=missing,
     )
     skipped = skipped_faults(capabilities, kinds)
-    chosen = [fault for fault in FAULTS if fault.kind in kinds and fault.description not in skipped]
+    chosen = [fault for fault in candidates if fault.description not in skipped]
     if not chosen:
-        raise CliError(f"None of these faults is possible here: {'; '.join({*skipped.values()})}.")
+        reasons = "; ".join({*skipped.values()}) or "they need a cluster"
+        raise CliError(f"None of these faults is possible here: {reasons}.")
     seed = int(SystemIds().jitter() * 1_000_000) if seed is None else seed
     argv = ["accord", "chaos", "--minutes", f"{minutes:g}", "--seed", str(seed)]
     argv += ["--programs", str(programs)] if programs else []
+    argv += [] if counts else ["--standalone"]
     if {*kinds} != {*FAULT_KINDS}:
         argv += ["--faults", ",".join(kinds)]
     for role, count in counts.items():
@@ -181,7 +201,7 @@ def _build_plan(
     return _CampaignPlan(
         faults=chosen,
         skipped=skipped,
-        disabled_kinds={*probes} - {*kinds} | {*missing},
+        disabled_kinds={*probes} - wanted | {*missing},
         node_counts=counts,
         minutes=minutes,
         programs=programs,
@@ -207,11 +227,12 @@ def running_cluster(
 ) -> Iterator[ChaosCluster]:
     """Run a cluster in ``directory``, with its nodes isolated as far as the enabled fault kinds need.
 
-    On exit all nodes are stopped, and their files are kept.
+    Without ``counts``, it is a standalone server. On exit all nodes are stopped, and their files are kept.
     """
     from accord.apps.chaos.campaign import node_settings
     from accord.apps.chaos.network import Network
-    from accord.apps.chaos.nodes import ChaosCluster, IsolatedPlacement
+    from accord.apps.chaos.nodes import ChaosCluster, IsolatedPlacement, find_compiler
+    from accord.apps.chaos.standalone import StandaloneServer
     from accord.cli.admin.local_cluster import LocalCluster
 
     ledgers = directory / _LEDGERS_DIR
@@ -223,8 +244,11 @@ def running_cluster(
         network = None if "partition" in disabled_kinds else Network()
         if network:
             cleanup.callback(network.remove)
-        placement = IsolatedPlacement(network)
-        cluster = LocalCluster(directory / _NODES_DIR, placement=placement)
+        placement = IsolatedPlacement(
+            network, None if "toolchain" in disabled_kinds else find_compiler()
+        )
+        cluster_type = LocalCluster if counts else StandaloneServer
+        cluster = cluster_type(directory / _NODES_DIR, placement=placement)
         cluster.create_nodes(counts, 0, directory / _SETTINGS_FILE)
         machines = ChaosCluster(cluster, placement, disks="disk" not in disabled_kinds)
         cleanup.callback(machines.stop)
@@ -240,14 +264,15 @@ def _run_campaign(
     from accord.client import AccordClientError
 
     nodes = [f"{n} {role}{'s' * (n != 1)}" for role, n in plan.node_counts.items()]
-    echo(f"Starting {', '.join(nodes[:-1])} and {nodes[-1]} in {run_dir}\n")
+    subject = f"{', '.join(nodes[:-1])} and {nodes[-1]}" if nodes else "a standalone server"
+    echo(f"Starting {subject} in {run_dir}\n")
     interrupted = False
     try:
         with running_cluster(run_dir, plan.node_counts, plan.disabled_kinds) as machines:
             versions = {server.kind: server.version for server in machines.client.servers()}
-            campaign = Campaign(machines, run_dir / _LEDGERS_DIR, echo, plan.programs)
+            campaign = Campaign(machines, run_dir / _LEDGERS_DIR, echo)
             try:
-                campaign.run(plan.faults, plan.seed, plan.minutes * 60)
+                campaign.run(plan.faults, plan.seed, plan.minutes * 60, plan.programs)
             except KeyboardInterrupt:
                 interrupted = True
             except (CliError, AccordClientError) as error:  # a node that does not start again
@@ -284,10 +309,9 @@ def _write_report(
             interrupted=interrupted,
             machine=report.describe_machine(),
             versions=report.collect_versions(versions),
-            nodes=plan.node_counts,
+            nodes=plan.node_counts or {"standalone server": 1},
             faults=campaign.results,
             skipped=plan.skipped,
-            programs=campaign.judged_workload.passed,
             violations=[*dict.fromkeys(campaign.violations)],
             evidence=str(run_dir) if campaign.violations else "",
         )
@@ -329,7 +353,7 @@ def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], 
             f"{report.max_recovery_seconds:.1f} s (worst). Tasks: {report.added} added, {report.done} done.\n"
         )
     if report.programs:
-        echo(f"Correct programs accepted: {report.programs:,}.\n")
+        echo(f"Verdicts checked: {report.programs:,}.\n")
     echo(f"{report.summary}\n")
     for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:
         echo(f"  {violation}\n")

@@ -10,6 +10,10 @@ from typing import Any
 FINAL_STATUSES = {"success", "compile_failed", "run_failed", "failed", "cancelled"}
 
 
+class Violation(Exception):
+    """A fault's own check has failed."""
+
+
 @dataclass
 class History:
     """The submissions, responses and actual program runs that were observed."""

@@ -1,133 +1,187 @@
-"""A workload of correct programs that are judged against hidden test cases during faults."""
+"""A workload of right and wrong programs. Each must get its known verdict, whatever fails meanwhile."""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
 import threading
-from collections.abc import Callable, Collection, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
-from accord.client import AccordClientError, Client
-from accord.clock import SystemClock
+from accord.client import AccordClientError, Client, Task
+from accord.clock import SystemClock, poll_until
 from accord.ports.clock import Clock
 
 T = TypeVar("T")
-BATCH_SIZE, CONCURRENT_BATCHES = 50, 2
-BATCH_TIMEOUT_SECONDS = 600.0
-"""A batch must finish within this time under any fault."""
-FULL_POINTS = 10
-_CHECKER = 'read sum < "$1"; read a b < "$2"; ((a + b == sum))'
-_LIMITS = {"cpu": 2, "wall": 10}
-_CASE_INPUTS = (5, 70, 800)
-_PROBLEMS: dict[str, tuple[str, dict[str, Any]]] = {
-    "double": ("read n; echo $((2 * n))", {"expected": "tokens"}),
-    "parts": (
-        "read n; echo $((n - 1)) 1",
-        {"expected": {"type": "program", "language": "bash", "source": _CHECKER}},
-    ),
+TASKS_IN_FLIGHT = 6
+TASK_TIMEOUT_SECONDS = 240.0
+"""A task must be accepted and finish within this time under any fault."""
+_CASES = [{"stdin": f"{n}\n", "expected": f"{2 * n}\n"} for n in (5, 70, 800)]
+_CHECKER = {
+    "type": "program",
+    "language": "bash",
+    "source": 'read n < "$1"; read a b < "$2"; ((a + b == 2 * n)) || { echo wrong sum; exit 1; }',
 }
-"""For each problem name: a correct program, and how its output is checked."""
+_PROBLEM_NAME = "parts"
+_PROBLEM = {"groups": [{"points": 10, "cases": _CASES}], "expected": _CHECKER}
+_INTERACTOR = {"language": "bash", "source": "echo 21; read n; exit $((n == 42 ? 42 : 43))"}
+_C_DOUBLE = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d\\n", 2 * n); }'
+_BASH_DOUBLE = "read n; echo $((2 * n))"
+
+
+class KnownProgram(NamedTuple):
+    """A program and its right verdict. ``fields`` are further task fields."""
+
+    verdict: str
+    language: str
+    source: str
+    fields: Mapping[str, Any] = {}
+    is_submission: bool = False
+    """True if it is submitted to a problem with hidden test cases."""
+
+
+PROGRAMS = (
+    KnownProgram("ok", "bash", "read n; echo $n $n", is_submission=True),
+    KnownProgram("ok", "bash", _BASH_DOUBLE, _CASES[0]),
+    KnownProgram("wrong_answer", "bash", "read n; echo $n", _CASES[0]),
+    KnownProgram("ok", "bash", "echo 4 6", {"stdin": "5", "expected": _CHECKER}),
+    KnownProgram("wrong_answer", "bash", "echo 4 7", {"stdin": "5", "expected": _CHECKER}),
+    KnownProgram("runtime_error", "bash", "exit 3"),
+    KnownProgram("output_limit", "bash", "yes", {"limits": {"output": 1024}}),
+    KnownProgram("ok", "c", _C_DOUBLE, {"cases": _CASES}),
+    KnownProgram("compile_error", "c", "int main() { return x; }"),
+    KnownProgram("ok", "bash", _BASH_DOUBLE, {"interactor": _INTERACTOR}),
+    KnownProgram("wrong_answer", "bash", "read n; echo $n", {"interactor": _INTERACTOR}),
+    KnownProgram("ok", "python", "print(2 * int(input()))", {"cases": _CASES}),
+    KnownProgram("ok", "bash", "sleep 0.2; sleep 0.2", {"limits": {"wall": 2}}),
+    KnownProgram("time_limit", "bash", "sleep 60", {"limits": {"wall": 0.2}}),
+    KnownProgram("runtime_error", "python", "1 / 0"),
+)
+SELF_KILLER = KnownProgram("runtime_error", "bash", "kill -9 $$")
+"""It looks like a victim of the machine, and must still get its verdict. It is slow, so it runs only once."""
 
 
 class JudgedWorkload:
-    """Submits ``count`` correct programs to problems. Each must get full points."""
+    """Submits the programs in turn until ``finish``. Those in a language that no executor has are skipped."""
 
-    def __init__(self, url: str, count: int, clock: Clock = SystemClock()) -> None:
-        self.passed = 0
-        """The number of programs that got full points."""
-        self.violations: list[str] = []
-        self._count = count
+    def __init__(self, url: str, scene: str, clock: Clock = SystemClock()) -> None:
+        self._scene = scene
         self._clock = clock
         self._client = Client(url, timeout=10)
-        self._stop = threading.Event()
-        self._lock = threading.Lock()
+        self._stop, self._abort = threading.Event(), threading.Event()
+        self._numbers = itertools.count()
+        self._programs: Sequence[KnownProgram] = ()
+        self._submitted: dict[str, KnownProgram] = {}
+        """By task ID."""
+        self._replica_counts: list[int] = []
+        self._timeouts: list[str] = []
         self._threads = [
-            threading.Thread(target=self._run_batches, args=(n,), name="programs", daemon=True)
-            for n in range(min(CONCURRENT_BATCHES, count))
+            threading.Thread(target=self._submit_loop, name="programs", daemon=True)
+            for _ in range(TASKS_IN_FLIGHT)
         ]
 
     def __enter__(self) -> JudgedWorkload:
+        languages = self._retry(self._client.languages, "an executor offers a language")
+        self._programs = [program for program in PROGRAMS if program.language in languages]
+        self._retry(
+            lambda: self._client.put_problem(_PROBLEM_NAME, _PROBLEM), "the problem is stored"
+        )
         for thread in self._threads:
             thread.start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        self._stop.set()
+        self._abort.set()
+        if error is None:  # otherwise a request may hang until the cluster stops
+            self._client.close()
+
+    def wait_for(self, count: int) -> None:
+        """Wait until ``count`` programs have been judged. Raises TimeoutError."""
+        poll_until(
+            lambda: len(self._replica_counts) >= count or self._timeouts,
+            TASK_TIMEOUT_SECONDS + count,
+            f"{count} programs are judged",
+            self._clock,
+        )
+
+    def finish(self) -> tuple[list[int], list[str]]:
+        """Wait for the tasks in flight. Return each task's number of replicas, and the violations.
+
+        Raises TimeoutError.
+        """
         self._stop.set()
         for thread in self._threads:
             thread.join()
-        self._client.close()
+        label = f"judged:{self._scene}"
+        tasks = self._retry(lambda: [*self._client.list(label=label)], "the tasks are listed")
+        return self._replica_counts, [*self._timeouts, *find_violations(self._submitted, tasks)]
 
-    @property
-    def done(self) -> bool:
-        """True once all submitting threads have finished."""
-        return not any(thread.is_alive() for thread in self._threads)
+    def _submit_loop(self) -> None:
+        try:
+            while not self._stop.is_set():
+                self._judge(next(self._numbers))
+        except TimeoutError as error:
+            self._timeouts.append(f"stuck: {error}")
 
-    def _run_batches(self, thread_index: int) -> None:
-        problem_names = itertools.cycle(_PROBLEMS)
-        for start in range(thread_index * BATCH_SIZE, self._count, CONCURRENT_BATCHES * BATCH_SIZE):
-            program_numbers = range(start, min(start + BATCH_SIZE, self._count))
-            results = self._run_batch(next(problem_names), program_numbers)
-            if self._stop.is_set():
-                return
-            messages = find_violations(program_numbers, results)
-            with self._lock:
-                self.violations += messages
-                self.passed += len(program_numbers) - len(messages)
-
-    def _run_batch(
-        self, problem_name: str, program_numbers: range
-    ) -> Collection[Mapping[str, Any]]:
-        """Submit programs that differ only in a comment. Return their results, or none on timeout."""
-        source, check_fields = _PROBLEMS[problem_name]
-        cases = [{"stdin": f"{n}\n", "expected": f"{2 * n}\n"} for n in _CASE_INPUTS]
-        problem = {
-            "groups": [{"points": FULL_POINTS, "cases": cases}],
-            "limits": _LIMITS,
-            **check_fields,
+    def _judge(self, number: int) -> None:
+        program = self._programs[number % len(self._programs)] if number else SELF_KILLER
+        key = f"{self._scene}-program-{number}"
+        comment = "//" if program.language == "c" else "#"
+        source = f"{program.source}\n{comment} {key}\n"
+        options: dict[str, Any] = {
+            "language": program.language,
+            "labels": {"judged": self._scene},
+            "key": key,
         }
-        programs = [{"language": "bash", "source": f"{source}  # {n}\n"} for n in program_numbers]
-        deadline = self._clock.monotonic() + BATCH_TIMEOUT_SECONDS
+        submit = (
+            partial(self._client.submit_to, _PROBLEM_NAME)
+            if program.is_submission
+            else self._client.submit
+        )
+        task = self._retry(
+            lambda: submit(source, **options, **program.fields), f"{key} is accepted"
+        )
+        self._submitted[task.id] = program
 
-        def retry(call: Callable[[], T | None]) -> T | None:
-            """Retry until the call returns a truthy value. Return None on timeout or stop."""
-            while not self._stop.is_set() and self._clock.monotonic() < deadline:
-                with contextlib.suppress(AccordClientError):
-                    if result := call():
-                        return result
-                self._stop.wait(0.5)
+        def get_replicas() -> Any:
+            latest = self._client.get(task.id, wait=5)
+            return latest.done and latest.raw["replicas"]
+
+        self._replica_counts.append(len(self._retry(get_replicas, f"{task.id} finishes")))
+
+    def _retry(self, call: Callable[[], T], description: str) -> T:
+        """Return the first truthy result. Raises TimeoutError."""
+
+        def attempt() -> T | None:
+            if self._abort.is_set():
+                raise TimeoutError(description)
+            with contextlib.suppress(AccordClientError):
+                return call()
             return None
 
-        key = f"programs-{program_numbers.start}"
-        client = self._client
-        if program_numbers.start < CONCURRENT_BATCHES * BATCH_SIZE * len(_PROBLEMS):
-            retry(lambda: client.put_problem(problem_name, problem))
-        batch = retry(lambda: client.submit_all_to(problem_name, programs, key=key))
-        if batch is None:
-            return ()
-        batch_id = batch.id
-        retry(lambda: client.batch(batch_id, wait=5).done)
-        return retry(lambda: [*client.batch_results(batch_id)]) or ()
+        return poll_until(attempt, TASK_TIMEOUT_SECONDS, description, self._clock)
 
 
-def find_violations(
-    program_numbers: Collection[int], results: Collection[Mapping[str, Any]]
-) -> list[str]:
-    """Return a description of each wrong or missing result.
+def find_violations(submitted: Mapping[str, KnownProgram], tasks: Sequence[Task]) -> list[str]:
+    """Compare the acknowledged programs, by task ID, with the tasks that the server has.
 
-    >>> right = {"id": "A", "status": "success", "score": 10.0}
-    >>> find_violations(range(2), [right, {**right, "id": "B", "status": "run_failed", "score": 0.0}])
-    ['wrong verdict: the correct program B ended as run_failed, with score 0.0']
-    >>> find_violations(range(2), [right])
-    ['lost: 1 of 2 programs were judged']
+    >>> find_violations({"A": PROGRAMS[0]}, [Task(id="A", status="run_failed", verdict="time_limit")])
+    ['wrong verdict: A ended as run_failed with the verdict time_limit, not ok']
+    >>> find_violations({"A": PROGRAMS[0]}, [Task(id="B", status="success", verdict="ok")])
+    ['lost: A was acknowledged and is not there', 'added twice: nobody was told of B']
     """
+    listed = {task.id for task in tasks}
     messages = [
-        f"wrong verdict: the correct program {result['id']} ended as {result['status']}, "
-        f"with score {result['score']}"
-        for result in results
-        if result["status"] != "success" or result["score"] != FULL_POINTS
+        f"lost: {id_} was acknowledged and is not there" for id_ in submitted.keys() - listed
     ]
-    ids = {result["id"] for result in results}
-    if len(ids) != len(program_numbers):
-        messages.append(f"lost: {len(ids)} of {len(program_numbers)} programs were judged")
+    for task in tasks:
+        if task.id not in submitted:
+            messages.append(f"added twice: nobody was told of {task.id}")
+        elif task.verdict != (right := submitted[task.id].verdict):
+            messages.append(
+                f"wrong verdict: {task.id} ended as {task.status} with the verdict {task.verdict}, "
+                f"not {right}"
+            )
     return messages

@@ -81,15 +81,20 @@ class Network:
         run_tool("ip", "-n", namespace, "link", "set", "eth0", "up")
         run_tool("ip", "-n", namespace, "link", "set", "lo", "up")
 
-    def partition(self, name: str, others: Sequence[str], ports: Sequence[int] = ()) -> None:
-        """Silently drop packets between a host and ``others``: all, or only those to or from ``ports``."""
+    def partition(
+        self, name: str, others: Sequence[str], ports: Sequence[int] = (), *, one_way: bool = False
+    ) -> None:
+        """Silently drop packets between a host and ``others``: all, or only those to or from ``ports``.
+
+        If ``one_way``, the host's own packets still arrive.
+        """
         port_set = f"{{ {', '.join(map(str, ports))} }}" if ports else ""
         actions = (
             [f"tcp {end} {port_set} drop" for end in ("sport", "dport")] if ports else ["drop"]
         )
         address = self._hosts[name]
         for other in (self._hosts[o] for o in others):
-            for a, b in ((address, other), (other, address)):
+            for a, b in [(other, address)] + ([] if one_way else [(address, other)]):
                 self._drop_rules += [f"ip saddr {a} ip daddr {b} {end}" for end in actions]
         self._apply_rules()
 

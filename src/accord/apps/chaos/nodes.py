@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import re
+import shutil
 import signal
+import struct
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -21,28 +26,37 @@ from accord.boot.process_tree import list_processes
 from accord.client import AccordClientError, Client
 from accord.clock import poll_until
 from accord.core.model.errors import Unavailable
+from accord.executor.toolchains import DEFAULT_PATH
+from accord.executor.workers.template import WORKER_NAME_PREFIX
 
 RECOVERY_TIMEOUT_SECONDS = 180.0
 """The cluster must run tasks again within this time after any fault."""
 SERVER_PROCESS_NAMES = {"etcd": "etcd", "mongodb": "mongod"}
-CLOCK_SKEW_SCRIPT = """
-import os, time
+CLOCK_SCRIPT = """
+import mmap, os, time
+with open(os.path.join(os.path.dirname(__file__), "offset"), "rb") as file:
+    offset = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)).cast("q")
 right = time.time
-time.time = lambda: right() + float(os.environ["OTHER_CLOCK"])
+time.time = lambda: right() + offset[0]
 """
 """Installed as sitecustomize.py, so Python runs it at startup. The monotonic clock is unaffected."""
-SMALL_DISKS = {"executor": ("executor", "24m"), "judicator": ("mongodb", "900m")}
-"""For the last node of each role: the directory to mount as a tmpfs, and its size."""
+_OVERLAY_SCRIPT = """set -e; mount -t tmpfs accord-chaos "$1"; mkdir -m 755 "$1/upper" "$1/work"
+mount -t overlay -o "lowerdir=$0,upperdir=$1/upper,workdir=$1/work" accord-chaos "$0"; shift; exec "$@"
+"""
+SMALL_DISKS = (("executor", "executor", "24m"), ("judicator", "mongodb", "900m"))
+"""For the last node of a role: the directory to mount as a tmpfs, and its size."""
+STANDALONE_SMALL_DISKS = (SMALL_DISKS[0], ("judicator", "store", "900m"))
+_CHAOS_DIR = "chaos"
+"""In a node's data directory."""
 _HISTORY_EVENT_PATTERN = re.compile('"(term_started|claimed|result_accepted)"')
 
 
 class IsolatedPlacement(NodePlacement):
-    """Gives each node its own network namespace, if there is a ``network``, and an optional clock skew."""
+    """Gives each node a clock that can be set, and optionally its own network and its own ``compiler``."""
 
-    def __init__(self, network: Network | None) -> None:
+    def __init__(self, network: Network | None, compiler: Path | None = None) -> None:
         self.network = network
-        self.clock_offsets: dict[str, int] = {}
-        """Clock offsets in seconds, by node. They apply from the node's next start."""
+        self.compiler = compiler
 
     def host_for(self, name: str, role: str) -> str:
         """Return the node's IP address. Gateways use the host's address on the bridge."""
@@ -51,18 +65,16 @@ class IsolatedPlacement(NodePlacement):
         return self.network.bridge_address if role == "gateway" else self.network.ensure_host(name)
 
     def wrap_command(self, node: LocalNode, argv: list[str]) -> list[str]:
-        """Wrap a command so that it runs in the node's namespace and with its clock offset."""
-        if node.name in self.clock_offsets:
-            clock = node.data_dir / "clock"
-            clock.mkdir(exist_ok=True)
-            (clock / "sitecustomize.py").write_text(CLOCK_SKEW_SCRIPT, encoding="ascii")
-            path = os.pathsep.join([str(clock), os.environ.get("PYTHONPATH", "")])
-            argv = [
-                "env",
-                f"PYTHONPATH={path}",
-                f"OTHER_CLOCK={self.clock_offsets[node.name]}",
-                *argv,
-            ]
+        """Wrap a command so that it runs in the node's namespaces and with its clock."""
+        clock = node.data_dir / _CHAOS_DIR
+        if not clock.exists():
+            (clock / "overlay").mkdir(parents=True)
+            (clock / "offset").write_bytes(struct.pack("q", 0))
+            (clock / "sitecustomize.py").write_text(CLOCK_SCRIPT, encoding="ascii")
+        path = os.pathsep.join(filter(None, [str(clock), os.environ.get("PYTHONPATH")]))
+        argv = ["env", f"PYTHONPATH={path}", *argv]
+        if self.compiler and node.role == "executor":
+            argv = _with_private_copy(self.compiler.parent, clock / "overlay", argv)
         if self.network is None or node.role == "gateway":
             return argv
         return ["nsenter", f"--net={self.network.namespace_path(node.name)}", *argv]
@@ -104,6 +116,35 @@ def probe_small_disks() -> str:
     return ""
 
 
+def find_compiler() -> Path | None:
+    """Return the program that gcc runs to compile C, if there is one."""
+    if (gcc := shutil.which("gcc", path=DEFAULT_PATH)) is None:
+        return None
+    process = subprocess.run(
+        [gcc, "-print-prog-name=cc1"], capture_output=True, text=True, check=False
+    )
+    path = Path(process.stdout.strip())
+    return path if path.is_absolute() else None
+
+
+def probe_private_compiler() -> str:
+    """Try to give a process its own copy of gcc. Return why that fails, or an empty string if it works."""
+    if os.geteuid() != 0 or (compiler := find_compiler()) is None:
+        return "a private compiler needs root and gcc"
+    with tempfile.TemporaryDirectory(prefix="accord-") as directory:
+        try:
+            run_tool(*_with_private_copy(compiler.parent, Path(directory), ["true"]))
+        except (Unavailable, FileNotFoundError) as error:
+            return f"no private compiler here: {error}"
+    return ""
+
+
+def _with_private_copy(directory: Path, scratch: Path, argv: list[str]) -> list[str]:
+    """Wrap a command so that changes to ``directory`` stay within its own mount namespace."""
+    script = ["sh", "-c", _OVERLAY_SCRIPT, str(directory), str(scratch)]
+    return ["unshare", "--mount", "--propagation", "slave", *script, *argv]
+
+
 def _mount_tmpfs(directory: Path, size: str) -> None:
     run_tool("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "accord-chaos", str(directory))
 
@@ -119,16 +160,18 @@ class ChaosCluster:
         self.judicators = [node.name for node in cluster.nodes("judicator")]
         self.executors = [node.name for node in cluster.nodes("executor")]
         self.client = Client(cluster.url, timeout=10)
-        self._disk_specs = SMALL_DISKS if disks else {}
-        self._disks: dict[str, Path] = {}
+        self._is_standalone = self.judicators == self.executors
+        specs = STANDALONE_SMALL_DISKS if self._is_standalone else SMALL_DISKS
+        self._disk_specs = specs if disks else ()
+        self._disks: list[Path] = []
 
     def _mount_disks(self) -> None:
-        for role, (name, size) in self._disk_specs.items():
+        for role, name, size in self._disk_specs:
             node = self.cluster.nodes(role)[-1]
             directory = node.data_dir / name
             directory.mkdir(mode=0o700)
             _mount_tmpfs(directory, size)
-            self._disks[node.name] = directory
+            self._disks.append(directory)
 
     @property
     def network(self) -> Network:
@@ -147,7 +190,7 @@ class ChaosCluster:
     def stop(self) -> None:
         """Stop all nodes and unmount the small disks. The nodes' directories are kept."""
         with contextlib.ExitStack() as cleanup:
-            for disk in self._disks.values():
+            for disk in self._disks:
                 cleanup.callback(run_tool, "umount", "-l", str(disk))
             cleanup.callback(self._kill_all)
             cleanup.callback(self.client.close)
@@ -175,7 +218,7 @@ class ChaosCluster:
         server_health = [server.healthy for server in servers]
         return (
             [judicator.error for judicator in judicators] == [""] * expected
-            and server_health == [True] * 2 * expected
+            and (self._is_standalone or server_health == [True] * 2 * expected)
             and len(online) == len(self.executors)
         )
 
@@ -207,33 +250,55 @@ class ChaosCluster:
 
     def kill(self, name: str, service: str) -> None:
         """SIGKILL to every process of a service."""
-        for pid in self.pids(name, service):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        _send_signal(self.pids(name, service), signal.SIGKILL)
+
+    def kill_programs(self, name: str) -> None:
+        """SIGKILL to the programs in an executor's sandboxes, as soon as there are any."""
+
+        def find_programs() -> list[int]:
+            return [pid for pid in self.pids(name, "executor") if _is_sandboxed_program(pid)]
+
+        _send_signal(poll_until(find_programs, 60.0, f"{name} runs a program"), signal.SIGKILL)
+
+    def hang_worker(self, name: str) -> None:
+        """SIGSTOP to a slot worker that runs a program. Only its executor can end that."""
+
+        def find_worker() -> int | None:
+            for process in list_processes(self.cluster.node(name), "executor"):
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    if process.name().startswith(WORKER_NAME_PREFIX) and any(
+                        _is_sandboxed_program(child.pid)
+                        for child in process.children(recursive=True)
+                    ):
+                        return process.pid
+            return None
+
+        _send_signal([poll_until(find_worker, 60.0, f"{name} runs a program")], signal.SIGSTOP)
 
     @contextlib.contextmanager
     def freeze(self, name: str, service: str) -> Iterator[None]:
         """Suspend all processes of a service for the duration of the context."""
         pids = self.pids(name, service)
         try:
-            for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
+            _send_signal(pids, signal.SIGSTOP)
             yield
         finally:
-            for pid in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGCONT)
+            _send_signal(reversed(pids), signal.SIGCONT)
 
     @contextlib.contextmanager
-    def partition(self, name: str, *, etcd_only: bool = False) -> Iterator[None]:
-        """Cut a node off from the judicators, or only from their etcd, for the duration of the context."""
-        others = [
-            self.cluster.node(judicator) for judicator in self.judicators if judicator != name
-        ]
+    def partition(
+        self, name: str, *, etcd_only: bool = False, executors: bool = False, one_way: bool = False
+    ) -> Iterator[None]:
+        """Cut a node off from the judicators, or only from their etcd, for the duration of the context.
+
+        With ``executors``, from those too. If ``one_way``, it can still send.
+        """
+        peers = [*self.judicators, *(self.executors if executors else ())]
+        others = [self.cluster.node(peer) for peer in peers if peer != name]
         members = [self.cluster.node(name), *others] if etcd_only else []
         etcds = [node.settings.etcd for node in members]
         ports = [port for etcd in etcds for port in (etcd.client_port, etcd.peer_port)]
-        self.network.partition(name, [node.name for node in others], ports)
+        self.network.partition(name, [node.name for node in others], ports, one_way=one_way)
         try:
             yield
         finally:
@@ -241,29 +306,47 @@ class ChaosCluster:
 
     @contextlib.contextmanager
     def fill_disk(self, name: str) -> Iterator[None]:
-        """Keep the node's small disk full for the duration of the context."""
-        filler = self._disks[name] / "filler"
-        with filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
-            while True:
-                file.write(bytes(1 << 20))
-        with filler.open("ab", buffering=0) as file, contextlib.suppress(OSError):
-            while True:  # fill the remainder
-                file.write(bytes(512))
+        """Keep the node's small disks full for the duration of the context."""
+        data_dir = self.cluster.node(name).data_dir
+        fillers = [disk / "filler" for disk in self._disks if disk.parent == data_dir]
+        for filler, size in itertools.product(fillers, (1 << 20, 512)):
+            with contextlib.suppress(OSError), filler.open("ab", buffering=0) as file:
+                while True:
+                    file.write(bytes(size))
         try:
             yield
         finally:
-            filler.unlink()
+            for filler in fillers:
+                filler.unlink()
 
     @contextlib.contextmanager
     def skew_clock(self, name: str, offset_seconds: int) -> Iterator[None]:
-        """Restart the node with a skewed clock, and again with the correct clock on exit."""
-        node = self.cluster.node(name)
-        for offsets in ({name: offset_seconds}, {}):
-            self.cluster.stop([node])
-            self.placement.clock_offsets = dict(offsets)
-            self.cluster.start([node])
-            if offsets:
+        """Make the clock of the node's running services jump, and jump back on exit."""
+        with (self.cluster.node(name).data_dir / _CHAOS_DIR / "offset").open("r+b", 0) as file:
+            os.pwrite(file.fileno(), struct.pack("q", offset_seconds), 0)
+            try:
                 yield
+            finally:
+                os.pwrite(file.fileno(), struct.pack("q", 0), 0)
+
+    @contextlib.contextmanager
+    def remove_compiler(self, name: str) -> Iterator[None]:
+        """Rename an executor's private cc1 for the duration of the context, as a package upgrade does."""
+        shared = self.placement.compiler
+        own = Path(f"/proc/{self.pids(name, 'executor')[0]}/root{shared}")
+        if shared is None or own.parent.stat().st_dev == shared.parent.stat().st_dev:
+            raise Unavailable(f"{name} has no compiler of its own.")
+        moved = own.rename(own.with_suffix(".dpkg-tmp"))
+        try:
+            yield
+        finally:
+            moved.rename(own)
+
+    def damage_blob(self, name: str, digest: str) -> None:
+        """Change some bytes of a blob in the store of a judicator. Raises Unavailable."""
+        node = self.cluster.node(name)
+        argv = [sys.executable, "-m", "accord.apps.chaos.blobs", str(node.data_dir / "node.json")]
+        run_tool(*self.placement.wrap_command(node, [*argv, digest]))
 
     def add_log_events(self, history: History) -> None:
         """Add the claims, stored results and leader terms from the judicators' logs to ``history``."""
@@ -286,6 +369,30 @@ class ChaosCluster:
                 if _HISTORY_EVENT_PATTERN.search(line):  # avoid parsing irrelevant lines
                     with contextlib.suppress(ValueError):  # truncated when a process was killed
                         yield json.loads(line)
+
+
+def _send_signal(pids: Iterable[int], signum: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signum)
+
+
+def _is_sandboxed_program(pid: int) -> bool:
+    """It is in another pid namespace, and not its init. Without namespaces, its environment shows it."""
+    try:
+        nested_pids, own_pids = (
+            Path(f"/proc/{name}/status")
+            .read_bytes()
+            .partition(b"NSpid:")[2]
+            .partition(b"\n")[0]
+            .split()
+            for name in (pid, "self")
+        )
+        if len(nested_pids) > len(own_pids):
+            return nested_pids[-1] != b"1"
+        return b"ACCORD_TASK=" in Path(f"/proc/{pid}/environ").read_bytes()
+    except OSError:  # it has exited
+        return False
 
 
 def _process_name(process: psutil.Process) -> str:

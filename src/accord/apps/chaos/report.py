@@ -43,7 +43,7 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     done: int = 0
     retried: int = 0
     programs: int = 0
-    """The number of correct programs that got full points."""
+    """The number of programs whose verdict was checked."""
     median_recovery_seconds: float | None = None
     """The median recovery time; None if there was no recovery to measure."""
     max_recovery_seconds: float | None = None
@@ -68,6 +68,7 @@ def with_totals(report: CampaignReport) -> CampaignReport:
         added=sum(fault.added for fault in report.faults),
         done=sum(fault.done for fault in report.faults),
         retried=sum(fault.retried for fault in report.faults),
+        programs=sum(fault.programs for fault in report.faults),
         median_recovery_seconds=round(statistics.median(times), 3) if times else None,
         max_recovery_seconds=max(times, default=None),
     )

@@ -52,6 +52,8 @@ _JOIN_TOKEN_TTL_SECONDS = 3650 * 86400.0
 class LocalCluster:
     """Creates, starts and stops the nodes in a directory. ``notify`` receives progress messages."""
 
+    boot_command: Sequence[str] = ("serve", "node")
+
     def __init__(
         self,
         directory: Path,
@@ -334,7 +336,7 @@ class LocalCluster:
         node.layout.url_file.unlink(missing_ok=True)  # stale if Boot was killed
         self._reap()
         config = str(node.data_dir / "node.json")
-        argv = [sys.executable, "-m", "accord", "serve", "node", "--config", config]
+        argv = [sys.executable, "-m", "accord", *self.boot_command, "--config", config]
         process = services.start_detached(
             self._placement.wrap_command(node, argv), node.data_dir, _output_path(node)
         )

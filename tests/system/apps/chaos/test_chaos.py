@@ -14,6 +14,10 @@ from typing import Any
 import psutil
 import pytest
 
+from accord.apps.chaos import nodes
+from accord.apps.chaos.campaign import Campaign
+from accord.apps.chaos.cli import running_cluster
+from accord.apps.chaos.faults import faults_for
 from accord.core.model.errors import Unavailable
 from accord.programs.locate import ETCD, MONGOD, find_program
 from tests.support.missing_dependency import skip_missing_dependency
@@ -22,7 +26,7 @@ from tests.support.waiting import poll_until
 from tests.system.scenes import scene
 
 pytestmark = pytest.mark.timeout(300)
-SMALL_CLUSTER = ("--judicators", "1", "--executors", "1", "--seed", "3")
+SMALL_CLUSTER = ("--judicators", "1", "--executors", "1")
 STARTUP_TIMEOUT_SECONDS = 120.0
 """Enough for a cluster to start on a busy machine."""
 
@@ -45,7 +49,8 @@ def run_chaos(directory: Path, first_uid: int, *options: str) -> Iterator[subpro
         "-m",
         "accord",
         "chaos",
-        *SMALL_CLUSTER,
+        *(() if "--standalone" in options else SMALL_CLUSTER),
+        *("--seed", "3"),
         "--dir",
         str(directory),
         *options,
@@ -68,17 +73,30 @@ def read_report(directory: Path) -> dict[str, Any]:
 @scene
 def test_clean_run_reports_success_and_leaves_only_the_report(base_directory):
     directory = base_directory / "proof"
-    with run_chaos(
-        directory, 410000, "--faults", "kill", "--minutes", "0.1", "--programs", "20"
-    ) as process:
+    options = ("--standalone", "--faults", "kill", "--minutes", "0.1", "--programs", "20")
+    with run_chaos(directory, 410000, *options) as process:
         output, _ = process.communicate()
-    assert process.returncode == 0
+    assert process.returncode == 0, output
     assert "No guarantee was violated." in output
     assert "work flowed again after" in output
-    assert "Correct programs accepted: 20." in output
+    assert f"Verdicts checked: {read_report(directory)['programs']:,}." in output
+    assert read_report(directory)["programs"] >= 20
     assert {path.name for path in directory.iterdir()} == {"report.html", "report.json"}
     assert read_report(directory)["violations"] == []
     assert read_report(directory)["done"] == read_report(directory)["added"] > 0
+
+
+@scene
+def test_a_degraded_server_gives_no_wrong_verdict(base_directory):
+    if reason := nodes.probe_small_disks() or nodes.probe_private_compiler():
+        skip_missing_dependency(reason)
+    kinds = ("pause", "oom", "toolchain", "disk", "clock")
+    with running_cluster(base_directory, {}, ["partition"]) as machines:
+        campaign = Campaign(machines, base_directory / "ledgers", print)
+        for fault in (fault for fault in faults_for(standalone=True) if fault.kind in kinds):
+            result = campaign.run_fault(fault)
+            assert result.violations == []
+            assert result.programs > 0
 
 
 @scene

@@ -6,6 +6,7 @@ from accord.apps.chaos.faults import (
     FAULT_KINDS,
     FAULTS,
     ChaosCapabilities,
+    faults_for,
     shuffle_forever,
     skipped_faults,
 )
@@ -44,5 +45,10 @@ def test_unsupported_fault_is_skipped_with_the_reason():
 
 def test_faults_that_need_a_spare_node_are_skipped_without_one():
     alone = skipped_faults(ChaosCapabilities(judicators=1, executors=1))
-    played = {fault.description for fault in FAULTS if fault.description not in alone}
-    assert played == {fault.description for fault in FAULTS if fault.kind in {"kill", "power"}}
+    played = {f.kind for f in faults_for(standalone=False) if f.description not in alone}
+    assert played == {*FAULT_KINDS} - {"partition", "disk"}
+
+
+def test_a_standalone_server_suffers_every_kind_of_fault_but_partitions():
+    assert skipped_faults(ChaosCapabilities(judicators=1, executors=1, standalone=True)) == {}
+    assert {fault.kind for fault in faults_for(standalone=True)} == {*FAULT_KINDS} - {"partition"}
