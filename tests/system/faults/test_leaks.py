@@ -17,6 +17,7 @@ import pytest
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import MIB, Limits
+from accord.core.model.policy import Policy
 from accord.core.model.result import inline_content
 from accord.core.model.task import NewTask
 from tests.support.archives import make_zip
@@ -122,7 +123,7 @@ class Workload:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
-    virtual = VirtualCluster(tmp_path)
+    virtual = VirtualCluster(tmp_path, Policy(initial_retry_delay=0.01))  # for "kill -9"
     yield virtual
     virtual.close()
 
