@@ -15,6 +15,8 @@ from accord.ports.clock import Clock
 
 FINISH_TIMEOUT_SECONDS = 120.0
 """Every submitted task must finish within this time."""
+_WALL_MARGIN_SECONDS = 4.0
+"""Shorter than an injected pause, which must not make a program time out."""
 LEDGER_SCRIPT = 'echo "$ACCORD_TASK $ACCORD_REPLICA" >> {ledger}; sleep {seconds}; echo ran'
 
 
@@ -36,6 +38,7 @@ class LedgerWorkload:
         self._scene = scene
         self._client = Client(url, timeout=10)
         self._script = LEDGER_SCRIPT.format(ledger=sandbox_ledger, seconds=seconds)
+        self._limits = {"wall": seconds + _WALL_MARGIN_SECONDS}
         self._ledger = ledger
         self._in_flight = in_flight
         self._stop = threading.Event()
@@ -114,6 +117,7 @@ class LedgerWorkload:
             task = self._client.submit(
                 self._script,
                 language="bash",
+                limits=self._limits,
                 key=key,
                 labels={"scene": self._scene},
                 priority=1,  # ahead of the judged workload
