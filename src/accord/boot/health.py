@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -24,18 +24,13 @@ CHECK_TIMEOUT_SECONDS = 3.0
 MAX_HEARTBEAT_AGE_SECONDS = 10.0
 
 
-def ask_judicator(
-    settings: Settings, call: Callable[[Judicator], T], address: str = ""
-) -> T | None:
-    """Call a judicator, by default the node's own. Return None if that fails."""
-    address = address or local_judicator_address(settings)
-    try:
-        with closing(
-            connect_to(settings, address, response_timeout=CHECK_TIMEOUT_SECONDS)
-        ) as judicator:
-            return call(judicator)
-    except AccordError:
-        return None
+def ask_judicator(settings: Settings, call: Callable[[Judicator], T], *addresses: str) -> T | None:
+    """Call one of these judicators, by default the node's own. Return None if that fails."""
+    addresses = addresses or (local_judicator_address(settings),)
+    client = connect_to(settings, *addresses, response_timeout=CHECK_TIMEOUT_SECONDS)
+    with closing(client), suppress(AccordError):
+        return call(client)
+    return None
 
 
 def find_node_faults(settings: Settings, layout: DataLayout) -> dict[str, str]:

@@ -145,8 +145,8 @@ def connect_local(settings: Settings, **options: Any) -> RemoteJudicator:
     return connect_to(settings, local_judicator_address(settings), **options)
 
 
-def connect_to(settings: Settings, address: str, **options: Any) -> RemoteJudicator:
-    return RemoteJudicator(lambda: [address], dial=_dialer_for(settings), **options)
+def connect_to(settings: Settings, *addresses: str, **options: Any) -> RemoteJudicator:
+    return RemoteJudicator(lambda: addresses, dial=_dialer_for(settings), **options)
 
 
 def _dialer_for(settings: Settings) -> Dialer:

@@ -234,7 +234,7 @@ def test_failed_call_to_unreachable_judicator_is_listed(debug, monkeypatch):
         address, pool=partial(ObservedPool, SystemClock(), record_call)
     ) as judicator:
         app = make_debug_app(judicator, debug.site.settings, SystemClock(), SystemIds(), APPS)
-        response = app.test_client().get("/api/v1/judicators", base_url=BASE)
+        response = app.test_client().get("/api/v1/credit", base_url=BASE)
     assert response.status_code == 503
     (call,) = (response.json or {})["debug"]["calls"]
     assert call["judicator"] == address

@@ -23,7 +23,7 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
-OPERATION_COUNT = 67
+OPERATION_COUNT = 69
 """Asserted, because the test below would still pass if the document lost operations."""
 
 
@@ -72,6 +72,8 @@ def _fuzz(operation: Any, cases: Any) -> None:
         if case.path == "/execute" or "wait" in (case.query or {}):
             case.query = {**(case.query or {}), "wait": 0}
         response = case.call(base_url=BASE_URL)
-        case.validate_response(response, checks=CHECKS)
+        is_readiness = case.path == "/api/v1/ready"  # its 503 is an answer, not an error
+        excluded = [not_a_server_error] if is_readiness else []
+        case.validate_response(response, checks=[c for c in CHECKS if c not in excluded])
 
     attempt()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from typer import Option
@@ -12,12 +13,13 @@ from accord.cli.connection import data_dir_layout
 from accord.cli.errors import CliError
 from accord.cli.options import Data
 from accord.clock import call_in_thread, map_with_timeout
-from accord.config import Settings, load
-from accord.core.model.health import Problem, describe_problem, is_outage
+from accord.config import Settings, load, local_judicator_address
+from accord.core.model.health import Problem, describe_problem
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
     from accord.cli.admin.local_cluster import LocalCluster
+    from accord.ports.judicator import Judicator
 
 
 def health(
@@ -33,6 +35,7 @@ def health(
     so do not use this check to trigger restarts.
     """
     from accord.boot.health import find_node_faults
+    from accord.rpc.discovery import known_judicators
 
     layout = data_dir_layout(data)
     config_paths = [layout.config_file(service) for service in ("judicator", "executor", "gateway")]
@@ -45,7 +48,8 @@ def health(
     faults = call_in_thread(partial(find_node_faults, settings, layout))
     causes = []
     if not node and settings.node.role != "executor":
-        problems = _fetch_problems(settings)
+        addresses = known_judicators(settings) if settings.node.role == "gateway" else ()
+        (problems,) = _ask(settings, addresses, methodcaller("problems"))
         causes = list(map(describe_problem, [_NO_JUDICATOR] if problems is None else problems))
     causes += [
         f"The {name} {fault}; see {layout.log_file(name)}."
@@ -59,20 +63,15 @@ def health(
 _NO_JUDICATOR = Problem(code="no_judicator")
 
 
-def _fetch_problems(settings: Settings) -> list[Problem] | None:
+def _ask(
+    settings: Settings, addresses: Sequence[str], *calls: Callable[[Judicator], Any]
+) -> list[Any]:
+    """Make the calls at once, each to the first judicator that responds. One that fails yields None."""
     from accord.boot.health import CHECK_TIMEOUT_SECONDS, ask_judicator
-    from accord.rpc.discovery import known_judicators
 
-    # A gateway uses any judicator that works.
-    addresses = known_judicators(settings) if settings.node.role == "gateway" else [""]
-    ask = partial(ask_judicator, settings, lambda judicator: judicator.problems())
-    answers = map_with_timeout(ask, addresses, CHECK_TIMEOUT_SECONDS)
-    return min((answer for answer in answers if answer is not None), key=_severity, default=None)
-
-
-def _severity(problems: list[Problem]) -> tuple[bool, int]:
-    """Order the judicators' answers. One that is cut off does not stop the others."""
-    return is_outage(problems), len(problems)
+    return map_with_timeout(
+        lambda call: ask_judicator(settings, call, *addresses), calls, CHECK_TIMEOUT_SECONDS
+    )
 
 
 class ClusterStatus(NamedTuple):
@@ -87,24 +86,12 @@ class ClusterStatus(NamedTuple):
 
 def check_cluster(cluster: LocalCluster) -> ClusterStatus:
     """Check all nodes at once, so that hung ones cost one timeout."""
-    from accord.boot.health import CHECK_TIMEOUT_SECONDS, ask_judicator
-
     nodes = cluster.nodes()
     states = {node.name: call_in_thread(partial(_node_state, node)) for node in nodes}
-    calls: Sequence[Callable[[Any], Any]] = (
-        lambda judicator: judicator.problems(),
-        lambda judicator: judicator.judicators(),
-        lambda judicator: judicator.servers(),
-    )
-    running = [node for node in nodes if node.role == "judicator" and node.boot_process]
-    questions = [(node.settings, call) for node in running for call in calls]
-    answers = map_with_timeout(lambda pair: ask_judicator(*pair), questions, CHECK_TIMEOUT_SECONDS)
-    views = [
-        view for view in zip(*[iter(answers)] * len(calls), strict=True) if view[0] is not None
-    ]
-    problems, judicators, servers = min(
-        views, key=lambda view: _severity(view[0] or []), default=(None,) * 3
-    )
+    running = [node.settings for node in nodes if node.role == "judicator" and node.boot_process]
+    addresses = list(map(local_judicator_address, running))
+    calls = map(methodcaller, ("problems", "judicators", "servers"))
+    problems, judicators, servers = _ask(running[0], addresses, *calls) if running else [None] * 3
     problems = [_NO_JUDICATOR] if problems is None else problems
     gateways = [states[node.name].result() for node in nodes if node.role == "gateway"]
     if gateways and "ready" not in gateways:

@@ -9,7 +9,7 @@ from flask import g
 from accord.clock import call_in_thread, map_with_timeout
 from accord.core.model.errors import Unavailable
 from accord.core.model.health import Problem, describe_problem, is_outage
-from accord.gateway.http.auth import Services, current_services, is_token_required
+from accord.gateway.http.auth import Services, current_caller, current_services, is_token_required
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus
 
 STATUS_TIMEOUT_SECONDS = 3.0
@@ -45,6 +45,8 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
         return
     # No token can be checked now, so only the local administrator learns about machines.
     g.services, g.is_outage = services, True
+    if is_local:
+        current_caller()  # the debug service adds its diagnostics only for a known caller
     can_list = is_local and endpoint in _NEED_JUDICATOR and problems[0].code != "no_judicator"
     if not (can_list or endpoint in _ALWAYS_ANSWER):
         causes = (describe_problem(problem, with_detail=is_local) for problem in problems)

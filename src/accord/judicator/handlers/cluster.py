@@ -28,7 +28,7 @@ PeerCaller = Callable[[str, Callable[[Judicator], Any]], Any]
 PEER_TIMEOUT_SECONDS = 1.5
 REGISTRY_TIMEOUT_SECONDS = 0.5
 """After this, the last known judicators are asked. The registry needs a majority."""
-MAX_SERVERS_AGE_SECONDS = 10.0
+MAX_SERVERS_AGE_SECONDS = 15.0
 MEMBER_CACHE_TTL_SECONDS = 1.0
 _NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only clusters do."
 
