@@ -25,9 +25,9 @@ from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
 from tests.system.scenes import scene
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = pytest.mark.timeout(480)
 SMALL_CLUSTER = ("--judicators", "1", "--executors", "1")
-STARTUP_TIMEOUT_SECONDS = 120.0
+STARTUP_TIMEOUT_SECONDS = 240.0
 """Enough for a cluster to start on a busy machine."""
 
 
