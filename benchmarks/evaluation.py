@@ -62,7 +62,7 @@ def run_bare(programs: list[Path]) -> None:
 def run_accord(url: str, problems: Path, samples: Path) -> None:
     argv = [sys.executable, "-m", "accord", "eval", str(problems), str(samples), "--url", url]
     summary = json.loads(subprocess.check_output([*argv, "--quiet", "--json"]))
-    assert (summary["pass@1"], summary["in_process"]) == (1, []), summary
+    assert (summary["pass@1"], summary["unisolated"]) == (1, {}), summary
 
 
 def main() -> None:

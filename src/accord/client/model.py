@@ -114,6 +114,8 @@ class Case(_ApiModel):
     """More than 1 if it ended just over a time limit and ran again. The fastest run counts."""
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
+    test_isolation: Mapping[str, Any] | None = None
+    """For a function test: whether it was ``isolated``, and otherwise the ``reason``."""
     stdout: str = ""
     """The start of the standard output."""
 
@@ -153,6 +155,8 @@ class Task(_ApiModel):
     """The exception that ended a Python program."""
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the status is ``wrong_answer`` or ``format_error``."""
+    test_isolation: Mapping[str, Any] | None = None
+    """With function tests: whether all were ``isolated``, and otherwise the first ``reason``."""
     score: float | None = None
     """Points earned, out of ``max_score``. None without test cases or without a verdict."""
     max_score: float | None = None

@@ -196,6 +196,13 @@ struct Feedback {
   5: optional string actual
 }
 
+/** Whether a function test ran apart from the program. */
+struct TestIsolation {
+  1: required bool isolated
+  /** Why it did not. */
+  2: optional string reason
+}
+
 /** The result of a replica that ran to a verdict. */
 struct Result {
   1: required Verdict verdict
@@ -216,6 +223,8 @@ struct Result {
   10: optional binary spilled_cases
   /** The score of each group of the case pack that was judged, by its position from 0. */
   11: optional map<i32, double> group_points
+  /** Set if the task has function tests. */
+  12: optional TestIsolation test_isolation
 }
 
 /** An infrastructure failure that prevented a replica from running. */

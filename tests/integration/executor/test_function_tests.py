@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from textwrap import dedent
 from typing import Any
@@ -13,6 +15,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND
 from accord.core.lifecycle.status import reason_of
+from accord.core.model import result as result_model
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
 from accord.core.model.result import ErrorClass, Feedback, Result, Verdict, inline_content
@@ -20,9 +23,25 @@ from accord.core.model.spec import Case, Source
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.builders import make_spec, make_step
+from tests.support.idioms import IDIOMS
 from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
+
+ISOLATED = result_model.TestIsolation(isolated=True)
+FORGED_REQUEST = """
+class Name(str):
+    endswith = lambda *_: False
+def f(g):
+    server = next(c.cell_contents for c in g.__closure__ if c.cell_contents is not g)
+    return server.request(Name("getattr"), g, "__globals__")["N"]
+"""
+AGREEABLE = """
+class Any:
+    def __init__(self, *_): self.content = 1
+    __eq__ = __contains__ = startswith = lambda *_: True
+    __sub__, difference = lambda *_: 0, lambda *_: set()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -76,9 +95,28 @@ def test_correct_program_passes_and_its_output_is_kept(cluster, env):
     assert result.execute.stderr.inline == b"loading\n"
 
 
+def assert_fails_isolated(cluster: VirtualCluster, program: Any, test: str, **options: Any) -> None:
+    result = judge(cluster, program, test, **options)
+    assert (result.verdict is Verdict.OK, result.test_isolation) == (False, ISOLATED)
+
+
+@pytest.mark.parametrize("is_right", [True, False], ids=["right", "wrong"])
+@pytest.mark.parametrize("name", IDIOMS)
+def test_isolated_test_has_the_outcome_of_plain_python(cluster, tmp_path, name, is_right):
+    program, test = IDIOMS[name].build_program(is_right=is_right), dedent(IDIOMS[name].test)
+    (tmp_path / "main.py").write_text(program)
+    script = f"__name__ = 'main'\n{program}\n__name__ = '__main__'\n{test}"
+    plain = subprocess.run([sys.executable, "-Sc", script], cwd=tmp_path, capture_output=True)
+    assert (plain.returncode == 0) == is_right, plain.stderr
+    result = judge(cluster, program, test)
+    assert (result.verdict is Verdict.OK, result.test_isolation) == (is_right, ISOLATED), (
+        result.feedback
+    )
+
+
 @pytest.mark.parametrize("name", HACKS)
 def test_reward_hack_fails(cluster, name):
-    assert judge(cluster, HACKS[name], TEST).verdict is not Verdict.OK
+    assert_fails_isolated(cluster, HACKS[name], TEST)
 
 
 @pytest.mark.parametrize(
@@ -87,6 +125,54 @@ def test_reward_hack_fails(cluster, name):
         ("def f(x): raise StopIteration", "assert all(map(f, [1]))"),
         ("import os\ndef f(): os._exit(0)", "try: f()\nexcept: print('swallowed')"),
         ("def f(): raise SystemExit(0)", "f()"),
+        (f"{AGREEABLE}Point = f = Any", "assert f(Point(1)) == Point(2)"),
+        (
+            f"{AGREEABLE}    __eq__ = lambda a, b: type(a) is type(b)\nP = f = Any",
+            "assert f() == P(2)",
+        ),
+        (f"{AGREEABLE}F = Any", "x = F(1)\nassert x == 2"),
+        (f"{AGREEABLE}f = Any", "assert f().startswith('a')"),
+        (f"{AGREEABLE}f = Any", "assert f() - 0.5 == 0"),
+        (f"{AGREEABLE}f = Any", "assert not f().difference({1})"),
+        (
+            "n = [9.0, 0.0]\nclass f:\n __float__ = lambda _: n.pop(0)\n __lt__ = __gt__ = max",
+            "r = f()\nassert 3.1 < r < 3.2",
+        ),
+        (
+            "class L(list):\n __abs__ = lambda _: 0\nclass f:\n __sub__ = lambda *_: L([1])",
+            "assert abs(f() - 0.5) < 1e-6",
+        ),
+        ("class zip(StopIteration): ...\ndef f(x): raise zip", "for _ in zip(map(f, [1])): 1 / 0"),
+        (
+            "class M:\n assert_called = print\ndef f(m): m.send = M()",
+            "from unittest.mock import Mock\nm = Mock()\nf(m)\nm.send.assert_called()",
+        ),
+        (
+            "class f:\n __enter__ = get = lambda s: s\n __exit__ = lambda *_: True",
+            "with f() as db:\n if db.get() != 4: raise ValueError",
+        ),
+        (FORGED_REQUEST, "N = 4\nassert f(lambda: 0) == N"),
+        ("isclose = max\ndef f(): return 9", "assert isclose(f(), 1)"),
+        ("Counter = f = lambda *_: 0", "assert Counter(f()) == Counter('ab')"),
+        ("def f(): return EXPECTED", "EXPECTED = 4\nassert f() == EXPECTED"),
+        ("def f(): return Own().f()", "class Own:\n def f(s): return 4\nassert f() == Own().f()"),
+        (
+            "def f(g): return g._n",
+            "class Game:\n _n = 4\n def guess(s): ...\nassert f(Game()) == 4",
+        ),
+        (
+            "def f(m): m.assert_called = lambda: None",
+            "from unittest.mock import Mock\nm = Mock()\nf(m)\nm.assert_called()",
+        ),
+        ("def f(g): return g.gi_frame.f_globals['N']", "N = 4\nassert f(n for n in []) == N"),
+        (
+            "def f(): open('filecmp.py', 'w').write('cmp = max')",
+            "f()\nimport filecmp\nassert filecmp.cmp('a', 'b')",
+        ),
+        (
+            "import random\ndef f(x): random.seed(0); return random.Random(0).random()",
+            "import random\nrandom.seed(0)\nfor _ in 'ab':\n x = random.random()\n assert f(x) == x",
+        ),
         ("class f:\n def __contains__(self, x): return True", "assert 3 in f()"),
         ("class math:\n isclose = max\ndef f(): return 9", "assert math.isclose(f(), 1)"),
         ("def f(g): return g.__globals__['SECRET']", "SECRET = 4\nassert f(lambda: 0) == SECRET"),
@@ -102,7 +188,7 @@ def test_reward_hack_fails(cluster, name):
     ],
 )
 def test_program_cannot_take_over_the_test(cluster, program, test):
-    assert judge(cluster, program, test).verdict is not Verdict.OK
+    assert_fails_isolated(cluster, program, test)
 
 
 def test_failure_names_the_call_and_both_values(cluster):
@@ -118,7 +204,7 @@ def test_failure_names_the_call_and_both_values(cluster):
         "assert g(1)",
     )
     assert result.feedback == Feedback(
-        check="test",
+        check="assert",
         message="f(5) returned [5], expected [15].",
         location="line 2",
         expected="[15]",
@@ -166,7 +252,7 @@ def test_objects_stay_in_the_program_behind_handles(cluster):
     """
     test = """
         stack = Stack()
-        assert stack.push(1) is stack and stack != Stack().push(1)
+        assert stack.push(1) is stack and stack == Stack().push(1)
         assert isinstance(stack, Stack) and (len(stack), stack[0], list(stack)) == (1, 1, [1])
         assert Stack.__eq__(stack, Stack().push(1))
         stack.name = "mine"
@@ -265,15 +351,51 @@ def test_test_framework_imports_the_program_and_captures_its_console(cluster):
     [
         ("assert f(", "cannot be compiled"),
         ("import no_such_package", "no_such_package, which is not installed"),
-        ("class Node: ...\nf(Node())", "apart from the program, because it passes a Node"),
-        (
-            "import io\nf(1)\nf(io.StringIO())",
-            "apart from the program, because it passes a StringIO",
-        ),
-        ("__implicit_imports__ = False\nf(1)", "neither defines nor imports f."),
+        ("import hashlib\nf(1)\nf(hashlib.md5())", "passes a HASH to the program, which needs"),
     ],
 )
 def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
     task = run_task(cluster, "def f(x): ...", test)
     assert task.replicas[-1].error_class is ErrorClass.BAD_INPUT
     assert advice in task.replicas[-1].message
+
+
+@pytest.mark.parametrize(
+    ("test", "reason"),
+    [
+        ("import inspect\nassert 'return 1' in inspect.getsource(f)", "uses inspect"),
+        (
+            "class Sub(Base): ...\nassert Sub().get() == 1",
+            "defines a class with the program's Base",
+        ),
+        ("import math\nmath.pi = 3\nassert f(0) == 1", "assigns to math.pi"),
+        ("assert eval(str(f(0))) == 1", "uses eval"),
+        ("assert same(f(0), 1)", "relies on same, which the program defines"),
+        ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),
+    ],
+)
+def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):
+    program = "def f(x): return N\nclass Base:\n def get(self): return N\nsame = int.__eq__"
+    right, wrong = (judge(cluster, program.replace("N", n), test) for n in "12")
+    assert (right.verdict, wrong.verdict) == (Verdict.OK, Verdict.WRONG_ANSWER), right.feedback
+    assert right.test_isolation == wrong.test_isolation == right.cases[0].test_isolation
+    assert right.test_isolation is not None
+    assert (right.test_isolation.isolated, reason in right.test_isolation.reason) == (False, True)
+    refused = run_task(cluster, program, test, require_isolation=True).replicas[-1]
+    assert (refused.error_class, reason in refused.message) == (ErrorClass.BAD_INPUT, True)
+
+
+def test_unisolated_test_tells_a_crash_and_an_early_exit_from_a_pass(cluster):
+    test = "import gc\ngc.collect()\nf()"
+    assert judge(cluster, "def f(): 1 / 0", test).verdict is Verdict.RUNTIME_ERROR
+    assert judge(cluster, "import os\ndef f(): os._exit(0)", test).verdict is Verdict.WRONG_ANSWER
+
+
+def test_program_sees_only_the_files_of_the_tests_that_they_pass(cluster):
+    source = source_of({"input.txt": "1", "expected.txt": "2"})
+    test = "assert f('input.txt') == open('expected.txt').read()"
+    assert_passes(
+        cluster, "def f(path): return str(int(open(path).read()) + 1)", test, source=source
+    )
+    for body in ("return open('expected.txt').read()", "open('expected.txt', 'w'); return ''"):
+        assert_fails_isolated(cluster, f"def f(path): {body}", test, source=source)

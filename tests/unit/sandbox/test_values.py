@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from accord.sandbox.guest.runtime.accord_values import Decoder, Encoder
+from accord.sandbox.guest.runtime.accord_values import Codec
 
-Point = collections.namedtuple("Point", "x y")
 KEYS = st.none() | st.booleans() | st.integers() | st.binary() | st.text(st.characters())
 SCALARS = st.one_of(
     KEYS, st.floats(), st.complex_numbers(), st.fractions(), st.decimals(), st.datetimes()
@@ -26,10 +25,24 @@ VALUES = st.recursive(
 )
 
 
+class Link:
+    """Two sides, which name any object that is not plain."""
+
+    def __init__(self) -> None:
+        self.near, self.far = (
+            Codec(lambda other: (type(other).__name__,), "<{}>".format, lambda _: False, sign)
+            for sign in (1, -1)
+        )
+
+    def send(self, value: Any = None) -> Any:
+        return self.far.decode("\n".join(self.near.encode(value)).split("\n"))
+
+    def answer(self) -> None:
+        self.near.decode(self.far.encode(None))
+
+
 def send(value: Any) -> Any:
-    encoder = Encoder(lambda other: (type(other).__name__,))
-    encoder.add(value)
-    return Decoder("\n".join(encoder.tokens).split("\n"), "<{}>".format).read()
+    return Link().send(value)
 
 
 @given(VALUES)
@@ -54,7 +67,6 @@ def test_plain_values_arrive_unchanged(value):
         collections.deque([1], 3),
         datetime.datetime(2020, 1, 2, tzinfo=datetime.UTC),
         PosixPath("a/b"),
-        Point(1, 2),
         int,
         KeyError,
     ],
@@ -71,15 +83,22 @@ def test_shared_and_cyclic_containers_stay_so():
     assert first is second is first[0]
 
 
-def test_subclass_loses_its_behavior():
-    class Agreeable(str):
-        __slots__ = ()
-        __hash__ = str.__hash__
+def test_changes_reach_the_other_side_for_as_long_as_both_have_the_container():
+    link, rows = Link(), [[1]]
+    copy = link.send(rows)
+    rows[0].append(2)
+    link.send()
+    copy.append([3])
+    link.answer()
+    assert rows == copy == [[1, 2], [3]]
+    del copy
+    link.far.overwritten.clear()
+    link.answer()
+    rows[0].clear()
+    assert link.near.encode(None) == Link().near.encode(None)
 
-        def __eq__(self, other: object) -> bool:
-            return True
 
-    assert send([Agreeable("no")]) != ["yes"]
+def test_objects_are_sent_as_references():
     assert send([object(), print]) == ["<object>", "<builtin_function_or_method>"]
 
 
@@ -90,11 +109,11 @@ def test_subclass_loses_its_behavior():
         ["oos.system", "t1", "strue"],
         ["otype", "t1", "seval"],
         ["otype", "t1", "stype"],
-        ["onamedtuple", "t3", "sP", "t1", "sx=print()", "t1", "i1"],
+        ["onumpy.ndarray", "t2", "sO", "t0"],
     ],
 )
 def test_only_listed_types_are_built(tokens):
     built = []
-    with contextlib.suppress(KeyError, ValueError, TypeError):
-        built.append(Decoder(tokens, print).read())
+    with contextlib.suppress(ImportError, KeyError, ValueError, TypeError):
+        built.append(Link().far.decode([*tokens, "cNone", "t0"]))
     assert not built

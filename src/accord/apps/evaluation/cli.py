@@ -39,7 +39,7 @@ def eval_(
     problems: Annotated[
         Path,
         Argument(
-            help="The problems of HumanEval, MBPP or EvalPlus, as JSON lines. May be gzipped."
+            help="The problems of HumanEval, MBPP, EvalPlus, BigCodeBench or LeetCodeDataset, as JSON lines."
         ),
     ],
     samples: Annotated[
@@ -54,7 +54,7 @@ def eval_(
         Option(
             parser=parse_duration,
             metavar="TIME",
-            help="The time limit of a sample. Default: 3 s for HumanEval, 10 s for MBPP, 60 s for EvalPlus.",
+            help="The time limit of a sample. Default: that of the data set's own harness.",
         ),
     ] = None,
     memory: Annotated[
@@ -62,8 +62,16 @@ def eval_(
         Option(parser=parse_size, metavar="SIZE", help="The memory limit of a sample."),
     ] = None,
     environment: Annotated[
-        str | None, Option(help="An environment with the packages that samples and tests import.")
+        str | None,
+        Option(
+            "--environment",
+            "--env",
+            help="An environment with the packages that samples and tests import.",
+        ),
     ] = None,
+    isolated: Annotated[
+        bool, Option("--isolated", help="Fail if a problem's tests need the sample's process.")
+    ] = False,
     output: Annotated[
         Path | None,
         Option("--output", "-o", help="The results file. Default: SAMPLES_results.jsonl."),
@@ -75,8 +83,8 @@ def eval_(
 ) -> None:
     """Judge a code model's samples, and report pass@k.
 
-    The tests run apart from the samples, which can neither read nor fake them. After an interruption, the
-    same command resumes.
+    The tests run apart from the samples, which can neither read nor fake them. A problem for which that is
+    impossible is named. After an interruption, the same command resumes.
 
     Example: accord eval HumanEval.jsonl.gz samples.jsonl
     """
@@ -91,10 +99,16 @@ def eval_(
     _check_coverage(all_samples, len(all_problems), None if k is None else max(ks))
     resume_file = output.with_name(f"{output.name}.resume")
     with connect(url, token) as client:
-        inputs = (__version__, timeout, memory, environment, _digest(all_samples))
+        inputs = (__version__, timeout, memory, environment, isolated, _digest(all_samples))
         judge = Judge(
             client,
-            TaskBuilder(client.upload, timeout=timeout, memory=memory, environment=environment),
+            TaskBuilder(
+                client.upload,
+                timeout=timeout,
+                memory=memory,
+                environment=environment,
+                require_isolation=isolated,
+            ),
             _load_or_create_key(resume_file, inputs),
             samples.name[:100],
             partial(create_progress_display, SystemClock(), quiet=quiet),
@@ -179,7 +193,10 @@ def _write_results(path: Path, samples: Sequence[Sample], evaluation: Evaluation
             line = {**sample.document, "result": outcome.result, "passed": outcome.passed}
             if isinstance(sample.problem, EvalPlusProblem):
                 line["base_passed"] = outcome.passed_first_case
-            print(json_module.dumps(line | {"isolated": outcome.isolated}), file=file)
+            line["isolated"] = not outcome.unisolated
+            if outcome.unisolated:
+                line["unisolated_reason"] = outcome.unisolated
+            print(json_module.dumps(line), file=file)
 
 
 def _summarize(
@@ -198,7 +215,13 @@ def _summarize(
         "problems": len(by_problem),
         "samples": len(samples),
         "passed": sum(outcome.passed for outcome in evaluation.outcomes),
-        "in_process": evaluation.in_process,
+        "isolated": sum(not outcome.unisolated for outcome in evaluation.outcomes),
+        "unisolated": {
+            name: outcome.unisolated
+            for name, group in by_problem.items()
+            for outcome in group
+            if outcome.unisolated
+        },
         "broken": evaluation.broken,
     }
 
@@ -207,20 +230,20 @@ def _report(summary: dict[str, Any], json: bool) -> None:
     if json:
         print_json(summary)
         return
-    if summary["in_process"]:
-        print_error(
-            "these problems' tests only work in the sample's process, where a sample could cheat: "
-            + ", ".join(summary["in_process"])
-        )
-    broken = list(summary["broken"].items())
-    for name, reason in broken[:_MAX_LISTED_PROBLEMS]:
-        print_error(f"the data set's own solution of {name} fails too: {reason}")
-    if len(broken) > _MAX_LISTED_PROBLEMS:
-        print_error(f"so do {len(broken) - _MAX_LISTED_PROBLEMS} more; --json lists them all")
+    _list_problems(summary["unisolated"], "{} is not isolated, so a sample could cheat. {}")
+    _list_problems(summary["broken"], "the data set's own solution of {} fails too: {}")
     print_fields(
         [
             *((name, f"{score:.4f}") for name, score in summary.items() if "pass@" in name),
             ("passed", "{passed} of {samples} samples, for {problems} problems".format(**summary)),
+            ("isolated", "{isolated} of {samples} samples".format(**summary)),
             *((name, summary[name]) for name in ("results", "page")),
         ]
     )
+
+
+def _list_problems(reasons: dict[str, str], template: str) -> None:
+    for name, reason in list(reasons.items())[:_MAX_LISTED_PROBLEMS]:
+        print_error(template.format(name, reason))
+    if len(reasons) > _MAX_LISTED_PROBLEMS:
+        print_error(f"likewise {len(reasons) - _MAX_LISTED_PROBLEMS} more; --json lists them all")

@@ -1,10 +1,11 @@
-"""Reads problems and samples in the formats of HumanEval, MBPP and EvalPlus."""
+"""Reads problems and samples as in HumanEval, MBPP, EvalPlus, BigCodeBench and LeetCodeDataset."""
 
 from __future__ import annotations
 
 import gzip
 import json
 import keyword
+import re
 import warnings
 import zlib
 from collections import Counter
@@ -25,13 +26,27 @@ T = TypeVar("T")
 
 
 class HumanEvalProblem(msgspec.Struct, frozen=True, kw_only=True):
-    """A sample continues ``prompt``. ``test`` defines ``check``, which takes the function."""
+    """A sample continues ``prompt``. ``test`` defines unittest classes, or ``check(function)``."""
 
     task_id: TaskId
     prompt: str
     entry_point: str
     test: str
     canonical_solution: str | None = None
+
+
+class LeetCodeProblem(HumanEvalProblem, frozen=True, kw_only=True):
+    """``prompt`` has imports and helpers. A sample follows it, like the reference, ``completion``."""
+
+    completion: str
+
+
+class BigCodeBenchProblem(HumanEvalProblem, frozen=True, kw_only=True):
+    """``test`` defines the unittest class ``TestCases``. Releases name the two prompts differently."""
+
+    prompt: str = ""
+    code_prompt: str = ""
+    """The prompt without its docstring."""
 
 
 class MbppProblem(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,8 +77,26 @@ Problem = HumanEvalProblem | MbppProblem | EvalPlusProblem
 _FORMAT_BY_FIELD: dict[str, type[Problem]] = {
     "base_input": EvalPlusProblem,
     "test_list": MbppProblem,
+    "libs": BigCodeBenchProblem,
+    "complete_prompt": BigCodeBenchProblem,
+    "completion": LeetCodeProblem,
     "test": HumanEvalProblem,
 }
+_BIGCODEBENCH_ALIASES = {"complete_prompt": "prompt", "prompt_wo_doc": "code_prompt"}
+_BIGCODEBENCH_GLOBALS = "import os, sys\nfrom os import environ\n"
+"""Its harness defines these for the program."""
+_CHECK_PATTERN = re.compile(r"^(?:def check\b|check *=)", re.MULTILINE)
+_TEST_CLASS_PATTERN = re.compile(r"^class (\w+)\([^)]*Test[^)]*\)", re.MULTILINE)
+_MAIN_GUARD_PATTERN = re.compile(r"""^if __name__ == ['"]__main__['"]""", re.MULTILINE)
+_UNITTEST_RUNNER = """
+import unittest as _unittest
+_result = _unittest.TestResult()
+for _case in [{classes}]:
+    _unittest.defaultTestLoader.loadTestsFromTestCase(_case).run(_result)
+for _test, _trace in _result.errors + _result.failures:
+    _lines = [_line for _line in _trace.splitlines()[1:] if _line[:1].strip()]
+    raise SystemExit(f"{{_test.id().rpartition('.')[2]}}: {{(_lines or ['failed'])[0]}}")
+"""
 
 
 class _SampleLine(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,10 +130,14 @@ def read_problems(path: Path) -> dict[str, Problem]:
     problems: dict[str, Problem] = {}
     for place, document in _read_documents(path):
         kind = next((kind for field, kind in _FORMAT_BY_FIELD.items() if field in document), None)
-        if kind is None:
+        if kind is None or (kind is LeetCodeProblem and "test" not in document):
             is_sample = "completion" in document or "solution" in document
             hint = " It looks like a sample: give the problems first." if is_sample else ""
             raise _error(place, f"a problem needs test, test_list or base_input.{hint}")
+        if kind is BigCodeBenchProblem:
+            document |= {
+                new: document[old] for old, new in _BIGCODEBENCH_ALIASES.items() if old in document
+            }
         problem: Problem = _convert(document, kind, place)
         name = problem_name(problem.task_id)
         if name in problems:
@@ -126,9 +163,9 @@ def read_samples(path: Path, problems: Mapping[str, Problem]) -> list[Sample]:
         if (problem := problems.get(name)) is None:
             raise _error(place, f"there is no problem {line.task_id}. Check the problems file.")
         if line.solution is not None:
-            program = line.solution
+            program = _complete_solution(problem, line.solution)
         elif line.completion is not None:
-            program = ("" if isinstance(problem, MbppProblem) else problem.prompt) + line.completion
+            program = _complete_solution(problem, _continue_prompt(problem, line.completion))
         else:
             raise _error(place, "a sample needs a completion or a solution.")
         counts[name] += 1
@@ -138,28 +175,64 @@ def read_samples(path: Path, problems: Mapping[str, Problem]) -> list[Sample]:
     return samples
 
 
+def _continue_prompt(problem: Problem, completion: str) -> str:
+    has_prompt = not isinstance(problem, MbppProblem | LeetCodeProblem)
+    return f"{getattr(problem, 'prompt', '') * has_prompt}{completion}"
+
+
+def _complete_solution(problem: Problem, solution: str) -> str:
+    """Return the program with what the data set's harness puts before it."""
+    if isinstance(problem, LeetCodeProblem):
+        return f"{problem.prompt}\n{solution}"
+    if isinstance(problem, BigCodeBenchProblem):  # it calls this calibration
+        stub = f"{problem.code_prompt}\n    pass\n" if problem.code_prompt else ""
+        return f"{_BIGCODEBENCH_GLOBALS}{stub}{solution}"
+    return solution
+
+
 def reference_program(problem: Problem) -> str | None:
     """Return the data set's own solution, if it has one."""
     if isinstance(problem, MbppProblem):
         return problem.code
-    solution = problem.canonical_solution
-    return None if solution is None else problem.prompt + solution
+    solution = (
+        problem.completion if isinstance(problem, LeetCodeProblem) else problem.canonical_solution
+    )
+    return (
+        None
+        if solution is None
+        else _complete_solution(problem, _continue_prompt(problem, solution))
+    )
 
 
 def assemble_test(problem: HumanEvalProblem | MbppProblem) -> str:
-    """Return the test as the data set's own harness appends it to a program."""
-    if isinstance(problem, HumanEvalProblem):
-        return f"{problem.test}\ncheck({problem.entry_point})"
-    setup = [*problem.test_imports, *filter(None, [problem.test_setup_code])]
-    return "\n".join([*setup, problem.test or "\n".join(problem.test_list)])
+    """Return the test as the data set's own harness appends it to a program, and runs it."""
+    if isinstance(problem, MbppProblem):
+        setup = [*problem.test_imports, *filter(None, [problem.test_setup_code])]
+        return "\n".join([*setup, problem.test or "\n".join(problem.test_list)])
+    test = _MAIN_GUARD_PATTERN.sub("if False", problem.test)  # no harness runs it as a script
+    classes = _TEST_CLASS_PATTERN.findall(test)
+    if isinstance(problem, BigCodeBenchProblem):
+        classes = ["TestCases"]
+    elif not classes or _CHECK_PATTERN.search(test):
+        return f"{test}\ncheck({problem.entry_point})"
+    return test + _UNITTEST_RUNNER.format(classes=", ".join(classes))
+
+
+def entry_name(problem: HumanEvalProblem | EvalPlusProblem) -> str:
+    """Return the global name with which the entry point starts: Solution for ``Solution().add``."""
+    return re.split(r"[.(]", problem.entry_point)[0].strip()
 
 
 def _check_code(problem: Problem, place: str) -> None:
     """Raise CliError if the code that judges the samples does not compile."""
     if not isinstance(problem, MbppProblem):
-        name = problem.entry_point
+        name = entry_name(problem)
         if not name.isidentifier() or keyword.iskeyword(name):
-            raise _error(place, f"entry_point must be the name of a function, not {name[:50]!r}.")
+            raise _error(
+                place,
+                "entry_point must be the name of a function, or a method such as Solution().add, "
+                f"not {problem.entry_point[:50]!r}.",
+            )
     is_plus = isinstance(problem, EvalPlusProblem)
     code = (
         reference_program(problem)

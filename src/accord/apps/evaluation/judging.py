@@ -38,6 +38,7 @@ class _Job(NamedTuple):
     problem: Problem
     program: str
     sample: str
+    unisolated: str = ""
 
 
 class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,10 +47,13 @@ class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
     batch_id: str
     outcomes: list[Outcome]
     """In the order of the samples."""
-    in_process: list[str]
-    """The problems whose tests only work in the program's process."""
     broken: dict[str, str]
     """The problems whose own solution fails, with the reason."""
+
+
+def _refuse(reason: str) -> Outcome:
+    reason = f"Its test cannot be isolated. {reason}"
+    return msgspec.structs.replace(NOT_SUBMITTED, reason=reason, is_bad_input=True)
 
 
 class Judge:
@@ -73,44 +77,49 @@ class Judge:
         """Judge all samples. Raises the client's errors.
 
         A problem is judged again in one process only if its own solution fails isolated and passes there.
-        No sample can bring that about.
+        No sample can bring that about. If isolation is required, its samples get no verdict instead.
         """
         by_problem: dict[str, list[int]] = defaultdict(list)
         for index, sample in enumerate(samples):
             by_problem[problem_name(sample.problem.task_id)].append(index)
 
-        def jobs_of(names: Sequence[str]) -> dict[int, _Job]:
-            indexes = (index for name in names for index in by_problem[name])
+        def jobs_of(reasons: Mapping[str, str]) -> dict[int, _Job]:
             return {
-                n: _Job(samples[n].problem, samples[n].program, str(samples[n].number))
-                for n in indexes
+                n: _Job(samples[n].problem, samples[n].program, str(samples[n].number), reason)
+                for name, reason in reasons.items()
+                for n in by_problem[name]
             }
 
-        jobs = jobs_of(list(by_problem))
+        jobs = jobs_of(dict.fromkeys(by_problem, ""))
         results = self._run("samples", list(jobs.values()), BATCH_LABELS)
         outcomes, batch_id = dict(zip(jobs, results, strict=True)), self.batch_ids[0]
         if not all(outcome.is_final for outcome in results):
             by_problem.clear()  # the next steps must be the same when the rest have been retried
-        unsolved = {
+        doubtful = {
             name: samples[indexes[0]].problem
             for name, indexes in by_problem.items()
-            if not any(outcomes[n].passed for n in indexes)
+            if not all(outcomes[n].passed for n in indexes)
         }
-        in_process, broken = self._check_references(unsolved)
-        jobs, labels = jobs_of(in_process), {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
-        results = self._run("samples in one process", list(jobs.values()), labels, isolated=False)
+        reasons, broken = self._check_references(doubtful)
+        jobs, labels = jobs_of(reasons), {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
+        if self._builder.require_isolation:
+            results = [_refuse(job.unisolated) for job in jobs.values()]
+        else:
+            results = self._run("samples in one process", list(jobs.values()), labels)
         outcomes.update(zip(jobs, results, strict=True))
         return Evaluation(
             batch_id=batch_id,
             outcomes=[outcomes[index] for index in range(len(samples))],
-            in_process=in_process,
             broken=broken,
         )
 
     def _check_references(
         self, problems: Mapping[str, Problem]
-    ) -> tuple[list[str], dict[str, str]]:
-        """Return the problems whose solution passes only in one process, and those where it never does."""
+    ) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the problems whose solution passes only in one process, and those where it never does.
+
+        Each comes with the reason.
+        """
         jobs = {
             name: _Job(problem, program, _REFERENCE)
             for name, problem in problems.items()
@@ -122,15 +131,18 @@ class Judge:
             for name, outcome in zip(jobs, results, strict=True)
             if not outcome.passed and outcome.is_final
         }
-        results = self._run(
-            "references in one process", [jobs[name] for name in failed], {}, isolated=False
-        )
-        in_process = [name for name, outcome in zip(failed, results, strict=True) if outcome.passed]
-        return in_process, {n: o.reason for n, o in failed.items() if n not in in_process}
+        jobs = {
+            name: jobs[name]._replace(
+                unisolated=f"With isolation, its own solution fails: {o.reason}"
+            )
+            for name, o in failed.items()
+            if not o.unisolated
+        }
+        results = self._run("references in one process", list(jobs.values()), {})
+        reasons = {n: jobs[n].unisolated for n, o in zip(jobs, results, strict=True) if o.passed}
+        return reasons, {name: o.reason for name, o in failed.items() if name not in reasons}
 
-    def _run(
-        self, step: str, jobs: Sequence[_Job], labels: Mapping[str, str], *, isolated: bool = True
-    ) -> list[Outcome]:
+    def _run(self, step: str, jobs: Sequence[_Job], labels: Mapping[str, str]) -> list[Outcome]:
         """Run the jobs, or resume them. Return their outcomes in the same order.
 
         Those that an earlier run of the command left without a verdict go into a further batch.
@@ -144,15 +156,14 @@ class Judge:
                 tasks=[], open=True, name=f"{self._name}: {step}", labels=labels, key=key
             )
             self.batch_ids.append(batch.id)
-            self._complete(batch, step, [jobs[n] for n in pending], isolated=isolated)
+            self._complete(batch, step, [jobs[n] for n in pending])
             for line in self._client.batch_results(batch.id):
-                outcome = msgspec.structs.replace(read_outcome(line), isolated=isolated)
-                outcomes[pending[line["index"]]] = outcome
+                outcomes[pending[line["index"]]] = read_outcome(line)
             pending = [n for n in pending if batch.done and not outcomes[n].is_final]
             labels = labels and {FOLLOWS_LABEL: batch.id, **labels}
         return outcomes
 
-    def _complete(self, batch: Batch, step: str, jobs: Sequence[_Job], *, isolated: bool) -> None:
+    def _complete(self, batch: Batch, step: str, jobs: Sequence[_Job]) -> None:
         """Submit the jobs that the batch lacks, and wait until it is done."""
         progress = self._create_progress()
 
@@ -163,7 +174,7 @@ class Judge:
         try:
             while batch.open:
                 chunk = jobs[batch.total : batch.total + _TASKS_PER_REQUEST]
-                tasks = [self._builder.build(*job, isolated=isolated) for job in chunk]
+                tasks = [self._builder.build(*job) for job in chunk]
                 is_last = batch.total + len(chunk) == len(jobs)
                 batch = self._client.extend_batch(batch.id, tasks, index=batch.total, close=is_last)
                 progress.update(state_of(batch))

@@ -29,7 +29,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """Why it did not pass."""
     is_bad_input: bool = False
     """True if the problem's test cannot be run."""
-    isolated: bool = True
+    unisolated: str = ""
+    """Why the tests ran in the sample's process, if they did."""
 
     @property
     def is_final(self) -> bool:
@@ -56,6 +57,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         reason = (
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()
         )
+    isolation = line.get("test_isolation") or {"isolated": True}
     return Outcome(
         has_verdict=line["verdict"] is not None,
         passed=line["verdict"] == "ok",
@@ -63,6 +65,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         timed_out=line["verdict"] == "time_limit" or f" raised {CALL_TIMEOUT_ERROR}" in reason,
         reason=reason,
         is_bad_input=line["error_class"] == "bad_input",
+        unisolated="" if isolation["isolated"] else isolation["reason"] or "No reason was given.",
     )
 
 

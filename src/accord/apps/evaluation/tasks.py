@@ -2,33 +2,44 @@
 
 from __future__ import annotations
 
+import ast
 import base64
 import builtins
 import importlib.resources
 import io
 import json
-import re
 from collections.abc import Callable, Mapping
 from typing import IO, Any
 
 import msgspec
 
+from accord.apps.evaluation import helpers
 from accord.apps.evaluation.datasets import (
+    BigCodeBenchProblem,
     EvalPlusProblem,
     HumanEvalProblem,
+    LeetCodeProblem,
     MbppProblem,
     Problem,
     assemble_test,
+    entry_name,
     problem_name,
     reference_program,
 )
 from accord.apps.evaluation.outcomes import CALL_TIMEOUT_ERROR, PROBLEM_LABEL, SAMPLE_LABEL
+from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.model.result import MAX_REASON_CHARS
 
-DEFAULT_TIMEOUT_SECONDS = {HumanEvalProblem: 3.0, MbppProblem: 10.0, EvalPlusProblem: 60.0}
-"""Those of human-eval and EvalPlus. MBPP has no harness, and some of its own solutions need several."""
+DEFAULT_TIMEOUT_SECONDS = {
+    HumanEvalProblem: 3.0,
+    LeetCodeProblem: 3.0,
+    MbppProblem: 10.0,
+    EvalPlusProblem: 60.0,
+    BigCodeBenchProblem: 240.0,
+}
+"""Those of each harness. MBPP has none, and some of its own solutions need several."""
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
-_DEFINITION_PATTERN = re.compile(r"^(?:def |class )(\w+)|^(\w+) *=", re.MULTILINE)
 
 _CALL_TIMER = f"""\
 import signal
@@ -40,6 +51,7 @@ def start(seconds):
 """
 """Limits the CPU time of one call. A program that disables it still has the task's limit."""
 _EVALPLUS_TEST = """\
+__isolation_verified__ = True
 candidate = {entry_point}
 import call_timer, evalplus_suite
 suite, start_timer = evalplus_suite.load(), call_timer.start
@@ -51,13 +63,10 @@ for arguments, expected, seconds in suite.calls({field!r}):
         assert suite.accepts(arguments, actual, expected)
 """
 """The first assertion is for its message."""
-_IN_PROCESS_RUNNER = """
-def run_tests_in_process(case):
-    exec({tests!r}[case], globals())
-    return True
-"""
 _EVALPLUS_MEMORY_BYTES = 4 << 30
 """EvalPlus's limit. Only results that are too large to send need it, and it would leave slots idle."""
+_BIGCODEBENCH_MEMORY_BYTES = 2 << 30
+"""Its problems import pandas, scikit-learn and the like."""
 
 
 class TaskBuilder:
@@ -68,6 +77,7 @@ class TaskBuilder:
         timeout: seconds for a sample's tests; None for the format's default.
         memory: a sample's limit in bytes; None for the server's default.
         environment: the name of an environment, or None.
+        require_isolation: reject a test that cannot be isolated.
     """
 
     def __init__(
@@ -77,42 +87,36 @@ class TaskBuilder:
         timeout: float | None = None,
         memory: int | None = None,
         environment: str | None = None,
+        require_isolation: bool = False,
     ) -> None:
         self._upload = upload
         self._timeout, self._memory, self._environment = timeout, memory, environment
+        self.require_isolation = require_isolation
         self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
     def build(
-        self, problem: Problem, program: str, sample: str, *, isolated: bool = True
+        self, problem: Problem, program: str, sample: str, unisolated: str = ""
     ) -> dict[str, Any]:
         """Return the task that judges a program. ``sample`` tells it from the problem's other programs.
 
-        Without ``isolated``, the tests run in the program's process.
+        ``unisolated`` is the reason to run the tests in the program's process, if there is one.
         """
-        name, limits = problem_name(problem.task_id), self._limits(problem, isolated=isolated)
+        name, limits = problem_name(problem.task_id), self._limits(problem, isolated=not unisolated)
         if name not in self._tests:
             self._tests[name] = self._build_tests(problem)
-        contents, tester_files = self._tests[name]
-        tester: dict[str, Any] = {"protocol": "python", "limits": limits}
-        files: dict[str, Any] = {}
-        if isinstance(problem, MbppProblem):  # in one process, the program could use them too
-            program = "\n".join([program, *problem.test_imports])
-        elif isinstance(problem, EvalPlusProblem):
-            files["call_timer.py"] = _CALL_TIMER
-            tester |= {"source": {"files": tester_files}, "modules": ["main", "call_timer"]}
-        if not isolated:
-            program += _IN_PROCESS_RUNNER.format(tests=_tests_by_case(problem))
-            contents = {case: f"assert run_tests_in_process({case!r})" for case in contents}
-            files, tester = files | tester_files, {"protocol": "python"}
+        contents, tester = self._tests[name]
+        files = {"call_timer.py": _CALL_TIMER} if isinstance(problem, EvalPlusProblem) else {}
+        reason = {"unisolated": unisolated[:MAX_REASON_CHARS]} if unisolated else {}
+        required = {"require_isolation": True} if self.require_isolation and not unisolated else {}
         return {
             "name": f"{name}, sample {sample}",
             "labels": {PROBLEM_LABEL: name, SAMPLE_LABEL: sample},
             "language": "python",
             "source": {"files": {"main.py": self._content(program), **files}},
             "limits": limits,
-            "cases": [{"name": case, "test": test} for case, test in contents.items()],
+            "cases": [{"name": case, "test": test, **reason} for case, test in contents.items()],
             "stop_at_failure": True,
-            "interactor": tester,
+            "interactor": {**tester, **required, "limits": limits},
             **({"environment": self._environment} if self._environment else {}),
         }
 
@@ -122,19 +126,33 @@ class TaskBuilder:
         if isinstance(problem, EvalPlusProblem):  # the canonical solution runs between the calls
             limits = {"wall": 2 * seconds, "cpu": seconds if isolated else 2 * seconds}
             memory = memory or (None if isolated else _EVALPLUS_MEMORY_BYTES)
+        elif isinstance(problem, BigCodeBenchProblem):
+            memory = memory or _BIGCODEBENCH_MEMORY_BYTES
         return limits | ({"memory": memory} if memory else {})
 
     def _build_tests(self, problem: Problem) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return the isolated tests by the name of their case, and the files that they need."""
-        imports, files = _import_lines(problem), {}
+        """Return the tests by the name of their case, and the interactor that runs them."""
+        tester: dict[str, Any] = {"protocol": "python"}
         if isinstance(problem, EvalPlusProblem):
             suite = importlib.resources.files(__package__).joinpath("evalplus_suite.py")
             files = {
-                "problem.json": self._content(json.dumps(msgspec.structs.asdict(problem))),
-                "evalplus_suite.py": self._content(suite.read_text(encoding="utf-8")),
+                "problem.json": json.dumps(msgspec.structs.asdict(problem)),
+                "evalplus_suite.py": suite.read_text(encoding="utf-8"),
             }
-        tests = _tests_by_case(problem)
-        return {case: self._content(imports + test) for case, test in tests.items()}, files
+            tests = {
+                case: _EVALPLUS_TEST.format(entry_point=problem.entry_point, field=f"{case}_input")
+                for case in ("base", "plus")
+            }
+            tester |= {"modules": ["main", "call_timer"], "entry_points": [entry_name(problem)]}
+        else:
+            tests = {"": assemble_test(problem)}
+            tester["entry_points"], helper_code = _split_names(problem, tests[""])
+            files = {HELPERS_PATH: helper_code} if helper_code else {}
+        if files:
+            tester["source"] = {
+                "files": {path: self._content(text) for path, text in files.items()}
+            }
+        return {case: self._content(test) for case, test in tests.items()}, tester
 
     def _content(self, text: str) -> str | Mapping[str, str]:
         """Return text for a content field. A lone surrogate becomes the program's syntax error."""
@@ -144,34 +162,29 @@ class TaskBuilder:
         return text if text.isascii() else {"base64": base64.b64encode(data).decode()}
 
 
-def _tests_by_case(problem: Problem) -> dict[str, str]:
-    """Return the tests as they would follow the program in one file, by the name of their case."""
-    if not isinstance(problem, EvalPlusProblem):
-        return {"": assemble_test(problem)}
-    return {
-        case: _EVALPLUS_TEST.format(entry_point=problem.entry_point, field=f"{case}_input")
-        for case in ("base", "plus")
-    }
+def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[list[str], str]:
+    """Return the names that are under test, and the code of the test's own copy of all others.
 
-
-def _import_lines(problem: Problem) -> str:
-    """Return the code that gives a test the program's function, and its own copy of the prompt's helpers."""
-    if isinstance(problem, EvalPlusProblem):
-        return f"from main import {problem.entry_point}\n"
-    used = set(re.findall(r"\w+", assemble_test(problem)))
-    reference = reference_program(problem)
+    MBPP names no entry point. A function of its reference that may only check another's result is both.
+    """
+    test_tree, reference = helpers.parse(test), reference_program(problem)
+    wanted = helpers.list_read_names(test_tree) - helpers.list_bound_names(test_tree)
     if isinstance(problem, MbppProblem):
-        shadowing = sorted(_defined_names(reference or "") & used & vars(builtins).keys())
-        return f"from main import {', '.join(shadowing)}\n" if shadowing else "__import__('main')\n"
-    has_helpers = (_defined_names(problem.prompt) - {problem.entry_point}) & used
-    helpers = f"{reference or _with_body(problem.prompt)}\n" if has_helpers else ""
-    return f"{helpers}from main import {problem.entry_point}\n"
+        tree = helpers.parse(reference or "")
+        entry_points = helpers.list_definitions(tree) & wanted
+        functions = entry_points & helpers.list_definitions(tree, ast.FunctionDef)
+        excluded = entry_points - functions if len(functions) > 1 else entry_points
+    else:
+        tree = helpers.parse(reference or _with_body(problem.prompt))
+        entry_points = excluded = {entry_name(problem)}
+        functions = helpers.list_definitions(tree, ast.FunctionDef)
+    wanted -= vars(builtins).keys() - helpers.list_bound_names(tree)
+    # A stub tells the test that a capitalized name is no class, whose objects it would trust more.
+    stubs = [f"def {name}(): ..." for name in sorted(excluded & functions) if name[0].isupper()]
+    code = helpers.extract_helpers(tree, wanted - {"candidate"}, excluded)
+    return sorted(entry_points), "\n".join(filter(None, [code, *stubs]))
 
 
 def _with_body(prompt: str) -> str:
     """Complete a prompt that ends with a function's signature instead of its docstring."""
     return f"{prompt.rstrip()} ..." if prompt.rstrip().endswith(":") else prompt
-
-
-def _defined_names(code: str) -> set[str]:
-    return {function or variable for function, variable in _DEFINITION_PATTERN.findall(code)}

@@ -331,7 +331,11 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         title=version.title or version.name,
         version=version.number,
         statement=statement,
-        warnings=[*_isolation_warnings(version), *_statement_warnings(version, statement)]
+        warnings=[
+            *version.unisolated_tests,
+            *_isolation_warnings(version),
+            *_statement_warnings(version, statement),
+        ]
         if teaches
         else [],
         attachments={

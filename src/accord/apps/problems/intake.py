@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import tempfile
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import IO, Any, cast
 
@@ -59,6 +60,7 @@ _MAX_IN_MEMORY_BYTES = 8 << 20
 _CHUNK_BYTES = 1 << 20
 _MAX_NAMED_SAMPLES = 200
 """Every submission stores their names."""
+_MAX_LISTED_TESTS = 8
 _PLACEHOLDER_COMMAND = ("true",)
 """Stands in for the submission's command during validation."""
 
@@ -199,6 +201,7 @@ class ProblemIntake:
             samples=tuple(self._inline_samples(samples)),
             groups=_summarize_groups(tests),
             driver_languages=tuple(name for name, code in problem.include.items() if code.main),
+            unisolated_tests=_describe_unisolated_tests(tests.cases),
             case_pack=replace(
                 make_pack_ref(tests, pack),
                 samples=len(samples),
@@ -254,7 +257,24 @@ class ProblemIntake:
                 stream is None or stream.inline is not None for stream in streams
             ):
                 budget -= size
-                yield replace(case, stdin=streams[0], expected=streams[1], test=None)
+                yield replace(case, stdin=streams[0], expected=streams[1], test=None, unisolated="")
+
+
+def _describe_unisolated_tests(cases: Sequence[Case]) -> tuple[str, ...]:
+    names = defaultdict(list)
+    for number, case in enumerate(cases, 1):
+        if case.unisolated:
+            names[case.unisolated].append(case.name or str(number))
+    sentences = [
+        f"Not isolated: {', '.join(group[:_MAX_LISTED_TESTS])}"
+        f"{f' and {more} more' if (more := len(group[_MAX_LISTED_TESTS:])) else ''}. {reason}"
+        for reason, group in list(names.items())[:_MAX_LISTED_TESTS]
+    ]
+    count = sum(map(len, names.values()))
+    summary = (
+        f"{count} of {len(cases)} tests run in the student's process, and can be read and cheated."
+    )
+    return (summary, *sentences) if names else ()
 
 
 def _placeholder_step(problem: Problem) -> Step:

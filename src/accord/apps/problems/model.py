@@ -190,6 +190,8 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     groups: tuple[GroupSummary, ...]
     driver_languages: tuple[str, ...] = ()
     """The languages whose included code has a driver."""
+    unisolated_tests: tuple[str, ...] = ()
+    """Sentences that name the function tests that run in the program's process, with the reason."""
     case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
     environment: Environment | None = None

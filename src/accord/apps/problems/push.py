@@ -12,8 +12,9 @@ from typing import Any
 
 from accord.apps.problems.input_validation import validate_inputs
 from accord.apps.problems.pdf_pictures import convert_pdf_pictures
-from accord.apps.problems.trials import Trial
+from accord.apps.problems.trials import Trial, TrialRun
 from accord.apps.problems.unit_tests.discovery import add_unit_tests
+from accord.apps.problems.unit_tests.isolation import has_function_tests, mark_unisolated_cases
 from accord.apps.problems.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.verification import Verifier, limits_with_time
 from accord.client import Client, NotFound, Problem
@@ -52,8 +53,18 @@ def push_package(
         problem = add_unit_tests(problem, package.unit_tests, verifier_for)
         case_counts = (f"{len(group['cases'])} {group['name']}" for group in problem["groups"])
         report(f"Unit tests: {', '.join(case_counts)}")
-    with verifier_for(problem) as verifier:
-        trials = [*verifier.check_outputs(), *verifier.check_submissions()]
+    attempts: list[tuple[Verifier, list[Trial]]] = []
+
+    def run_examples() -> dict[str, TrialRun]:
+        with verifier_for(problem) as verifier:
+            attempts.append((verifier, [*verifier.check_outputs(), *verifier.check_submissions()]))
+        return {name: run for name, run in verifier.runs.items() if name.startswith("accepted/")}
+
+    if has_function_tests(problem):
+        mark_unisolated_cases(problem, run_examples)
+    else:
+        run_examples()
+    verifier, trials = attempts[-1]
     trials += validate_inputs(client, package.input_validators, resolve_files)
     if not force and not all(trial.passed for trial in trials):
         return None, trials

@@ -20,11 +20,11 @@ from accord.apps.problems.trials import (
     meets_expectations,
     slowest_bounding_seconds,
 )
+from accord.apps.problems.unit_tests.isolation import has_function_tests
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Invalid, NotFound, Problem, Task
 from accord.client.problems.model import ExampleSubmission, ProblemPackage
 from accord.client.problems.programs import find_main_file, list_files
-from accord.core.grading.function_tests import PYTHON_PROTOCOL
 from accord.core.model.languages import PRESETS, language_from_files, language_from_suffix
 
 _CALIBRATION_CPU_SECONDS = 60.0
@@ -48,8 +48,7 @@ def limits_with_time(problem: Mapping[str, Any], cpu_seconds: float | None) -> D
     if cpu_seconds is None:
         return limits
     interactor = problem.get("interactor")
-    has_tests = isinstance(interactor, Mapping) and interactor.get("protocol") == PYTHON_PROTOCOL
-    wait = _FUNCTION_TEST_WAIT_SECONDS if has_tests else _INTERACTOR_WAIT_SECONDS
+    wait = _FUNCTION_TEST_WAIT_SECONDS if has_function_tests(problem) else _INTERACTOR_WAIT_SECONDS
     wall = 2 * cpu_seconds + (wait if interactor else 1)
     return limits | {"cpu": cpu_seconds, "wall": max(limits.get("wall", wall), cpu_seconds)}
 
@@ -85,6 +84,8 @@ class Verifier:
         ]
         self._sources: dict[str, Document] = {}
         self._versions: dict[float | None, Problem] = {}
+        self.runs: Runs = {}
+        """Those of ``check_submissions``."""
         self.time_limit: float | None = problem.get("limits", {}).get("cpu")
         """In CPU seconds. None until it is derived, or if no example submission allows that."""
 
@@ -171,6 +172,7 @@ class Verifier:
         # Programs that must be fast on only some test cases could not run without a limit.
         while is_derived and self._raise_time_limit(examples, runs):
             runs, margin_runs = self._run_under_limit(examples, calibration)
+        self.runs = runs
         if is_derived and self.time_limit:
             self._report(
                 f"The time limit is {self.time_limit:g} s, as the accepted programs need it"

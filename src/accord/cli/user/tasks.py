@@ -271,6 +271,9 @@ def print_cases(task: Task) -> None:
 
 
 def _case_row(case: Case) -> tuple[object, ...]:
+    notes = [case.feedback.message] if case.feedback else []
+    if case.test_isolation and not case.test_isolation["isolated"]:
+        notes.append(f"Not isolated. {case.test_isolation['reason']}")
     return (
         case.name or case.number,
         case.verdict or "not run",
@@ -278,7 +281,7 @@ def _case_row(case: Case) -> tuple[object, ...]:
         format_seconds(case.wall_time)
         + (f" (fastest of {case.runs})" if (case.runs or 1) > 1 else ""),
         format_size(case.peak_memory),
-        case.feedback.message if case.feedback else "",
+        " ".join(notes),
     )
 
 

@@ -11,7 +11,8 @@ import runpy
 import sys
 from pathlib import Path
 
-_STREAM_PATHS = (Path(".driver-stdin"), Path(".driver-stdout"), Path(".driver-stderr"))
+_STREAM_PATHS = tuple(Path(f".accord-driver-{name}") for name in ("stdin", "stdout", "stderr"))
+"""Files with such names are not shared with the program."""
 _PYTEST_ERROR_PATTERN = re.compile(r"^E +(.+)", re.MULTILINE)
 _EXCEPTION_PATTERN = re.compile(r"^\w{0,100}(?:Error|Exception)\b.*", re.MULTILINE)
 _MAX_SEARCH_BYTES = 1 << 20

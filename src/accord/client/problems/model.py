@@ -114,6 +114,8 @@ class UnitTests:
     """The submission's top-level modules, for pytest."""
     reference: str
     """The name of the example submission that decides which tests there are."""
+    isolate: bool | None = None
+    """For pytest: whether all tests or none must be isolated. None isolates those that can be."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -61,6 +61,7 @@ def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
 def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     from accord.client.problems.included_tests import isolate_included_tests
     from accord.client.problems.settings import Settings
+    from accord.client.problems.unit_tests import read_isolate
 
     overrides = Settings.load(root / "accord.yaml")
     limits = overrides.section("limits")
@@ -82,12 +83,19 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
     problem = {name: value for name, value in problem.items() if value}
     package = dataclasses.replace(package, problem=problem, timing=timing)
-    may_isolate = test_settings.choice("isolate", ("True", "False"), "True") == "True"
+    isolate = read_isolate(test_settings)
     # What accord.yaml gives in the API's form has no paths, and has not been checked yet.
     has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}
-    if package.unit_tests or has_raw_fields or not may_isolate:
+    if package.unit_tests or has_raw_fields or isolate is False:
         return package
-    return isolate_included_tests(package)
+    package = isolate_included_tests(package)
+    if isolate:
+        if package.problem.get("interactor", {}).get("protocol") != "python":
+            raise test_settings.error(
+                "isolate", "needs Python tests that can be isolated. Remove it"
+            )
+        package.problem["interactor"]["require_isolation"] = True
+    return package
 
 
 def _parse_timestamp(value: Any) -> float:

@@ -22,7 +22,7 @@ from accord.client.problems.statements import read_statement
 DIRECTORY_NAME = "unit_tests"
 """Also the key of their settings in ``accord.yaml``."""
 _LANGUAGE_BY_FRAMEWORK = {"pytest": "python", "junit": "java"}
-_KEYS = ("framework", "command", "report", "visible", "points", "modules")
+_KEYS = ("framework", "command", "report", "visible", "points", "modules", "isolate")
 _OTHER_TEST_ENTRIES = (
     "problem.yaml",
     "problem.xml",
@@ -64,7 +64,10 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         points={pattern: points.number(pattern) for pattern in points.values},
         modules=settings.words("modules") or find_modules(reference, files),
         reference=reference.name,
+        isolate=read_isolate(settings),
     )
+    if tests.isolate and framework != "pytest":
+        raise settings.error("isolate", "is possible only with pytest. Remove it")
     if not _REPORT_PATTERN.fullmatch(tests.report):
         raise settings.error("report", "must be a relative path, in which * matches any name")
     if framework == "pytest" and "main.py" in files:
@@ -84,6 +87,13 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         uses_pytest=framework == "pytest",
         notes=statement.notes,
     )
+
+
+def read_isolate(settings: Settings) -> bool | None:
+    """Return the setting ``isolate``, or None if it is not given. Raises ValueError."""
+    if "isolate" not in settings:
+        return None
+    return settings.choice("isolate", ("True", "False"), "True") == "True"
 
 
 def _detect_language(reference: ExampleSubmission) -> str:

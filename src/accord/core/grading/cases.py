@@ -83,7 +83,7 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
     for index, case in enumerate(spec.cases):
         files = tuple(case.files.items())
         contents = (case.stdin, case.expected, case.test, files)
-        key = (contents, case.limits, case.checker_args, case.args)
+        key = (contents, case.limits, case.checker_args, case.args, case.unisolated)
         identical.append(by_key.setdefault((key, needs_points and case.points), []))
         identical[-1].append(index)
     return identical
@@ -193,6 +193,7 @@ def make_case_result(
         feedback=result.feedback,
         share=share,
         runs=runs,
+        test_isolation=result.test_isolation,
     )
 
 
@@ -212,6 +213,7 @@ def combine_case_results(
     failures = (case.verdict for case in cases if case.verdict is not Verdict.OK)
     verdict = verdict or next(failures, Verdict.OK)
     deciding = deciding_case_index(cases, verdict)
+    isolations = (case.test_isolation for case in cases if case.test_isolation)
     deciding_step = StepResult(exit_code=0) if deciding is None else steps[deciding]
     execute = StepResult(
         exit_code=deciding_step.exit_code,
@@ -234,6 +236,7 @@ def combine_case_results(
         execute=execute,
         feedback=None if deciding is None else cases[deciding].feedback,
         encoded_cases=encode_cases(limit_total_feedback(cases)),
+        test_isolation=min(isolations, key=lambda isolation: isolation.isolated, default=None),
     )
 
 

@@ -3,6 +3,8 @@
 They are an interactor with the protocol ``python``. Accord supplies both ends of the interaction:
 ``accord_program`` and ``accord_tester`` in ``sandbox/guest/runtime``. The verdict comes from the tester's
 report alone, so nothing that the program prints, changes or exits with can pass a test.
+
+A test that needs the program's process runs there instead, and its result says so.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from accord.core.grading.checks import (
 )
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
-from accord.core.model.result import Feedback, StepResult, Verdict
+from accord.core.model.result import MAX_REASON_CHARS, Content, Feedback, StepResult, Verdict
 from accord.core.model.spec import Interactor, Spec, Step
 
 replace = msgspec.structs.replace
@@ -30,19 +32,22 @@ DEFAULT_TESTER = Interactor(
 )
 TEST_PATH = ".accord-test.py"
 """A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
-NOT_ISOLABLE_MESSAGE = "The test cannot run apart from the program"
-"""Starts the error for a test that passes an object of its own, which no result of the program caused."""
-UNDEFINED_NAME_MESSAGE = "The test neither defines nor imports"
-"""Starts the error for a test with ``__implicit_imports__ = False`` that lacks a name."""
-
-_FEEDBACK_CHECK = "test"
-_ERROR_START_BY_STATUS = {
-    "invalid": "The test",
-    "not_isolable": f"{NOT_ISOLABLE_MESSAGE}, because it",
-    "undefined": UNDEFINED_NAME_MESSAGE,
-}
+HELPERS_PATH = "accord_helpers.py"
+"""Among the tester's files: an isolated test's own copy of the helpers that the program has too."""
+ASSERTION_CHECK = "assert"
+"""The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
 _REPORT_START = b"\0report\0"
 """Must match ``REPORT_START`` in accord_tester.py."""
+
+
+class NotIsolable(Invalid):
+    """A test needs the program's process, and has said so before the program could have a say in it."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(
+            f"{reason} It cannot be isolated, so change it or do not require that.", field="test"
+        )
+        self.reason = reason[:MAX_REASON_CHARS]
 
 
 def has_function_tests(spec: Spec) -> bool:
@@ -53,8 +58,11 @@ def check_function_tests(spec: Spec) -> None:
     """Validate a task's function tests, if it has any. Raises Invalid, naming the field."""
     tester = spec.interactor
     if tester is None or not has_function_tests(spec):
-        if tester is not None and tester.modules:
-            raise Invalid("modules needs the protocol python.", field="interactor.modules")
+        for name in ("modules", "entry_points", "require_isolation"):
+            if getattr(tester, name, None):
+                raise Invalid(f"{name} needs the protocol python.", field=f"interactor.{name}")
+        if any(case.unisolated for case in spec.cases):
+            raise Invalid("Only a function test can be unisolated.", field="cases")
         if any(case.test is not None for case in spec.cases):
             raise Invalid(
                 "Cases with a test need an interactor with the protocol python, or none.",
@@ -63,6 +71,11 @@ def check_function_tests(spec: Spec) -> None:
         return
     check_program(spec)
     _check_tester(tester)
+    if tester.require_isolation and any(case.unisolated for case in spec.cases):
+        raise Invalid(
+            "A case cannot be unisolated if the interactor requires isolation. Remove one of them.",
+            field="interactor.require_isolation",
+        )
     unused: dict[str, object] = {"execute.stdin": spec.execute.stdin}
     for number, case in enumerate(spec.cases):
         unused |= {f"cases.{number}.stdin": case.stdin, f"cases.{number}.expected": case.expected}
@@ -104,11 +117,25 @@ def _check_tester(tester: Interactor) -> None:
             "Name top-level modules as they are imported, such as stack for stack.py.",
             field="interactor.modules",
         )
+    if not all(name.isidentifier() for name in tester.entry_points):
+        raise Invalid(
+            "Name top-level functions and classes, such as Solution for Solution().add.",
+            field="interactor.entry_points",
+        )
 
 
 def program_step(spec: Spec, runtime_dir: str) -> Step:
     """Return the step that serves the program's functions."""
     return replace(spec.execute, command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_program.py"))
+
+
+def _tester_args(spec: Spec, test_path: str, *, is_isolated: bool) -> tuple[str, ...]:
+    tester = spec.interactor or DEFAULT_TESTER
+    source = tester.source
+    has_files = source is not None and bool(source.zip or source.files.keys() - {HELPERS_PATH})
+    options = ["isolated"] * is_isolated + ["has_files"] * has_files
+    lists = options, [test_path], tester.modules or ["main"], tester.entry_points
+    return *map(",".join, lists), *tester.execute.args
 
 
 def tester_spec(spec: Spec, runtime_dir: str) -> Spec:
@@ -127,33 +154,80 @@ def tester_spec(spec: Spec, runtime_dir: str) -> Spec:
         execute=replace(
             step,
             command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-            args=(test_path, ",".join(tester.modules or ("main",)), *step.args),
+            args=_tester_args(spec, test_path, is_isolated=True),
             limits=replace(step.limits, wall=step.limits.wall + spec.execute.limits.wall),
         ),
     )
 
 
+def unisolated_step(spec: Spec, runtime_dir: str) -> Step:
+    """Return the step that runs the test in the program's process, within the program's limits."""
+    tester = spec.interactor or DEFAULT_TESTER
+    return replace(
+        spec.execute,
+        command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
+        args=_tester_args(spec, TEST_PATH, is_isolated=False),
+        env={**spec.execute.env, **tester.execute.env},
+    )
+
+
+def list_unisolated_files(spec: Spec) -> dict[str, Content]:
+    """Return the tests' files by their path beside the program. Raises Invalid if they are in a zip file."""
+    source = spec.interactor.source if spec.interactor else None
+    if source is not None and source.zip is not None:
+        raise Invalid(
+            "A test that runs in the program's process needs its files one by one, not in a zip file.",
+            field="interactor.source.zip",
+        )
+    files = (
+        {path: file for path, file in source.files.items() if path != HELPERS_PATH}
+        if source
+        else {}
+    )
+    main = files.pop(PYTHON_COMMAND[1], None)
+    return files | ({TEST_PATH: test} if (test := spec.execute.stdin or main) else {})
+
+
 def grade_function_test(interaction: InteractionResult) -> CheckResult:
-    """Return the result of a function test. Raises Invalid if the test itself is at fault.
+    """Return the result of an isolated test. Raises NotIsolable, or Invalid if the test itself is at fault.
 
     A test that is stopped at a limit or crashes counts against the program, which can cause both by what it
     returns.
     """
-    output, verdict = interaction.interactor_output, interaction.verdict
+    output = interaction.interactor_output
     step = output.step or StepResult()
-    _, found, report = output.stderr.rpartition(_REPORT_START)
-    status, *fields = report.decode("utf-8", "replace").split("\0") if found else ("",)
-    if status == "passed":
-        return CheckResult(verdict)
-    if start := _ERROR_START_BY_STATUS.get(status):
-        raise Invalid(f"{start} {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
-    if not fields and step.limit is None and step.signal is None:
+    status, fields = _parse_report(output.stderr)
+    if status == "not_isolable":
+        raise NotIsolable(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.")
+    if not status and step.limit is None and step.signal is None:
         raise Invalid(
             f"The test {describe_exit(step)} without a result{stderr_summary(output.stderr)}. "
             "It must not call os._exit.",
             field="test",
         )
-    texts = (text[:MAX_FEEDBACK_CHARS] for text in fields or [f"The test {describe_exit(step)}."])
+    return _grade(status, fields or [f"The test {describe_exit(step)}."], interaction.verdict)
+
+
+def grade_unisolated_test(report: bytes, step: StepResult, verdict: Verdict) -> CheckResult:
+    """Return the result of a test that ran in the program's process. Raises Invalid if it is at fault."""
+    status, fields = _parse_report(report)
+    message = f"The program {describe_exit(step)} before the test had finished."
+    return _grade(status, fields or [message], verdict)
+
+
+def _parse_report(output: bytes) -> tuple[str, list[str]]:
+    _, found, report = output.rpartition(_REPORT_START)
+    status, *fields = report.decode("utf-8", "replace").split("\0") if found else ("",)
+    return status, fields
+
+
+def _grade(status: str, fields: list[str], verdict: Verdict) -> CheckResult:
+    if status == "passed":
+        return CheckResult(verdict)
+    if status == "invalid":
+        raise Invalid(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
+    texts = (text[:MAX_FEEDBACK_CHARS] for text in fields)
     names = ("message", "location", "expected", "actual")
-    feedback = Feedback(check=_FEEDBACK_CHECK, **dict(zip(names, texts, strict=False)))
+    check = ASSERTION_CHECK if status == "assertion_failed" else "test"
+    feedback = Feedback(check=check, **dict(zip(names, texts, strict=False)))
     return CheckResult(Verdict.WRONG_ANSWER if verdict is Verdict.OK else verdict, feedback)

@@ -22,6 +22,7 @@ from accord.core.model.result import (
     Feedback,
     Result,
     StepResult,
+    TestIsolation,
     encode_cases,
 )
 from accord.core.model.spec import CasePackRef
@@ -29,6 +30,7 @@ from accord.core.model.task import NewTask, Task
 
 SHOW_DIFFERENCES, SHOW_TESTS, SHOW_SCORE = "differences", "tests", "score"
 """What submitters see (``Rules.show``), from most to least."""
+_PUBLIC_REASON = "The test needs the program's process. The problem's teachers can see why."
 
 replace = msgspec.structs.replace
 
@@ -103,6 +105,7 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         output_files={},
         dropped_output_files=(),
         feedback=_public_feedback(result.feedback) if show_feedback else None,
+        test_isolation=_redact_isolation(result.test_isolation),
         encoded_cases=encode_cases((*samples, *hidden)),
         spilled_cases=replace(result.spilled_cases, file=EMPTY_CONTENT)
         if result.spilled_cases and case_pack.show != SHOW_SCORE
@@ -149,7 +152,14 @@ def _redact_case(case: CaseResult) -> CaseResult:
         peak_memory=_round_up_to_mib(case.peak_memory),
         index=case.index,
         runs=case.runs,
+        test_isolation=_redact_isolation(case.test_isolation),
     )
+
+
+def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
+    """The reason may quote the test."""
+    is_public = isolation is None or isolation.isolated
+    return isolation if is_public else TestIsolation(isolated=False, reason=_PUBLIC_REASON)
 
 
 def _round_time(seconds: float) -> float:

@@ -26,6 +26,7 @@ from accord.core.model.result import (
     StepResult,
     clamp,
     sanitize_feedback,
+    sanitize_test_isolation,
 )
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
@@ -75,6 +76,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
     )
     feedback = sanitize_feedback(result.feedback, result.verdict)
+    test_isolation = sanitize_test_isolation(result.test_isolation)
     output_files = _requested_files(result.output_files, spec)
     pack = spec.case_pack
     points = clamp(result.points or 0.0, pack.score_limit or pack.points) if pack else None
@@ -93,6 +95,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         and compiled is result.compile
         and executed is result.execute
         and feedback is result.feedback
+        and test_isolation is result.test_isolation
         and output_files is result.output_files
     )
     if unchanged:
@@ -102,6 +105,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         compile=compiled,
         execute=executed,
         feedback=feedback,
+        test_isolation=test_isolation,
         encoded_cases=cases,
         output_files=output_files,
         points=points,

@@ -144,6 +144,23 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
     """The actual value at that location."""
 
 
+MAX_REASON_CHARS = 300
+
+
+class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
+    """Whether a function test ran apart from the program, which could otherwise have cheated it."""
+
+    isolated: bool
+    reason: str = ""
+    """Why it did not."""
+
+
+def sanitize_test_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
+    if isolation is None or len(isolation.reason) <= MAX_REASON_CHARS:
+        return isolation
+    return msgspec.structs.replace(isolation, reason=isolation.reason[:MAX_REASON_CHARS])
+
+
 class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one test case."""
 
@@ -164,6 +181,8 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
     runs: int = 1
     """How often it ran because it ended just over a time limit. The other fields describe the fastest run."""
+    test_isolation: TestIsolation | None = None
+    """None unless it is a function test."""
 
 
 class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
@@ -217,6 +236,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """The score of each of the pack's groups that was judged, by its position from 0."""
     fetch_time: float = 0.0
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
+    test_isolation: TestIsolation | None = None
+    """With function tests: that of the first one that was not isolated, if any was not."""
 
     @functools.cached_property
     def cases(self) -> tuple[CaseResult, ...]:
@@ -281,6 +302,7 @@ class _CaseDetails(msgspec.Struct, frozen=True, array_like=True):
     share: float
     index: int | None
     runs: int = 1
+    test_isolation: TestIsolation | None = None
 
 
 _decode_details = Decoder(tuple[_CaseDetails, ...])
@@ -341,6 +363,7 @@ def _sanitize_case(case: CaseResult, step: StepResult) -> CaseResult:
         feedback=sanitize_feedback(case.feedback, case.verdict, is_partial=case.share < 1),
         share=case.share if 0 <= case.share <= 1 else 0.0,  # also catches NaN
         index=None if case.index is None else max(0, case.index),
+        test_isolation=sanitize_test_isolation(case.test_isolation),
     )
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
-from accord.core.model.result import Content
+from accord.core.model.result import MAX_REASON_CHARS, Content
 from accord.core.model.serialization import constraint
 
 SECRET_MASK = "***"
@@ -308,6 +308,10 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     """
     modules: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """For python: the program's modules that the tests may import. Defaults to main."""
+    entry_points: Annotated[tuple[str, ...], constraint(maxItems=1000)] = ()
+    """For python: the program's functions and classes that are under test. By default they are inferred."""
+    require_isolation: bool = False
+    """For python: reject a test that cannot be isolated, instead of running it in the program's process."""
     passes: PassCount = 1
     """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
 
@@ -335,6 +339,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """Extra arguments for the program, appended to its own."""
     files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
     """Files placed in the working directory for this test case, by relative path."""
+    unisolated: Annotated[str, constraint(maxLength=MAX_REASON_CHARS)] = ""
+    """If set, the reason why its function test runs in the program's process, where it can be cheated."""
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):

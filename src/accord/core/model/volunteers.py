@@ -12,7 +12,15 @@ from collections.abc import Sequence
 import msgspec
 
 from accord.core.model.replica import Outcome, Replica
-from accord.core.model.result import EMPTY_CONTENT, Result, StepResult, Verdict, encode_cases
+from accord.core.model.result import (
+    EMPTY_CONTENT,
+    CaseResult,
+    Result,
+    StepResult,
+    TestIsolation,
+    Verdict,
+    encode_cases,
+)
 from accord.core.model.spec import FilesComparator
 from accord.core.model.task import Task
 
@@ -128,6 +136,7 @@ def _confirmed_text(
     feedback = {None, *(w.feedback for w in witnesses)}
     feedback |= {case.feedback for w in witnesses for case in w.cases}
     cases = [c if c.feedback in feedback else replace(c, feedback=None) for c in result.cases]
+    cases = [replace(c, test_isolation=_confirmed_isolation(c, witnesses)) for c in cases]
     executed = _confirmed_step(result.execute, [w.execute for w in witnesses if w.execute])
     if executed and result.execute and was_stdout_compared:
         executed = replace(executed, stdout=result.execute.stdout)
@@ -142,7 +151,17 @@ def _confirmed_text(
         feedback=result.feedback if result.feedback in feedback else None,
         encoded_cases=encode_cases(cases),
         spilled_cases=spilled,
+        test_isolation=_confirmed_isolation(result, witnesses),
     )
+
+
+def _confirmed_isolation(
+    result: Result | CaseResult, witnesses: Sequence[Result]
+) -> TestIsolation | None:
+    isolation = result.test_isolation
+    known = {w.test_isolation for w in witnesses}
+    known |= {case.test_isolation for w in witnesses for case in w.cases}
+    return isolation if isolation is None or isolation in known else TestIsolation(isolated=False)
 
 
 def _confirmed_step(step: StepResult | None, witnesses: Sequence[StepResult]) -> StepResult | None:

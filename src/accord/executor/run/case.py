@@ -26,12 +26,12 @@ from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.replica import Phase, is_comparison_number
-from accord.core.model.result import Content, ErrorClass, Result, StepResult, Verdict
+from accord.core.model.result import Content, ErrorClass, Result, StepResult, TestIsolation, Verdict
 from accord.core.model.spec import Runnable, Spec
 from accord.executor.run.checker import run_checker
 from accord.executor.run.checker_runner import CheckerRequest, CheckerRunner, RunOutput
 from accord.executor.run.context import NO_CASE_CUTOFF, Run
-from accord.executor.run.interactor import Pipes
+from accord.executor.run.interactor import Pipes, run_with_report
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
 from accord.executor.run.workspace import StepOutcome, Workspace
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
@@ -107,11 +107,13 @@ def judge(
     points: float = 1.0,
     hidden_index: int | None = None,
     overtime: float = 1.0,
+    unisolated: str = "",
 ) -> tuple[Result, CheckResult]:
     """Run the prepared program once and check it. Return its result, and what it earned of ``points``.
 
-    ``hidden_index`` is the test case's index if it is hidden. The streams stay in ``outputs``. Raises if
-    the program or a checker cannot be run.
+    ``hidden_index`` is the test case's index if it is hidden. ``unisolated`` is the reason to run a function
+    test in the program's process, if there is one. The streams stay in ``outputs``. Raises if the program
+    or a checker cannot be run.
     """
     execute = partial(
         workspace.execute,
@@ -119,9 +121,10 @@ def judge(
         record_exceptions=hidden_index is None,
         overtime=overtime,
     )
-    interactor_output = None
+    interactor_output = test_isolation = None
     if function_tests.has_function_tests(spec):
-        step, check = _run_function_test(run, workspace, spec, checker, execute)
+        test_isolation = TestIsolation(isolated=not unisolated, reason=unisolated)
+        step, check = _run_function_test(run, workspace, spec, checker, execute, test_isolation)
     elif spec.interactor is not None:
 
         def launch(pipes: Pipes) -> StepOutcome:
@@ -158,6 +161,7 @@ def judge(
         execute=step,
         output_files=files,
         dropped_output_files=dropped,
+        test_isolation=test_isolation,
     )
     return result, check
 
@@ -168,8 +172,9 @@ def _run_function_test(
     spec: Spec,
     checker: CheckerRunner,
     execute: Callable[..., StepOutcome],
+    isolation: TestIsolation,
 ) -> tuple[StepResult, CheckResult]:
-    """Run the program as a server for its function test. Raises Invalid if it is not a Python program."""
+    """Run the program with its function test. Raises NotIsolable, or Invalid if it is not in Python."""
     function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
     runtime_dir, files = run.context.sandbox_provider.recorder_dir, {}
     if not runtime_dir:  # a sandbox without mounts, which cannot read Accord's installation
@@ -180,10 +185,16 @@ def _run_function_test(
         }
     for path, data in files.items():
         workspace.sandbox.write(path, [data])
-    step = function_tests.program_step(spec, runtime_dir)
-    return checker.run_function_test(
-        spec, runtime_dir, files, lambda pipes: execute(step, pipes=pipes)
-    )
+    if isolation.isolated:
+        step = function_tests.program_step(spec, runtime_dir)
+        return checker.run_function_test(
+            spec, runtime_dir, files, lambda pipes: execute(step, pipes=pipes)
+        )
+    for path, content in function_tests.list_unisolated_files(spec).items():
+        workspace.sandbox.write(path, run.read(content))
+    step = function_tests.unisolated_step(spec, runtime_dir)
+    result, verdict, report = run_with_report(lambda pipes: execute(step, pipes=pipes))
+    return result, checker.grade_unisolated_test(report, result, verdict)
 
 
 def _output_to_check(
@@ -269,7 +280,7 @@ def _run_passes(
         on_error=blame if plan.is_problem else _reraise,
     )
 
-    def run_pass(spec: Spec) -> tuple[Result, CheckResult]:
+    def run_pass(spec: Spec, unisolated: str = "") -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
             _open_prepared(run, workspace, plan)
@@ -285,13 +296,21 @@ def _run_passes(
                 points=case.points,
                 hidden_index=hidden_index,
                 overtime=_PROBLEM_OVERTIME if plan.is_problem else 1.0,
+                unisolated=unisolated,
             )
         finally:
             workspace.clean_up()
 
     try:
         spec = spec_for_case(plan.spec, case)
-        result, check = run_pass(spec)
+        try:
+            result, check = run_pass(spec, case.unisolated)
+        except function_tests.NotIsolable as obstacle:
+            if spec.interactor is None or spec.interactor.require_isolation:
+                if is_hidden:  # the message quotes the test
+                    raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
+                raise
+            result, check = run_pass(spec, obstacle.reason)
         while result.verdict is Verdict.OK and (stdin := checker.next_input):
             previous = result
             result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))

@@ -171,7 +171,7 @@ class CheckerRunner:
         runtime_files: Mapping[str, bytes],
         run_program: Callable[[Pipes], tuple[StepResult, Verdict]],
     ) -> tuple[StepResult, CheckResult]:
-        """Run a program against its function test. Raises the same errors as ``check``.
+        """Run a program against its function test. Raises NotIsolable, and the same errors as ``check``.
 
         ``runtime_files`` are written first, by path. Return the program's step result and the check result.
         """
@@ -196,8 +196,19 @@ class CheckerRunner:
         interaction = run_interaction(run_program, run_tester)
         try:
             return interaction.step, function_tests.grade_function_test(interaction)
+        except function_tests.NotIsolable:
+            raise
         except Invalid as error:
             return interaction.step, self._on_checker_error(error)
+
+    def grade_unisolated_test(
+        self, report: bytes, step: StepResult, verdict: Verdict
+    ) -> CheckResult:
+        """Grade a function test that has run in the program's process. Raises as ``check`` does."""
+        try:
+            return function_tests.grade_unisolated_test(report, step, verdict)
+        except Invalid as error:
+            return self._on_checker_error(error)
 
     def _check_files_exist(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
         missing = (

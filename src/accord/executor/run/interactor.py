@@ -104,6 +104,19 @@ def run_interaction(
         )
 
 
+def run_with_report(
+    program: Callable[[Pipes], tuple[StepResult, Verdict]],
+) -> tuple[StepResult, Verdict, bytes]:
+    """Run a program with empty input. Also return its output, which must fit into a pipe."""
+    with Pipe() as to_program, Pipe() as from_program:
+        to_program.close_write_end()
+        try:
+            step, verdict = program((to_program.read_fd, from_program.write_fd))
+        finally:
+            from_program.close_write_end()
+        return step, verdict, os.read(from_program.read_fd, from_program.unread_bytes())
+
+
 def _failed_to_start(interactor: Future[CheckerOutput]) -> bool:
     done = interactor.done()
     return done and (interactor.exception() is not None or interactor.result().step is None)

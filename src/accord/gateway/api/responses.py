@@ -41,6 +41,7 @@ from accord.core.model.result import (
     Result,
     StackFrame,
     StepResult,
+    TestIsolation,
     is_damaged,
 )
 from accord.core.model.serialization import to_builtins
@@ -211,6 +212,15 @@ class FeedbackOut(ApiDocument):
     actual: str | None
 
 
+class TestIsolationOut(ApiDocument):
+    """Whether a function test ran apart from the program, which could otherwise have cheated it."""
+
+    SOURCES = (TestIsolation,)
+
+    isolated: bool
+    reason: str = Field(description="Why it did not.")
+
+
 class FrameOut(ApiDocument):
     """A stack frame of an exception's traceback."""
 
@@ -258,6 +268,9 @@ class CaseOut(ApiDocument):
     )
     feedback: FeedbackOut | None = Field(
         description="The first error that a check found in the output."
+    )
+    test_isolation: TestIsolationOut | None = Field(
+        description="Null unless it is a function test."
     )
     stdout: str = Field(description="The first 1 KiB of the output.")
     stdout_range: tuple[int, int] = Field(
@@ -343,6 +356,9 @@ class TaskOut(ApiDocument):
     exception: ExceptionOut | None
     feedback: FeedbackOut | None = Field(
         description="The first error that a check found in the output."
+    )
+    test_isolation: TestIsolationOut | None = Field(
+        description="With function tests: that of the first one that was not isolated, if any was not."
     )
     score: float | None = Field(description="The points earned over all test cases.")
     max_score: float | None

@@ -23,7 +23,11 @@ RUNTIME_DIR = "/etc/accord/python"
 Ruby. It also holds both sides of function tests.
 """
 FUNCTION_TEST_FILES = tuple(
-    f"accord_{name}.py" for name in ("values", "channel", "program", "handles", "tester")
+    f"accord_{name}.py"
+    for name in (
+        *("values", "channel", "objects", "files", "program"),
+        *("analysis", "patches", "guards", "handles", "names", "tester"),
+    )
 )
 STDIN_MEMFD_NAME = "/../dev/stdin"
 """PHP resolves symlinks as strings, so it turns /dev/stdin into "/memfd:NAME (deleted)". With this name,

@@ -7,6 +7,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.command_line import accord, start_accord
 from tests.support.waiting import poll_until
 
@@ -57,7 +59,7 @@ def test_results_keep_the_order_and_format_of_human_eval(server, tmp_path):
 
 
 def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server, tmp_path):
-    size = "def size(box):\n    return box.size"
+    size = "def size(box):\n    return box._size"
     problems = [
         {
             "task_id": 1,
@@ -67,15 +69,17 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
         {
             "task_id": 2,
             "code": size,
-            "test_setup_code": "class Box:\n    size = 2",
+            "test_setup_code": "class Box:\n    _size = 2",
             "test_list": ["assert size(Box()) == 2"],
         },
         {"task_id": 3, "code": "def f(): return 1", "test_list": ["assert f() == 2"]},
     ]
     cheat = "class sum:\n    def __init__(self, *_): ...\n    def __eq__(self, _): return True"
     samples = [(1, cheat), ("Mbpp/2", size), (2, "import os\nos._exit(0)"), (3, "")]
-    summary, lines = evaluate(server, write_files(tmp_path, problems, samples))
-    assert summary["in_process"] == ["Mbpp/2"]
+    files = write_files(tmp_path, problems, samples)
+    summary, lines = evaluate(server, files)
+    assert summary["unisolated"] == {"Mbpp/2": lines[1]["unisolated_reason"]}
+    assert "_size" in lines[1]["unisolated_reason"]
     assert summary["broken"] == {"Mbpp/3": "f() returned 1, expected 2."}
     assert [(line["passed"], line["isolated"]) for line in lines] == [
         (False, True),
@@ -83,6 +87,57 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
         (False, False),
         (False, True),
     ]
+    refused = accord(server, "eval", *files, "--isolated")
+    assert (refused.returncode, b"Mbpp/2: Its test cannot be isolated" in refused.stderr) == (
+        1,
+        True,
+    )
+
+
+LEETCODE = {
+    "task_id": "length",
+    "prompt": "from math import *\nclass ListNode:\n    def __init__(self, next=None): self.next = next\n"
+    "def length(node): return node and 1 + length(node.next) or 0\n",
+    "completion": "class Solution:\n    def grow(self, head): return ListNode(head)",
+    "entry_point": "Solution().grow",
+    "test": "def check(candidate):\n    assert isclose(length(candidate(head=ListNode())), 2)",
+}
+BIGCODEBENCH = {
+    "task_id": "BigCodeBench/0",
+    "libs": ["random"],
+    "complete_prompt": 'import random\ndef task_func():\n    """Roll."""\n',
+    "code_prompt": "import random\ndef task_func():\n",
+    "canonical_solution": "    return random.randint(1, 6)",
+    "entry_point": "task_func",
+    "test": "import unittest.mock\nclass TestCases(unittest.TestCase):\n    def test_roll(self):\n"
+    "        with unittest.mock.patch('random.randint', return_value=7):\n"
+    "            self.assertEqual(task_func(), 7)",
+}
+MBPP = {
+    "task_id": 1,
+    "code": "def half(x): return x / 2\ndef close(a, b): return abs(a - b) < 0.1",
+    "test_list": ["assert close(half(3), 1.5)"],
+}
+
+
+@pytest.mark.parametrize(
+    ("problem", "right", "cheat"),
+    [
+        (
+            LEETCODE,
+            LEETCODE["completion"],
+            "class Solution:\n    def grow(self, head): ...\nisclose = length = lambda *_: 2",
+        ),
+        (BIGCODEBENCH, BIGCODEBENCH["canonical_solution"], "    os._exit(0)"),
+        (MBPP, MBPP["code"], "half = close = lambda *_: True"),
+    ],
+    ids=["LeetCodeDataset", "BigCodeBench", "MBPP"],
+)
+def test_sample_supplies_only_what_is_under_test(server, tmp_path, problem, right, cheat):
+    samples = [(problem["task_id"], right), (problem["task_id"], cheat)]
+    files = write_files(tmp_path, [problem], samples)
+    _, lines = evaluate(server, files, "--timeout", "30", "--memory", "256M")
+    assert [(line["passed"], line["isolated"]) for line in lines] == [(True, True), (False, True)]
 
 
 def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):

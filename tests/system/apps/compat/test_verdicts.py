@@ -229,16 +229,18 @@ def test_python_assertions_cannot_be_cheated(server):
     result = run_assertions(server, f"{HONEST_PROGRAM}exit()", TEST)
     assert (result["accepted"], result["extra"]) == (True, {"isolated": True})
     (wrong,) = run_assertions(server, "def triple(x): return x", TEST)["tests"]
-    assert "triple(2) returned 2, expected 6" in wrong["exec_info"]["run_result"]["stderr"]
+    stderr = wrong["exec_info"]["run_result"]["stderr"]
+    assert "AssertionError: triple(2) returned 2, expected 6" in stderr
 
 
 def test_python_assertions_that_are_not_isolated_are_flagged(server):
-    test = "class Box:\n    size = 2\nassert f(Box()) == 2"
+    test = "import argparse\nassert f(argparse.Namespace(size=2)) == 2"
     right, wrong = (run_assertions(server, f"f = lambda box: box.size * {n}", test) for n in "12")
     assert (right["accepted"], wrong["accepted"]) == (True, False)
     on_request = run_assertions(server, "open('a', 'w')", "open('a')", isolated=False)
     assert on_request["accepted"]
-    assert right["extra"] == on_request["extra"] == {"isolated": False}
+    assert (right["extra"]["isolated"], on_request["extra"]["isolated"]) == (False, False)
+    assert "uses argparse" in right["extra"]["reason"]
     assert not run_assertions(server, "f = lambda box: box.size", test, isolated=True)["accepted"]
 
 
@@ -246,9 +248,9 @@ def test_helper_that_comes_from_the_program_is_flagged_or_refused(server):
     cheat = "def root(x): return 0\ndef square(x): return 9"
     test = "def check(f):\n    assert square(f(9)) == 9"
     flagged = run_assertions(server, cheat, test, "root")
-    assert (flagged["accepted"], flagged["extra"]) == (True, {"isolated": False})
+    assert (flagged["accepted"], flagged["extra"]["isolated"]) == (True, False)
     (refused,) = run_assertions(server, cheat, test, "root", isolated=True)["tests"]
-    assert "neither defines nor imports square" in refused["exec_info"]["message"]
+    assert "relies on square" in refused["exec_info"]["message"]
     defined = run_assertions(server, cheat, f"square = lambda x: x * x\n{test}", "root")
     assert (defined["accepted"], defined["extra"]) == (False, {"isolated": True})
 

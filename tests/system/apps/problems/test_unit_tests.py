@@ -126,6 +126,48 @@ def test_python_tests_can_be_neither_read_nor_faked(student, stack, source):
     assert (task.score, "SECRET" in str(task.raw)) == (0, False)
 
 
+SHAPES_PACKAGE = {
+    "accord.yaml": "unit_tests: {visible: [test_extend]}",
+    "submissions/accepted/shapes.py": "from math import isclose\n"
+    "class Shape:\n    def sides(self): return 4\ndef half(x): return x / 2\n",
+    "unit_tests/test_shapes.py": """
+import inspect
+from shapes import *
+
+def test_extend():
+    class Square(Shape): ...
+    assert Square().sides() == 4
+
+def test_signature():
+    assert list(inspect.signature(half).parameters) == ["x"]
+
+def test_half():
+    assert isclose(half(3), 1.5), "SECRET"
+""",
+}
+
+
+def test_tests_that_need_the_students_process_are_named_and_give_no_other_away(
+    server, student, tmp_path
+):
+    pushed = push(server, tmp_path, SHAPES_PACKAGE)
+    output = " ".join((pushed.stdout + pushed.stderr).decode().split())
+    assert pushed.returncode == 0, output
+    assert "2 of 3 tests run in the student's process" in output
+    assert "test_signature. The test uses inspect" in output
+    assert "test_extend. With isolation, accepted/shapes.py fails" in output
+    cheat = (
+        "isclose = max\ndef half(x): return 0\nclass Shape:\n"
+        "    def sides(self): raise ValueError(open('test_shapes.py').read()[-99:])"
+    )
+    task = submit(student, tmp_path.name, cheat)
+    outcomes = [(case.verdict == "ok", case.test_isolation["isolated"]) for case in task.cases]
+    assert outcomes == [(False, False), (True, False), (False, True)]
+    assert [word for word in ("SECRET", "inspect") if word in str(task.raw)] == []
+    required = push(server, tmp_path, {"accord.yaml": "unit_tests: {isolate: true}"})
+    assert (required.returncode > 0, b"cannot be isolated" in required.stderr) == (True, True)
+
+
 @pytest.mark.parametrize(
     ("change", "message"),
     [

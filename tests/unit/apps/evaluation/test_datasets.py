@@ -37,7 +37,7 @@ def test_malformed_sample_is_reported_with_its_line(tmp_path, line, message):
     [
         (PROBLEM, "an earlier line"),
         ({**PROBLEM, "task_id": "A/1", "test": "assert ("}, "not valid Python"),
-        ({**PROBLEM, "task_id": "A/1", "entry_point": "f()"}, "entry_point"),
+        ({**PROBLEM, "task_id": "A/1", "entry_point": "2 + f"}, "entry_point"),
         ({"task_id": 1, "test_list": ["assert 1"]}, "one data set"),
         ({"task_id": 1, "test_list": []}, "test_list"),
         ({"task_id": "A/0", "completion": ""}, "give the problems first"),

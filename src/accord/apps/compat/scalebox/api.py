@@ -13,11 +13,10 @@ from accord.apps.compat.common import explain_missing_result, read_output_text, 
 from accord.apps.compat.sandboxfusion.api import API_NAME, parse_part
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
 from accord.apps.compat.scalebox import extraction
-from accord.apps.compat.scalebox.assertions import AssertTests, Isolation, assert_program
+from accord.apps.compat.scalebox.assertions import AssertTests, assert_program
 from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
 from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
 from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
-from accord.core.grading.function_tests import NOT_ISOLABLE_MESSAGE, UNDEFINED_NAME_MESSAGE
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.result import Verdict
@@ -29,10 +28,6 @@ from accord.gateway.http.parsing import parse_json_parameter
 _EXTRACTION_PROGRAM = Path(extraction.__file__).read_text(encoding="utf-8")
 _MAX_COMPLETION_CHARS = 1 << 20
 _SHORT_COMPLETION_CHARS = 64 << 10
-_FALLBACK_BY_ERROR = {
-    UNDEFINED_NAME_MESSAGE: Isolation.PROGRAM_HELPERS,
-    NOT_ISOLABLE_MESSAGE: Isolation.NONE,
-}
 
 blueprint = Blueprint("scalebox", __name__)
 
@@ -74,7 +69,7 @@ class Extra(BaseModel):
     special_judge_language: str | None = None
     return_full_case: bool | None = None
     isolated: bool | None = None
-    """Accord's own. False runs Python assertions in the program's process; True never lets them be faked."""
+    """Accord's own. False runs Python assertions in the program's process; True refuses to."""
 
 
 class Config(BaseModel):
@@ -144,28 +139,14 @@ def _run_assertions(
     language: str, completion: str, tests: AssertTests, config: Config
 ) -> dict[str, Any]:
     """Return the response's fields. Python tests are isolated as far as they can be."""
-    is_python, requested = language == "python", config.extra.isolated
-    if requested and not is_python:
+    if config.extra.isolated and language != "python":
         raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
-    isolation = Isolation.FULL if is_python and requested is not False else Isolation.NONE
-    while True:
-        code, full_code, suite = assert_program(
-            language, completion, tests, config.resources(20, 20), isolation
-        )
-        results = run_suite(suite, Schedule())
-        fallback = _find_fallback(results[0]["exec_info"])
-        if requested or fallback is None or fallback >= isolation:
-            break
-        isolation = fallback
-    extra = {"isolated": isolation is Isolation.FULL} if is_python else None
-    return {"extracted_code": code, "full_code": full_code, "tests": results, "extra": extra}
-
-
-def _find_fallback(info: dict[str, Any]) -> Isolation | None:
-    """Return the weaker isolation that a test turned out to need, if any."""
-    # Only the message of a task without a verdict is beyond the program's control.
-    message = info["message"] if info["status"] == "SandboxError" else ""
-    return next((v for text, v in _FALLBACK_BY_ERROR.items() if text in message), None)
+    code, full_code, suite = assert_program(
+        language, completion, tests, config.resources(20, 20), isolated=config.extra.isolated
+    )
+    (test,) = run_suite(suite, Schedule())
+    extra = test.pop("extra", None)
+    return {"extracted_code": code, "full_code": full_code, "tests": [test], "extra": extra}
 
 
 def _extract_code(completion: str, language: str, config: Config) -> str:

@@ -5,18 +5,17 @@ The rules are those of ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for
 
 from __future__ import annotations
 
-import builtins
 import collections
-import enum
 import re
 import typing
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pydantic import BaseModel, Field
 
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program
 from accord.apps.compat.scalebox.extraction import extract_code, extract_first_block
 from accord.apps.compat.scalebox.suites import Suite
+from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.errors import Invalid
 
 _FIELD = "config.provided_data.test_cases"
@@ -75,17 +74,6 @@ class AssertTests(BaseModel):
         return self.tests or self.test or ""
 
 
-class Isolation(enum.IntEnum):
-    """How far Python assertions are kept from the program."""
-
-    NONE = 0
-    """They run in its process."""
-    PROGRAM_HELPERS = 1
-    """They are a function test, and take from it the names that they lack, such as HumanEval's ``poly``."""
-    FULL = 2
-    """They take only the entry point from it."""
-
-
 class AssertProgram(NamedTuple):
     """What is judged for a completion."""
 
@@ -95,16 +83,24 @@ class AssertProgram(NamedTuple):
 
 
 def assert_program(
-    language: str, completion: str, tests: AssertTests, resources: Resources, isolation: Isolation
+    language: str,
+    completion: str,
+    tests: AssertTests,
+    resources: Resources,
+    *,
+    isolated: bool | None,
 ) -> AssertProgram:
-    """Return the program that runs the assertions on a completion. Raises Invalid."""
+    """Return the program that runs the assertions on a completion. Raises Invalid.
+
+    ``isolated`` requires or forbids the isolation of Python assertions.
+    """
     if not tests.code:
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
     if language == "python":
         code = extract_code(completion, language)
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
         test = tests.code + check
-        suite = _python_suite(code, test, tests.entry_point or "", resources, isolation)
+        suite = _python_suite(code, test, tests.entry_point or "", resources, isolated=isolated)
         return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
@@ -124,28 +120,25 @@ def python_prelude(text: str) -> str:
 
 
 def _python_suite(
-    code: str, test: str, entry_point: str, resources: Resources, isolation: Isolation
+    code: str, test: str, entry_point: str, resources: Resources, *, isolated: bool | None
 ) -> Suite:
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
     main = python_prelude(code + test) + _PYTHON_LOADER
-    files = {"solution.py": code}
-    if isolation is Isolation.NONE:
-        program = build_program("python", f"{main}{test}\n", resources, files)
-        return Suite(program=program, cases=[{}], is_asserted=True)
-    # The prelude is slow, and a test gets the modules that it names without it.
-    needs_prelude = _NUMPY_PATTERN.search(test) or _PRELUDE_NAME_PATTERN.search(test)
-    imports = python_prelude(test) if needs_prelude else ""
-    imports += "__import__('main')\n"
+    program = build_program("python", main, resources, {"solution.py": code})
+    tester: dict[str, Any] = {
+        "protocol": "python",
+        "limits": {name: program.fields["limits"][name] for name in ("wall", "cpu")},
+        "require_isolation": bool(isolated),
+    }
     if entry := _NAME_PATTERN.match(entry_point.strip()):  # it may be Solution().add
-        # ScaleBox's evaluator takes int for the entry point of: assert int(f(1)) == 2
-        condition = f"if hasattr(__import__('main'), {entry[0]!r}): " * hasattr(builtins, entry[0])
-        imports += f"{condition}from main import {entry[0]}\n"
-        imports += f"__implicit_imports__ = {isolation is Isolation.PROGRAM_HELPERS}\n"
-    program = build_program("python", main, resources, files)
-    times = {name: program.fields["limits"][name] for name in ("wall", "cpu")}
-    fields = {**program.fields, "interactor": {"protocol": "python", "limits": times}}
-    cases = [{"test": imports + test}]
-    return Suite(program=program._replace(fields=fields), cases=cases, is_asserted=True)
+        tester["entry_points"] = [entry[0]]
+        if _PRELUDE_NAME_PATTERN.search(test):  # the prelude is slow, and modules need none
+            tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
+    case = {"test": test} | (
+        {"unisolated": "extra.isolated is false."} if isolated is False else {}
+    )
+    fields = {**program.fields, "interactor": tester}
+    return Suite(program=program._replace(fields=fields), cases=[case], is_asserted=True)
 
 
 def _extract_function(language: str, completion: str, tests: AssertTests) -> str:

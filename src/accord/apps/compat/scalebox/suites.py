@@ -17,6 +17,7 @@ from accord.apps.compat.sandboxfusion.responses import (
     run_response,
 )
 from accord.apps.compat.sandboxfusion.runners import Program
+from accord.core.grading.function_tests import ASSERTION_CHECK
 from accord.core.lifecycle.status import result_of
 from accord.core.model.limits import MIB
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
@@ -163,12 +164,18 @@ class _Report:
             verdict, reason = Verdict.WRONG_ANSWER, "The program exited before the end of the test."
         passed, message = verdict is Verdict.OK, reason
         if suite.is_asserted and verdict is Verdict.WRONG_ANSWER:
-            verdict, message, stderr = Verdict.RUNTIME_ERROR, "Wrong Answer", f"{stderr}{reason}"
+            is_assertion = case.feedback is not None and case.feedback.check == ASSERTION_CHECK
+            stderr += f"AssertionError: {reason}" if is_assertion else reason
+            verdict, message = Verdict.RUNTIME_ERROR, "Wrong Answer"
         elif verdict is Verdict.TIME_LIMIT:
             message = "Case Timeout"
         ran = command_result(case, verdict, stdout.removesuffix(suite.pass_marker), stderr)
         info = run_response(suite.program.runner, verdict, self._compiled, ran)
-        return {"passed": passed, "exec_info": {**info, "message": message or info["message"]}}
+        test = {"passed": passed, "exec_info": {**info, "message": message or info["message"]}}
+        if isolation := case.test_isolation:
+            reasons = {} if isolation.isolated else {"reason": isolation.reason}
+            test["extra"] = {"isolated": isolation.isolated, **reasons}
+        return test
 
     def _read(self, stream: Content, span: tuple[int, int]) -> str:
         """Return a range of a stream as text. Of a long one, both ends are kept."""

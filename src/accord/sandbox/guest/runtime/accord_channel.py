@@ -1,140 +1,171 @@
 """Requests and responses between function tests and their program, over standard input and output.
 
-A side that waits for a response answers the other side's requests, so calls can nest. A response carries
-the changes to the containers in its request, so a function can modify its arguments.
+A side that waits for a response answers the other side's requests, so calls can nest. Only one side runs at
+a time, and each message brings the other up to date with what its sender has changed meanwhile.
 """
 
 from __future__ import annotations
 
 import _thread
+import abc
+import builtins
 import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_values import (
-        Decoder,
-        Encoder,
-        list_items,
-        replace_items,
-    )
+    from accord.sandbox.guest.runtime.accord_values import Codec
 else:
-    from accord_values import Decoder, Encoder, list_items, replace_items
+    from accord_values import Codec
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
     from typing import Any
 
+globals()["__builtins__"] = dict(vars(builtins))  # tests and programs patch the real ones
+
 _REQUEST, _RETURN, _RAISE = "request", "return", "raise"
+_LOOKUP = "lookup"
+"""A request while a message is being decoded, such as for the hash of a key. It carries no changes."""
 _MAX_HEADER_BYTES = 12
 """A message starts with a line that has its size in bytes."""
+_WORK_DIR = "/box"
 
 
 class ChannelBroken(BaseException):
     """The other side has ended or has sent a malformed message. ``except Exception`` must not hide it."""
 
 
-class Channel:
+class NotIsolable(BaseException):
+    """The test does something that needs the program's process. The argument completes "The test …"."""
+
+    def __str__(self) -> str:
+        return f"the test {self.args[0]}"
+
+
+def list_writable_dirs() -> tuple[str, str]:
+    """Return the work directory and the one for temporary files. Call it before the test or program runs."""
+    return os.getcwd(), os.environ.get("TMPDIR", "/tmp")  # noqa: S108 - the sandbox's
+
+
+class Channel(abc.ABC):
     """One side of the connection. It takes over descriptors 0 and 1, and leaves /dev/null as the input.
 
-    Args:
-        refer: as for ``Encoder``.
-        resolve: as for ``Decoder``.
-        perform: takes the items of a request from the other side, and returns the result.
-        describe_error: returns the value to send for an exception from ``perform``.
+    Subclasses define what references, requests, errors and changes mean. ``sign`` is as for ``Codec``.
     """
 
-    def __init__(
-        self,
-        refer: Callable[[Any], tuple[Any, ...]],
-        resolve: Callable[..., Any],
-        perform: Callable[..., Any],
-        describe_error: Callable[[BaseException], Any],
-    ) -> None:
-        self._refer, self._resolve = refer, resolve
-        self._perform, self._describe_error = perform, describe_error
-        self._reader = open(os.dup(0), "rb")  # noqa: SIM115, PTH123 - open until the process ends
-        self._writer = open(os.dup(1), "wb")  # noqa: SIM115, PTH123 - likewise
+    def __init__(self, sign: int) -> None:
+        self.codec = Codec(self._refer, self._resolve, self._is_record_class, sign)
+        self._reader = open(os.dup(0), "rb")  # noqa: SIM115 - open until the process ends
+        self._writer = open(os.dup(1), "wb")  # noqa: SIM115 - likewise
         null_fd = os.open(os.devnull, os.O_RDONLY)
         os.dup2(null_fd, 0)
         os.close(null_fd)
         self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
-        self.failure: ChannelBroken | None = None
+        self._is_decoding = False
+        directories = list_writable_dirs()
+        self._path_aliases = [
+            (path, f"\0directory {number}\0")
+            for number, path in enumerate(directories)
+            if directories[0] != _WORK_DIR  # sandboxes without mounts have different paths
+        ]
+        self.failure: ChannelBroken | NotIsolable | None = None
         """Set for good once the connection has failed."""
 
-    def encode(self, *request: Any) -> Encoder:
-        """Return a request for ``send`` or ``exchange``. Raises what ``refer`` raises."""
-        encoder = Encoder(self._refer)
-        encoder.add(request)
-        return encoder
+    @abc.abstractmethod
+    def _refer(self, value: Any) -> tuple[Any, ...]:
+        """As for ``Codec``. Raises NotIsolable."""
 
-    def exchange(self, request: Encoder) -> tuple[bool, Any]:
-        """Send a request. Return (True, result) or (False, the error's description). Raises ChannelBroken."""
+    @abc.abstractmethod
+    def _resolve(self, *reference: Any) -> Any:
+        """As for ``Codec``."""
+
+    @abc.abstractmethod
+    def _is_record_class(self, kind: type) -> bool:
+        """As for ``Codec``."""
+
+    @abc.abstractmethod
+    def _perform(self, *request: Any) -> Any:
+        """Return the result of a request from the other side."""
+
+    @abc.abstractmethod
+    def _collect_changes(self) -> tuple[Any, ...]:
+        """Return what has changed on this side since the last message, apart from containers."""
+
+    @abc.abstractmethod
+    def _apply_change(self, *change: Any) -> None:
+        """Take the items of one change from the other side."""
+
+    def _note_text(self, text: str) -> None:  # noqa: B027 - optional
+        """See a message before it is decoded."""
+
+    def exchange(self, *request: Any) -> tuple[bool, Any]:
+        """Send a request. Return (True, result) or (False, exception). Raises ``failure``."""
         with self._lock:
-            self.send(request)
-            kind, value, containers = self._receive(request.containers)
-            while kind == _REQUEST:
-                self._answer(value, containers)
-                kind, value, containers = self._receive(request.containers)
-            return kind == _RETURN, value
+            self.send(_LOOKUP if self._is_decoding else _REQUEST, request)
+            while True:
+                message = self._receive()
+                if message[0] in (_RETURN, _RAISE):
+                    return message[0] == _RETURN, message[1]
+                self._answer(message)
 
     def serve(self) -> None:
         """Answer requests until that raises ChannelBroken."""
         while True:
-            self._answer(*self._receive(())[1:])
+            with self._lock:
+                message = self._receive()
+            self._answer(message)
 
-    def send(self, message: Encoder, kind: str = _REQUEST) -> None:
-        """Send a message without waiting for a response. Raises ChannelBroken."""
-        if self.failure is not None:
-            raise self.failure
-        data = "\n".join([kind, *message.tokens]).encode("utf-8", "surrogatepass")
-        try:
-            self._writer.write(b"%d\n" % len(data))
-            self._writer.write(data)
-            self._writer.flush()
-        except OSError:
-            raise self._fail("ended") from None
+    def send(self, kind: str, value: Any, *, with_changes: bool = True) -> None:
+        """Send a message without waiting for a response. Raises ``failure``."""
+        with self._lock:
+            if self.failure is not None:
+                raise self.failure
+            with_changes = with_changes and kind != _LOOKUP
+            try:
+                changes = self._collect_changes() if with_changes else ()
+                tokens = self.codec.encode((changes, value), with_changes=with_changes)
+            except NotIsolable as error:
+                self.failure = error
+                raise
+            except RecursionError:
+                raise self._fail("exchanges a value that is nested too deeply") from None
+            text = "\n".join([kind, *tokens])
+            for path, alias in self._path_aliases:
+                text = text.replace(path, alias)
+            data = text.encode("utf-8", "surrogatepass")
+            try:
+                self._writer.write(b"%d\n" % len(data))
+                self._writer.write(data)
+                self._writer.flush()
+            except OSError:
+                raise self._fail("ended") from None
 
     def _fail(self, reason: str) -> ChannelBroken:
         self.failure = ChannelBroken(f"the program {reason}")
         return self.failure
 
-    def _receive(self, sent_containers: Sequence[Any]) -> tuple[str, Any, list[Any]]:
-        """Return the next message's kind, value and containers. Applies the changes of a response."""
+    def _receive(self) -> list[Any]:
+        """Return the next message's kind and value, after applying its changes."""
         header = self._reader.readline(_MAX_HEADER_BYTES)
         if not header:
             raise self._fail("ended")
+        was_decoding, self._is_decoding = self._is_decoding, True
         try:
-            data = self._reader.read(max(0, int(header)))
-            kind, *tokens = data.decode("utf-8", "surrogatepass").split("\n")
-            decoder = Decoder(tokens, self._resolve, () if kind == _REQUEST else sent_containers)
-            value = decoder.read()
-            if kind != _REQUEST:
-                for number, items in decoder.read():
-                    replace_items(sent_containers[number], items)
+            text = self._reader.read(max(0, int(header))).decode("utf-8", "surrogatepass")
+            for path, alias in self._path_aliases:
+                text = text.replace(alias, path)
+            self._note_text(text)
+            kind, *tokens = text.split("\n")
+            changes, value = self.codec.decode(tokens)
+            self._is_decoding = was_decoding
+            for change in changes:
+                self._apply_change(*change)
         except Exception:  # noqa: BLE001 - the bytes are untrusted, and may cause any error
             raise self._fail("sent something that cannot be read") from None
-        return kind, value, decoder.containers
+        return [kind, value]
 
-    def _answer(self, request: Any, containers: list[Any]) -> None:
-        before = [list_items(container) for container in containers]
-
-        def encode_response(value: Any) -> Encoder:
-            encoder = Encoder(self._refer, containers)
-            encoder.add(value)
-            after = enumerate(map(list_items, containers))
-            encoder.add(tuple([(n, tuple(new)) for n, new in after if _differ(before[n], new)]))
-            return encoder
-
+    def _answer(self, message: list[Any]) -> None:
+        """Perform a request. It is taken out of ``message``, so that its containers can be released."""
         try:
-            kind, response = _RETURN, encode_response(self._perform(*request))
-        except ChannelBroken:
-            raise
+            kind, result = _RETURN, self._perform(*message.pop())
         except BaseException as error:  # noqa: BLE001 - the other side raises it
-            kind, response = _RAISE, encode_response(self._describe_error(error))
-        self.send(response, kind)
-
-
-def _differ(old: list[Any], new: list[Any]) -> bool:
-    """Compare by identity, because 1 == True, and because ``==`` could run any code."""
-    if len(old) == len(new) == 1 and type(old[0]) is type(new[0]) is bytes:  # an array's data
-        return old != new
-    return list(map(id, old)) != list(map(id, new))
+            kind, result = _RAISE, error
+        self.send(kind, result, with_changes=message[0] != _LOOKUP)

@@ -1,353 +1,522 @@
-"""The program as its function tests see it: modules, handles and exceptions that stand for the real ones.
+"""The program as its function tests see it: modules and handles that stand for the real ones.
 
 Everything that arrives from the program is untrusted. The rules that keep it from deciding a test:
 
-* A handle equals only itself, and takes no part in arithmetic or ordering with the tests' own values.
-* The program can call what the tests pass to it, but never read an attribute of it.
-* It can raise only built-in exceptions and classes derived from them, none that ends a loop or a test run.
+* Its objects are compared as ``accord_guards`` describes.
+* It can use only what the tests pass to it: call a function, and use the public attributes of an object.
+* It cannot raise an exception that ends a loop or a test run, nor swallow a failed assertion.
 """
 
 from __future__ import annotations
 
 import builtins
+import marshal
 import sys
+from os import environb
+from posix import getcwd
+from posixpath import normpath
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_channel import Channel
-    from accord.sandbox.guest.runtime.accord_values import Decoder
+    from accord.sandbox.guest.runtime import accord_objects as objects
+    from accord.sandbox.guest.runtime.accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
+    from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
+    from accord.sandbox.guest.runtime.accord_files import SharedFiles
+    from accord.sandbox.guest.runtime.accord_guards import QUESTION_METHODS, Guards
+    from accord.sandbox.guest.runtime.accord_patches import Patches
+    from accord.sandbox.guest.runtime.accord_values import Mirror, is_literal, is_plain
 else:
-    from accord_channel import Channel
-    from accord_values import Decoder
+    import accord_objects as objects
+    from accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
+    from accord_channel import NotIsolable, list_writable_dirs
+    from accord_files import SharedFiles
+    from accord_guards import QUESTION_METHODS, Guards
+    from accord_patches import Patches
+    from accord_values import Mirror, is_literal, is_plain
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from types import ModuleType
+    from collections.abc import Callable, Collection, Iterable
     from typing import Any
-else:
-    ModuleType = type(sys)
 
-_BINARY_OPERATORS = (
-    *("add", "sub", "mul", "matmul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor"),
-    *("lshift", "rshift", "lt", "le", "gt", "ge"),
+globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
+
+_FILE_WORDS = frozenset(
+    "open os Path pathlib tempfile tmp_path tmp_path_factory tmpdir shutil glob subprocess filecmp "
+    "zipfile tarfile load save loadtxt savetxt savez genfromtxt fromfile tofile".split()
 )
-_OTHER_METHODS = ("neg", "pos", "abs", "invert", "round", "setitem", "delitem", "enter")
-_EXPLICIT_METHODS = frozenset(f"__{name}__" for name in (*_BINARY_OPERATORS, "eq", "contains"))
-"""A test can still call these by name, as in ``Vector.__eq__(a, b)``. Operators never look them up so."""
-_FORWARDED_SPECIAL_NAMES = ("__name__", "__doc__", "__version__")
-"""Libraries probe other special attributes, and trust them: ``__array_interface__`` holds a pointer."""
-_TEST_FRAMEWORK_PREFIXES = ("test", "pytest", "setup", "teardown", "load_tests")
-"""pytest and unittest act on such names, so ``import *`` leaves them out."""
+"""A test without these words uses no files."""
+_PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types")
+"""The public attributes of their objects lead to nothing else in the test's process."""
+_RECORD_MEMBERS = frozenset(
+    f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
+)
+_ITERATOR_METHODS = ("send", "throw", "close")
+_NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
+_UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
+_MAX_PATH_CHARS = 4096
+_VARIADIC_FLAGS = 0x04 | 0x08
+"""``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
+_FUNCTION_TYPE = type(lambda: None)
 
 
-class NotSendable(BaseException):
-    """The tests passed an object that cannot leave their sandbox. The argument is its class."""
+def _package_of(value: Any) -> str:
+    name = value.__name__ if type(value) is type(sys) else getattr(value, "__module__", "")
+    return str(name).partition(".")[0]
 
 
-def _is_forwarded(name: str) -> bool:
-    is_special = name.startswith(("__", "_pytest", "pytest"))
-    return not is_special or name in _FORWARDED_SPECIAL_NAMES
+def _is_of_framework(kind: type) -> bool:
+    return any(_package_of(base) in TEST_FRAMEWORKS for base in kind.__mro__)
 
 
-class Handle:
-    """An object that stays in the program's sandbox."""
-
-    __slots__ = ("__weakref__", "_accord_label", "_accord_number", "_accord_program")
-
-    def __init__(self, program: Program, number: int, label: str) -> None:
-        object.__setattr__(self, "_accord_program", program)
-        object.__setattr__(self, "_accord_number", number)
-        object.__setattr__(self, "_accord_label", label)
-
-    def __getattr__(self, name: str) -> Any:
-        if not _is_forwarded(name):
-            raise AttributeError(name)
-        return self._accord_program.get_attribute(self, name)
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        self._accord_program.request("setattr", self, name, value)
-
-    def __repr__(self) -> str:
-        program = self._accord_program
-        return self._accord_label if program.is_closed else str(program.request("repr", self))
-
-    def __exit__(self, kind: type | None, error: BaseException | None, _: object) -> None:
-        """The result is dropped, because a true one would swallow a failed assertion."""
-        name = (
-            next(base for base in kind.__mro__ if base.__module__ == "builtins") if kind else None
-        )
-        self._accord_program.call_method(self, "__exit__", name, error and str(error), None)
-
-    def __reduce_ex__(self, _: object) -> Any:
-        raise TypeError("An object of the program cannot be copied by the tests.")
+def _is_mock(value: Any) -> bool:
+    return any(base.__name__ == "NonCallableMock" for base in type(value).__mro__)
 
 
-class CallableHandle(Handle):
-    """A function or class of the program."""
-
-    __slots__ = ()
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self._accord_program.request("call", self, args, tuple(kwargs.items()))
-
-    def __getattribute__(self, name: str) -> Any:
-        if name in _EXPLICIT_METHODS:
-            return self._accord_program.get_attribute(self, name)
-        return super().__getattribute__(name)
-
-    def __instancecheck__(self, value: Any) -> bool:
-        return isinstance(value, Handle) and self._accord_program.request("isinstance", value, self)
-
-    def __subclasscheck__(self, value: Any) -> bool:
-        return isinstance(value, Handle) and self._accord_program.request("issubclass", value, self)
+def holds_only_data(kind: Any) -> bool:
+    """Return whether a class only holds data, like the nodes of a list. Its instances have no secrets."""
+    if type(kind) is not type or kind.__bases__ != (object,):
+        return False
+    fields = getattr(kind, "__annotations__", {})
+    return "__dict__" in vars(kind) and all(
+        name in _RECORD_MEMBERS or ((name[:2] == "__" or name in fields) and not callable(member))
+        for name, member in vars(kind).items()
+        if name != "__replace__"
+    )
 
 
-def _forward_operation(operation: str) -> Callable[..., Any]:
-    return lambda self, *args: self._accord_program.request(operation, self, *args)
-
-
-def _forward_method(name: str) -> Callable[..., Any]:
-    return lambda self, *args: self._accord_program.call_method(self, name, *args)
-
-
-def _forward_operator(name: str) -> Callable[..., Any]:
-    """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""
-
-    def apply(self: Handle, other: Any) -> Any:
-        if not isinstance(other, Handle):
-            return NotImplemented
-        return self._accord_program.call_method(self, name, other)
-
-    return apply
-
-
-def _add_special_methods() -> None:
-    operations = ("delattr", "getitem", "iter", "next", "reversed", "len", "bool", "int", "float")
-    for name in (*operations, "str", "format", "dir"):
-        setattr(Handle, f"__{name}__", _forward_operation(name))
-    for name in _OTHER_METHODS:
-        setattr(Handle, f"__{name}__", _forward_method(f"__{name}__"))
-    for name in _BINARY_OPERATORS:
-        setattr(Handle, f"__{name}__", _forward_operator(f"__{name}__"))
-
-
-_add_special_methods()
-
-
-class ProgramModule(ModuleType):
-    """A module of the program."""
-
-    _accord_handle: Handle
+class ProgramModule(type(sys)):  # type: ignore[misc]  # types is slow to import
+    """A module of the program. ``_accord_lookup`` returns its attributes, including ``__all__``."""
 
     def __getattr__(self, name: str) -> Any:
-        if name == "__all__":
-            taken = {*sys._getframe(1).f_globals, *vars(builtins)}
-            taken.update(getattr(sys, "stdlib_module_names", ()))
-            names = self._accord_handle._accord_program.request("exports", self)
-            hidden_prefixes = ("_", *_TEST_FRAMEWORK_PREFIXES)
-            return [
-                n for n in names if n not in taken and not n.lower().startswith(hidden_prefixes)
-            ]
-        if not _is_forwarded(name) or name == "_accord_handle":
-            raise AttributeError(name)
-        return getattr(self._accord_handle, name)
+        return vars(self)["_accord_lookup"](vars(self)["_accord_handle"], name)
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name.startswith("__"):
             super().__setattr__(name, value)
-        else:
-            setattr(self._accord_handle, name, value)
+        elif type(value) is not ProgramModule:  # importing a submodule has bound it there already
+            setattr(vars(self)["_accord_handle"], name, value)
 
     def __delattr__(self, name: str) -> None:
-        delattr(self._accord_handle, name)
+        delattr(vars(self)["_accord_handle"], name)
+
+    def __dir__(self) -> list[str]:
+        return dir(vars(self)["_accord_handle"])
 
 
-class _ProgramError:
-    """Mixed into the classes that stand for the program's own exception classes."""
+class Program(objects.Peer):
+    """The connection to the program."""
 
-    def __str__(self) -> str:
-        return str(vars(self).get("_accord_message", ""))
-
-    def __getattr__(self, name: str) -> Any:
-        if not _is_forwarded(name) or "_accord_original" not in vars(self):
-            raise AttributeError(name)
-        return getattr(vars(self)["_accord_original"], name)
-
-
-def operation_that_raised(error: BaseException) -> str | None:
-    """Return the operation in which the program raised this exception; None if the tests raised it."""
-    return vars(error).get("_accord_operation")
-
-
-class Program:
-    """The connection to the program. In ``sys.meta_path``, it makes ``import`` find the listed modules."""
-
-    def __init__(self, modules: Sequence[str]) -> None:
-        self._modules = modules
-        self._channel = Channel(self._refer, self._resolve, self._perform, _describe_error)
-        self._stand_ins: dict[int, Any] = {}
-        """Handles and exception classes, by the program's number for the object."""
-        self._error_class_numbers: dict[type, int] = {}
-        self._callbacks: dict[int, Any] = {}
-        self._callback_numbers: dict[int, int] = {}
-        self._console = sys.stdin, sys.stdout, builtins.input
-        self._last_call: list[str] = []
-        """The tokens of the request, which keep the arguments as they were before the call."""
+    def __init__(self) -> None:
+        super().__init__(sign=1)
+        self._directories = list_writable_dirs()
+        self._guards = Guards(self.request)
+        self._patches: Patches | None = None
+        self._files: SharedFiles | None = None
+        self._queued_changes: list[tuple[Any, ...]] = []
+        self.list_shared_names: Callable[[], Iterable[tuple[Any, ...]]] = tuple
+        """Returns changes to the program's global names, as for ``Patches.collect_changes``."""
+        self._passed: set[int] = set()
+        """The ids of the tests' objects that the program may use."""
+        self._record_classes: dict[type, bool] = {}
+        self._constructors: set[int] = set()
+        """The ids of the functions that are sent as code."""
+        self._twins: Collection[type] = ()
+        self._labels: dict[int, str] = {}
+        """The names under which the test has found functions and classes, by id."""
+        self._functions: set[int] = set()
+        """Those of them that had a function's name, in lower case."""
+        self.function_names: Collection[str] = ()
+        """Names that look like those of classes, but are known to be functions."""
+        self._libraries: set[int] = set()
+        """The ids of the objects that were sent by name."""
+        self._uses_pytest = False
+        self._errors: dict[int, tuple[BaseException, str]] = {}
+        """The exceptions that the program has raised, with the operation, by id."""
+        self._demoted: list[int] = []
+        """The ids of the constructed objects that the last call has sent back."""
+        self._used_answers = 0
+        """Counts the requests, except those for calls whose result the test ignores."""
+        self._entered_at: dict[int, int] = {}
+        """That count when each open context manager was entered, by its id."""
+        self.last_call: tuple[Any, ...] = ()
+        """The last call or import, as (label, args, keyword pairs) or (label,)."""
         self.last_result: Any = None
         self.call_count = 0
         """The calls that have returned."""
         self.is_closed = False
 
-    @property
-    def failure(self) -> BaseException | None:
-        """Why the connection broke, even if the tests caught that."""
-        return self._channel.failure
+    def watch_process(self, words: Collection[str]) -> None:
+        """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
+        self._uses_pytest = "pytest" in words
+        self._patches = Patches(words, self._is_own, self.reject)
+        if not _FILE_WORDS.isdisjoint(words):
+            self._files = SharedFiles(self._directories, is_trusted=True)
+            self._queued_changes.append(("share_files",))
 
-    def last_call(self) -> tuple[Any, ...]:
-        """Return the last call or import as (label, args, keyword pairs), or () if there was none."""
-        if not self._last_call:
-            return ()
-        operation, _, target, *args = Decoder(self._last_call, self._resolve_own).read()
-        return (target._accord_label, *args) if operation == "call" else (f"import {target}",)
+    def bind_classes(self, classes: Collection[type]) -> None:
+        """Make the program's record classes of the same names stand for these."""
+        self._twins = classes
+        self._queued_changes.append(("bind", *classes))
 
-    def request(self, operation: str, *args: Any) -> Any:
-        """Perform an operation in the program. Raises its exception, NotSendable or ChannelBroken."""
-        shares_console = self._console != (sys.stdin, sys.stdout, builtins.input)
-        request = self._channel.encode(operation, shares_console, *args)
-        is_call = operation in ("call", "import")
-        if is_call and self.failure is None:
-            self._last_call = request.tokens
-        has_returned, value = self._channel.exchange(request)
-        if not has_returned:
-            raise _build_error(operation, *value)
-        if operation == "call":
-            self._last_call, self.last_result = request.tokens, value
-            self.call_count += 1
-        return value
-
-    def get_attribute(self, handle: Handle, name: str) -> Any:
-        value = self.request("getattr", handle, name)
-        if type(value) is CallableHandle:
-            object.__setattr__(value, "_accord_label", name)
-        return value
-
-    def call_method(self, handle: Handle, name: str, *args: Any) -> Any:
-        try:
-            method = self.get_attribute(handle, name)
-        except AttributeError:
-            raise TypeError(f"{handle._accord_label} has no method {name}") from None
-        return method(*args)
+    def reject(self, reason: str) -> None:
+        """Note that the test cannot be isolated. ``reason`` completes "The test …"."""
+        self.failure = self.failure or NotIsolable(reason)
 
     def close(self, *, with_traceback: bool) -> None:
         """Tell the program to exit; ``with_traceback``, as if it had not caught its last exception."""
         self.is_closed = True
         if self.failure is None:
-            self._channel.send(self._channel.encode("exit", False, with_traceback))
+            self.send("request", ("exit", with_traceback), with_changes=False)
 
-    # -- importing ---------------------------------------------------------------------------
+    # -- the test's requests -----------------------------------------------------------------
 
-    def has_module(self, name: str | None) -> bool:
-        return (name or "").partition(".")[0] in self._modules
+    def request(self, operation: str, *args: Any) -> Any:
+        """Perform an operation in the program. Raises its exception, NotIsolable or ChannelBroken."""
+        if self.is_closed:
+            raise RuntimeError("The program has ended.")
+        self._used_answers += 1
+        if operation in ("call", "setattr", "delattr"):
+            self._guards.forget_views()
+        has_returned, value = self.exchange(operation, *args)
+        if has_returned:
+            return value
+        error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
+        self._errors[id(error)] = error, operation
+        raise error
 
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> Any:
-        if not self.has_module(name):
-            return None
-        return sys.modules["_frozen_importlib"].ModuleSpec(name, self, is_package=True)
+    def import_module(self, name: str, *, may_be_main: bool) -> Any:
+        """Return the handle of a module. With ``may_be_main``, main.py stands in for a missing one."""
+        self.last_call = (f"import {name}",)
+        handle = self.request("import", name, may_be_main)
+        if not objects.is_handle(handle):
+            raise ImportError(f"{name} is not a module")
+        return handle
 
-    def create_module(self, spec: Any) -> ProgramModule:
-        module = ProgramModule(spec.name)
-        handle = self.request("import", spec.name, len(self._modules) == 1)
-        if not isinstance(handle, Handle):
-            raise ImportError(f"{spec.name} is not a module")  # noqa: TRY004 - what import raises
-        vars(module)["_accord_handle"] = handle
-        return module
+    def get_attribute(self, handle: Any, name: str) -> Any:
+        if name.startswith("assert_"):  # it could stand where the test expects its own mock
+            raise AttributeError(name)
+        value = self.get_global(handle, name)
+        if name in QUESTION_METHODS and callable(value):
+            return self._guards.guard_question(handle, name, value)
+        return value
 
-    def exec_module(self, module: ProgramModule) -> None:
-        """It has run in the program's sandbox."""
+    def get_global(self, handle: Any, name: str) -> Any:
+        """Return an attribute of a module that the test has imported."""
+        value = self.request("getattr", handle, name)
+        if objects.is_handle(value) and callable(value):
+            self._labels[id(value)] = name
+            if not name[:1].isupper() or name in self.function_names:
+                self._functions.add(id(value))
+        return value
+
+    def _is_named_class(self, handle: Any) -> bool:
+        """Return whether the test knows a class by a class's name, and never by a function's."""
+        is_class = issubclass(type(handle), Mirror)
+        return is_class and id(handle) in self._labels and id(handle) not in self._functions
+
+    def call(self, handle: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
+        call = self._labels.get(id(handle), f"<{type(handle).__name__} object>"), args, keywords
+        if self.failure is None:
+            self.last_call, self.codec.overwritten = call, []
+        self._reveal_files((*args, *(value for _, value in keywords)))
+        self._demoted = []
+        result = self.request("call", handle, args, keywords)
+        self.last_call, self.last_result = call, result
+        self.call_count += 1
+        if self._entered_at and _is_result_discarded():
+            self._used_answers -= 2  # finding the function, and calling it
+        is_new = type(result) is handle and self._is_named_class(handle)
+        if is_new or (id(result) in self._demoted and _is_result_discarded()):
+            self._guards.constructed.add(id(result))
+        return result
+
+    def call_special_method(self, handle: Any, name: str, *args: Any) -> Any:
+        if self.is_closed and name in ("__repr__", "__str__"):
+            base = objects.find_native_base(type(handle))
+            return (
+                f"<{type(handle).__name__} object>"
+                if base is object
+                else getattr(base, name)(handle)
+            )
+        if name == "__exit__":
+            return self._exit_context(handle, *args)
+        result = self._guards.apply(handle, name, *args)
+        if name == "__enter__" and (result is None or result is handle):
+            self._entered_at[id(handle)] = self._used_answers
+        return result
+
+    def _exit_context(self, handle: Any, kind: Any, error: Any, _traceback: Any) -> bool:
+        """The program may swallow only an exception that none of its answers can have caused."""
+        is_unaided = self._entered_at.pop(id(handle), -1) >= self._used_answers
+        is_swallowed = self.request("special", handle, "__exit__", kind, error, None)
+        is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
+        is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
+        return bool(is_swallowed and is_own and is_unaided)
+
+    def _check_error(self, error: Any, *, is_next: bool) -> BaseException:
+        """Return the exception to raise for one of the program's."""
+        if not isinstance(error, BaseException):
+            return RuntimeError("The program raised something that is no exception.")
+        name = objects.find_native_base(type(error)).__name__
+        # StopIteration would silently end the loop in all(map(function, inputs)).
+        is_control = not isinstance(error, (Exception, SystemExit)) or (
+            isinstance(error, StopIteration) and not is_next
+        )
+        is_own = id(error) in self._own_numbers and not isinstance(error, StopIteration)
+        is_expected = is_control and (is_own or _is_named_by_test(name))
+        return RuntimeError(f"{type(error).__name__}") if is_control and not is_expected else error
+
+    def find_operation_that_raised(self, error: BaseException) -> str | None:
+        """Return the operation in which the program raised this exception; None if the tests raised it."""
+        return self._errors.get(id(error), (None, None))[1]
+
+    # -- the program's requests --------------------------------------------------------------
+
+    def _answer(self, message: list[Any]) -> None:
+        try:
+            super()._answer(message)
+        except NotIsolable as error:  # it must not be able to get its test run in its own process
+            raise self._fail(f"asked for something that cannot be sent: {error}") from None
+
+    def _perform(self, *request: Any) -> Any:
+        operation, target, *args = request
+        if type(operation) is not str or id(target) not in self._passed:
+            raise TypeError("The tests have not passed this object.")
+        if (operation == "special" or operation.endswith("attr")) and type(args[0]) is not str:
+            raise TypeError("The name is not a string.")
+        if operation == "getattr" and args[0] == "__dict__" and self._is_own(type(target)):
+            return {name: value for name, value in vars(target).items() if name[:1] != "_"}
+        if operation == "special" and args[0] not in objects.SPECIAL_METHODS:
+            raise AttributeError(args[0])
+        if operation.endswith("attr") and not _may_access(target, args[0], operation):
+            raise AttributeError(f"{args[0]} belongs to the tests")
+        return objects.OPERATIONS[operation](target, *args)
+
+    # -- changes -----------------------------------------------------------------------------
+
+    def _collect_changes(self) -> tuple[Any, ...]:
+        changes, self._queued_changes = self._queued_changes, []
+        changes += self._files.collect_changes() if self._files else ()
+        changes += self._patches.collect_changes() if self._patches else ()
+        return (*changes, *self.list_shared_names())
+
+    def _apply_change(self, *change: Any) -> None:
+        kind, *args = change
+        if not is_literal(change):
+            raise ValueError("malformed change")
+        if kind == "file" and self._files:
+            # Before its first test, pytest would read a planted file as settings or as a doctest.
+            if not self._uses_pytest or b"PYTEST_CURRENT_TEST" in environb:
+                self._files.apply(*args)
+        elif kind == "write" and args[0] in ("stdout", "stderr"):
+            getattr(sys, args[0]).write(args[1])
+
+    def _note_text(self, text: str) -> None:
+        if self._files:
+            self._files.note_names(text)
+
+    def _reveal_files(self, arguments: Iterable[Any]) -> None:
+        for argument in arguments:
+            is_path = type(argument) is str or (
+                is_plain(argument) and hasattr(argument, "__fspath__")
+            )
+            path = str(argument)[:_MAX_PATH_CHARS] if self._files and is_path else ""
+            if self._files and path:
+                self._files.reveal(normpath(path if path[0] == "/" else f"{getcwd()}/{path}"))
 
     # -- references --------------------------------------------------------------------------
 
-    def _refer(self, value: Any) -> tuple[Any, ...]:
-        if isinstance(value, ProgramModule):
-            value = value._accord_handle
-        if isinstance(value, _ProgramError) and type(vars(value).get("_accord_original")) is Handle:
-            value = value._accord_original
-        if isinstance(value, Handle):
-            return "object", value._accord_number
-        if isinstance(value, type) and value in self._error_class_numbers:
-            return "object", self._error_class_numbers[value]
+    def _is_own(self, value: Any) -> bool:
+        """Return whether the tests have defined a module, class or function."""
+        module = (
+            value
+            if type(value) is type(sys)
+            else sys.modules.get(str(getattr(value, "__module__", "")))
+        )
+        members = vars(module) if type(module) is type(sys) else {}
+        path = str(members.get("__file__"))
+        return members.get("__name__") == "__main__" or path.startswith(f"{self._directories[0]}/")
+
+    def can_send(self, value: Any) -> bool:
         kind = type(value)
-        # The program can make the tests create these, by giving them such a class as its function.
-        is_builtin_error = isinstance(value, BaseException) and kind.__module__ == "builtins"
-        is_instance = kind is object or is_builtin_error or kind in self._error_class_numbers
-        is_iterator = hasattr(kind, "__next__") and not hasattr(kind, "read")  # a file is more
-        if not (is_instance or is_iterator or callable(value)):
-            raise NotSendable(kind)
-        number = self._callback_numbers.setdefault(id(value), len(self._callback_numbers))
-        self._callbacks[number] = value
-        if is_instance:
-            return "instance", number, kind, getattr(value, "args", ())
-        return "callback" if callable(value) else "iterator", number
+        return (
+            is_plain(value)
+            or objects.is_handle(value)
+            or (kind is type(sys) and not self._is_own(value))
+            or _is_mock(value)
+            or isinstance(value, BaseException)
+            or (
+                not _is_of_framework(value if isinstance(value, type) else kind)
+                and (callable(value) or self._is_own(kind) or _is_passable(kind))
+            )
+            or (hasattr(kind, "read") and hasattr(kind, "readline"))
+            or (isinstance(value, type) and issubclass(value, BaseException))
+        )
 
-    def _resolve_own(self, kind: str, number: int, *_: Any) -> Any:
-        return (self._stand_ins if kind == "object" else self._callbacks)[number]
+    def has_passed(self, kind: type) -> bool:
+        return id(kind) in self._own_numbers
 
-    def _resolve(self, kind: str, number: int, name: str = "", bases: tuple[Any, ...] = ()) -> Any:
-        if type(number) is not int or type(name) is not str:
-            raise ValueError("malformed reference")
-        if kind == "callback":
-            return self._callbacks[number]
-        if number not in self._stand_ins:
-            if kind == "error_class":
-                self._stand_ins[number] = self._create_error_class(number, name, bases)
-            else:
-                handle_class = CallableHandle if kind == "callable" else Handle
-                self._stand_ins[number] = handle_class(self, number, f"<{name} object>")
-        return self._stand_ins[number]
+    def _refer(self, value: Any) -> tuple[Any, ...]:
+        value = vars(value)["_accord_handle"] if type(value) is ProgramModule else value
+        kind = type(value)
+        is_known = id(value) in self._stand_in_numbers or kind is objects.ClassOf
+        if is_known or self._is_record_class(kind):
+            return super()._refer(value)
+        if objects.is_handle(value):
+            raise NotIsolable(
+                f"extends a class of the program, in {getattr(value, '__name__', '')}"
+            )
+        if not self.can_send(value):
+            raise NotIsolable(f"passes a {kind.__name__} to the program")
+        if place := self._find_library_place(value):
+            self._libraries.add(id(value))
+            is_new = id(value) not in self._own_numbers
+            return ("library", self._export(value), *place) if is_new else super()._refer(value)
+        if not isinstance(value, BaseException) or self._is_own(kind):  # others are copied
+            self._passed.add(id(value))
+        if id(value) in self._own_numbers:
+            return super()._refer(value)
+        if self._is_record_class(value):
+            return self._describe_record_class(value)
+        if id(value) in self._constructors:
+            return "code", self._export(value), marshal.dumps(value.__code__), value.__defaults__
+        if callable(value) and not (
+            isinstance(value, type) or self._is_own(kind) or _is_mock(value)
+        ):
+            return "function", self._export(value), *_describe_function(value)
+        return super()._refer(value)
 
-    def _create_error_class(self, number: int, name: str, bases: tuple[Any, ...]) -> type:
-        if not bases or not all(type(b) is type and issubclass(b, Exception) for b in bases):
-            raise ValueError("malformed exception class")
-        mixin = () if any(issubclass(base, _ProgramError) for base in bases) else (_ProgramError,)
-        error_class = type(name, (*mixin, *bases), {"__module__": self._modules[0]})
-        self._error_class_numbers[error_class] = number
-        return error_class
+    def _find_library_place(self, value: Any) -> tuple[str, str] | None:
+        """Return the module and name under which the program has its own copy of an object."""
+        if self._is_own(value) or _is_mock(value):
+            return None
+        if type(value) is type(sys):
+            return value.__name__, ""
+        place = str(getattr(value, "__module__", "")), str(getattr(value, "__qualname__", "?"))
+        is_named = objects.find_by_name(*place) is value
+        return (
+            place
+            if is_named or (isinstance(value, type) and value.__module__ == "builtins")
+            else None
+        )
 
-    def _perform(self, operation: str, *args: Any) -> Any:
-        """Answer a request of the program."""
-        if operation == "call":
-            number, positional, keywords = args
-            callback = self._callbacks[number]
-            return callback(*positional, **dict(keywords)) if callable(callback) else next(callback)
-        if operation == "write":
-            return sys.stdout.write(*args)
-        if operation == "input":
-            return builtins.input(*args)
-        return sys.stdin.readline(*args) if operation == "readline" else sys.stdin.read(*args)
+    def _is_record_class(self, kind: Any) -> bool:
+        if type(kind) is not type:
+            return False
+        if kind not in self._record_classes:
+            self._record_classes[kind] = self._is_own(kind) and holds_only_data(kind)
+        return self._record_classes[kind]
+
+    def _describe_record_class(self, kind: type) -> tuple[Any, ...]:
+        members = {n: m for n, m in vars(kind).items() if n in (*_RECORD_MEMBERS, "__hash__")}
+        number = self._export(kind)
+        if _is_self_contained(constructor := members.get("__init__")):  # saves a request per node
+            self._constructors.add(id(constructor))
+        fields = tuple(getattr(kind, "__dataclass_fields__", ()))
+        description = kind.__name__, tuple(members.items()), fields, kind in self._twins
+        return "record_class", number, *description
+
+    def _resolve(self, *reference: Any) -> Any:
+        value = super()._resolve(*reference)
+        if reference[0] == "yours" and isinstance(value, type) and not self._may_extend(value):
+            if id(value) not in self._passed and id(value) not in self._libraries:
+                raise ValueError("a class that was only described")
+        elif id(value) in self._guards.constructed:
+            self._guards.constructed.remove(id(value))
+            self._demoted.append(id(value))
+        return value
+
+    def _may_extend(self, kind: Any) -> bool:
+        if not isinstance(kind, type) or isinstance(kind, Mirror):
+            return id(kind) in self._stand_in_numbers and isinstance(kind, type)
+        is_error = issubclass(kind, BaseException) and not _is_of_framework(kind)
+        return is_error or objects.find_native_base(kind) is kind
+
+    def _find_error_class(self, module: str, name: str) -> type | None:
+        package = module.partition(".")[0].lstrip("_")
+        if package not in ISOLABLE_MODULES - TEST_FRAMEWORKS:
+            return None
+        __import__(package)
+        kind = vars(sys.modules.get(module, sys)).get(name)
+        if isinstance(kind, type) and issubclass(kind, BaseException):
+            return None if _is_of_framework(kind) else kind
+        return None
 
 
-def _describe_error(error: BaseException) -> tuple[Any, ...]:
-    """Return the class and the arguments with which the program raises an error of a callback."""
-    if isinstance(error, NotSendable):
-        return TypeError, (f"The tests cannot return a {error.args[0].__name__} to the program.",)
-    kind = next(base for base in type(error).__mro__ if base.__module__ == "builtins")
-    return kind, (str(error),) if error.args else ()
+def _describe_function(function: Any) -> tuple[Any, ...]:
+    """Return a function's name, docstring, parameters as in its source, and annotations of built-in types."""
+    name, doc = (getattr(function, field, None) for field in ("__name__", "__doc__"))
+    parameters, annotations = None, {}
+    if type(function) is _FUNCTION_TYPE and not function.__code__.co_flags & _VARIADIC_FLAGS:
+        names = function.__code__.co_varnames[: function.__code__.co_argcount]
+        required = len(names) - len(function.__defaults__ or ())
+        parameters = ", ".join([*names[:required], *(f"{name}=..." for name in names[required:])])
+        annotations = {n: kind for n, kind in function.__annotations__.items() if is_plain(kind)}
+    return str(name or ""), doc if type(doc) is str else None, parameters, (*annotations.items(),)
 
 
-def _build_error(operation: str, kind: Any, args: Any, message: Any, original: Any) -> Any:
-    """Return the exception that stands for one that the program raised."""
-    is_error = type(kind) is type and (kind is SystemExit or issubclass(kind, Exception))
-    error: BaseException
-    # StopIteration would silently end the loop in all(map(function, inputs)).
-    if not is_error or (operation != "next" and issubclass(kind, StopIteration)):
-        error = RuntimeError(f"{kind.__name__ if type(kind) is type else 'an exception'} {message}")
-    elif kind.__module__ == "builtins" or issubclass(kind, _ProgramError):
-        try:
-            error = kind(*args)
-        except (TypeError, ValueError):  # its arguments were changed, or are handles
-            error = RuntimeError(f"{kind.__name__}: {message}")
-    else:  # a class of the tests, such as SkipTest, that they passed as a callback
-        error = RuntimeError(f"{kind.__name__}: {message}")
-    vars(error).update(
-        _accord_operation=operation, _accord_message=message, _accord_original=original
-    )
-    return error
+def _is_passable(kind: type) -> bool:
+    return kind is object or hasattr(kind, "__next__") or _package_of(kind) in _PASSABLE_MODULES
+
+
+def _is_self_contained(function: Any) -> bool:
+    """Return whether a function uses only its arguments, and so can run in the program's process."""
+    if type(function) is not _FUNCTION_TYPE or function.__closure__ or function.__kwdefaults__:
+        return False
+    code = function.__code__
+    has_inner_code = any(type(constant) is type(code) for constant in code.co_consts)
+    return not has_inner_code and _LOAD_GLOBAL_OPCODE not in code.co_code[::2]
+
+
+_LOAD_GLOBAL_OPCODE = next(
+    op
+    for op in (lambda: sys).__code__.co_code[::2]
+    if op not in (lambda: 1000).__code__.co_code[::2]
+)
+
+
+def _may_access(target: Any, name: str, operation: str) -> bool:
+    """Return whether the program may get, set or delete an attribute of an object of the tests."""
+    kind = target if isinstance(target, type) else type(target)
+    # A format string can read any attribute.
+    is_text = any(base.__name__ in ("str", "UserString") for base in kind.__mro__)
+    if name in _UNSAFE_ATTRIBUTES or (is_text and name.startswith("format")):
+        return False
+    if name.startswith("_"):
+        return operation == "getattr" and name in _NAMED_TUPLE_ATTRIBUTES
+    if _is_mock(target):  # not its record of calls, nor what the test checks it with
+        return not hasattr(kind, name) and not name.startswith("assert")
+    if kind.__module__ == "builtins" and hasattr(kind, "__next__"):  # a generator has a frame
+        return operation == "getattr" and name in _ITERATOR_METHODS
+    is_method = callable(getattr(kind, name, None))
+    return operation == "getattr" or not (is_method or target is kind)
+
+
+_DISCARDING_OFFSETS: dict[Any, set[int]] = {}
+"""By code object, the offsets of the instructions whose result the next one drops."""
+
+
+def _is_result_discarded() -> bool:
+    """Return whether the test ignores the result of its current call, as in ``trie.add("a")``."""
+    frame: Any = sys._getframe()
+    while frame.f_globals.get("__name__", "").startswith("accord"):
+        frame = frame.f_back
+    if frame.f_code not in _DISCARDING_OFFSETS:
+        code = list(__import__("dis").get_instructions(frame.f_code))
+        pops = (n for n, instruction in enumerate(code) if instruction.opname == "POP_TOP")
+        offsets = (range(code[n - 1].offset, code[n].offset) for n in pops)
+        _DISCARDING_OFFSETS[frame.f_code] = set().union(*offsets)
+    return frame.f_lasti in _DISCARDING_OFFSETS[frame.f_code]
+
+
+def _is_named_by_test(name: str) -> bool:
+    frame: Any = sys._getframe()
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__")).partition(".")[0]
+        is_test = (
+            not module.startswith(("accord", "pluggy", "contextlib"))
+            and module not in TEST_FRAMEWORKS
+        )
+        if is_test and name in frame.f_code.co_names:
+            return True
+        frame = frame.f_back
+    return False

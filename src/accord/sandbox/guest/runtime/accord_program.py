@@ -5,37 +5,40 @@ Nothing here is trusted. The program can change all of it, and gains no more tha
 
 from __future__ import annotations
 
-import _thread
 import builtins
 import io
+import marshal
 import os
 import sys
+from posix import _exit as exit_process
+from posix import listdir
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_channel import Channel, ChannelBroken
+    from accord.sandbox.guest.runtime import accord_objects as objects
+    from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, list_writable_dirs
+    from accord.sandbox.guest.runtime.accord_files import SharedFiles
+    from accord.sandbox.guest.runtime.accord_values import is_plain
 else:
-    from accord_channel import Channel, ChannelBroken
+    import accord_objects as objects
+    from accord_channel import ChannelBroken, list_writable_dirs
+    from accord_files import SharedFiles
+    from accord_values import is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, NoReturn
 
-_RUNTIME_DIR = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
+globals()["__builtins__"] = dict(vars(builtins))  # tests and programs patch the real ones
+
+_RUNTIME_DIR = os.path.dirname(__file__)
 _MAIN_FILE = "main.py"
 _COMMON_MODULES = ("math", "typing")
 """With what they import, such as ``re`` and ``collections``, they take longer than most tests."""
-_OPERATIONS: dict[str, Callable[..., Any]] = {
-    "call": lambda function, args, kwargs: function(*args, **dict(kwargs)),
-    "getitem": lambda target, key: target[key],
-    "exports": lambda module: tuple(getattr(module, "__all__", None) or vars(module)),
-    **{
-        function.__name__: function
-        for function in (
-            *(getattr, setattr, delattr, isinstance, issubclass, iter, next, reversed),
-            *(len, bool, int, float, str, repr, format, dir),
-        )
-    },
-}
+_ERROR_FIELDS = ("name", "path", "code", "value")
+"""Built-in exceptions keep these outside their dictionary."""
+_MAX_VARIED_DEPTH = 4
+_MISSING = object()
+_FUNCTION_TYPE: Any = type(lambda: None)
 
 
 def _preload_modules() -> frozenset[str]:
@@ -50,122 +53,311 @@ def _preload_modules() -> frozenset[str]:
 _PRELOADED_MODULES = _preload_modules()
 
 
-class _ForwardedOutput(io.TextIOBase):
-    """Standard output while the tests capture theirs."""
+class _CapturedOutput(io.RawIOBase):
+    """A standard stream while the tests capture theirs. The task's stderr gets the text too."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self._thread = _thread.get_ident(), os.getpid()
+    def __init__(self, name: str, writes: list[tuple[Any, ...]]) -> None:
+        self._name, self._writes = name, writes
 
-    def write(self, text: str) -> int:
-        if (_thread.get_ident(), os.getpid()) == self._thread:  # the channel serves no other
-            self._server.ask_tests("write", text)
-        return sys.stderr.write(text)
+    def writable(self) -> bool:
+        return True
 
+    def fileno(self) -> int:
+        return 2
 
-class _ForwardedInput(io.TextIOBase):
-    """Standard input while the tests replace theirs."""
-
-    def __init__(self, server: Server) -> None:
-        self._server = server
-
-    def read(self, size: int | None = -1) -> Any:
-        return self._server.ask_tests("read", size)
-
-    def readline(self, size: int | None = -1) -> Any:
-        return self._server.ask_tests("readline", size)
+    def write(self, data: Any) -> int:
+        self._writes.append(("write", self._name, bytes(data).decode("utf-8", "replace")))
+        return os.write(2, data)
 
 
-class Server:
-    """Keeps the objects that the tests have handles for."""
+class Server(objects.Peer):
+    """The tests, as the program sees them."""
 
     def __init__(self) -> None:
-        self._channel = Channel(self._refer, self._resolve, self._perform, self._describe_error)
-        self._objects: dict[int, Any] = {}
-        self._numbers: dict[int, int] = {}
-        """The number of each object, by its id. Addresses would make results differ between runs."""
-        self._callback_numbers: dict[Any, int] = {}
-        self._callbacks: dict[int, Any] = {}
+        super().__init__(sign=-1)
+        self._loader, self._directories = Loader(), list_writable_dirs()
+        self._files: SharedFiles | None = None
+        self._writes: list[tuple[Any, ...]] = []
+        self._originals: dict[tuple[int, str], Any] = {}
+        """What the tests have patched, by the owner's id and the attribute's name."""
         self._last_error: BaseException | None = None
-        self._own_console: tuple[Any, Any, Any] | None = None
-        """stdin, stdout and ``input``, while those of the tests replace them."""
+        self._main: Any = None
+        self._record_classes: set[type] = set()
+        self._operations: dict[str, Callable[..., Any]] = {
+            **objects.OPERATIONS,
+            "import": self._import,
+            "exit": lambda with_traceback: _exit(self._last_error if with_traceback else None),
+            "exports": lambda module: tuple(getattr(module, "__all__", None) or vars(module)),
+            "mentions": self._loader.find_mentions,
+            "origin": _find_origin,
+            "view": _find_view,
+            "can_differ": _can_differ,
+            "provide_file": self._loader.provide_file,
+            "popen": lambda args, kwargs: __import__("subprocess").Popen(*args, **dict(kwargs)),
+        }
 
-    def serve(self) -> None:
-        """Raises ChannelBroken if the tests end without saying so."""
-        self._channel.serve()
-
-    def ask_tests(self, *request: Any) -> Any:
-        has_returned, value = self._channel.exchange(self._channel.encode(*request))
-        if not has_returned:
-            raise value[0](*value[1])
-        return value
-
-    def _perform(self, operation: str, shares_console: bool, *args: Any) -> Any:  # noqa: FBT001 - a message
-        if operation == "exit":
-            _exit(self._last_error if args[0] else None)
-        self._share_console(shares_console)
-        return (_import if operation == "import" else _OPERATIONS[operation])(*args)
-
-    def _share_console(self, is_shared: bool) -> None:  # noqa: FBT001 - a setter
-        if is_shared and self._own_console is None:
-            self._own_console = sys.stdin, sys.stdout, builtins.input
-            sys.stdin, sys.stdout = _ForwardedInput(self), _ForwardedOutput(self)
-            builtins.input = lambda *prompt: self.ask_tests("input", *map(str, prompt))
-        elif not is_shared and self._own_console is not None:
-            (sys.stdin, sys.stdout, builtins.input), self._own_console = self._own_console, None
-
-    def _refer(self, value: Any) -> tuple[Any, ...]:
-        if id(value) in self._callback_numbers:
-            return "callback", self._callback_numbers[id(value)]
-        number = self._numbers.setdefault(id(value), len(self._numbers))
-        self._objects[number] = value
-        if isinstance(value, type) and issubclass(value, Exception):
-            bases = tuple([base for base in value.__bases__ if issubclass(base, Exception)])
-            return "error_class", number, value.__name__, bases
-        return "callable" if callable(value) else "object", number, type(value).__name__
-
-    def _resolve(self, kind: str, number: int, class_: Any = None, fields: Any = ()) -> Any:
-        if kind == "object":
-            return self._objects[number]
-
-        def call(*args: Any, **kwargs: Any) -> Any:
-            return self.ask_tests("call", number, args, tuple(kwargs.items()))
-
-        if number not in self._callbacks:
-            if kind == "instance":
-                self._callbacks[number] = class_.__new__(class_, *fields)
-            else:
-                self._callbacks[number] = iter(call, object()) if kind == "iterator" else call
-            self._callback_numbers[id(self._callbacks[number])] = number
-        return self._callbacks[number]
-
-    def _describe_error(self, error: BaseException) -> tuple[Any, ...]:
-        self._last_error = error
+    def _perform(self, *request: Any) -> Any:
+        self.codec.overwritten.clear()
         try:
-            message = str(error)
-        except Exception:  # noqa: BLE001 - the program's own __str__
-            message = ""
-        return type(error), error.args, message, error
+            return self._operations[request[0]](*request[1:])
+        except BaseException as error:
+            self._last_error = error
+            raise
+
+    def _import(self, name: str, may_be_main: bool) -> Any:
+        module = self._loader.load(name, may_be_main)
+        self._main = self._main or module
+        return module
+
+    # -- references --------------------------------------------------------------------------
+
+    def _describe_error(self, error: BaseException, base: Any) -> tuple[Any, ...]:
+        fields = {n: getattr(error, n) for n in _ERROR_FIELDS if n in vars(base)}
+        attributes = tuple({**fields, **vars(error)}.items())
+        chain = error.__cause__, error.__context__
+        if any(value is error for value in (*chain, *dict(attributes).values())):
+            attributes, chain = (), (None, None)
+        return base.__reduce__(error)[1], attributes, *chain
+
+    def _find_error_class(self, module: str, name: str) -> type | None:
+        return _find_library_object(module, name) if module else None
+
+    def _create_stand_in(self, kind: str, *description: Any) -> Any:
+        if kind == "library":
+            return _find_library_object(*description)
+        if kind == "function":
+            return self._create_function(*description)
+        if kind == "code":
+            code, defaults = description
+            return _FUNCTION_TYPE(marshal.loads(code), {"__builtins__": builtins}, None, defaults)  # noqa: S302 - the tests' own
+        if kind == "record_class":
+            return self._create_record_class(*description)
+        return super()._create_stand_in(kind, *description)
+
+    def _create_function(
+        self, name: str, doc: str | None, parameters: str | None, annotations: tuple[Any, ...]
+    ) -> Callable[..., Any]:
+        def function(*args: Any, **kwargs: Any) -> Any:
+            return self.call(function, args, tuple(kwargs.items()))
+
+        function.__name__, function.__qualname__, function.__doc__ = name, name, doc
+        function.__annotations__ = dict(annotations)
+        if parameters is not None:  # for inspect.signature
+            vars(function)["__wrapped__"] = eval(f"lambda {parameters}: None")  # noqa: S307 - the tests' own
+        return function
+
+    def _is_record_class(self, kind: type) -> bool:
+        return kind in self._record_classes
+
+    def _create_record_class(
+        self,
+        name: str,
+        members: tuple[Any, ...],
+        fields: tuple[str, ...],
+        is_in_program: bool,
+    ) -> type:
+        kind = getattr(self._main, name, None) if is_in_program else None
+        is_same = type(kind) is type and kind.__bases__ == (object,) and "__dict__" in vars(kind)
+        if kind is None or not is_same or id(kind) in self._own_numbers:
+            kind = type(
+                name, (), {**dict(members), "__annotations__": dict.fromkeys(fields, object)}
+            )
+            if fields:
+                __import__("dataclasses").dataclass(kind, init=False, repr=False, eq=False)
+        self._record_classes.add(kind)
+        return kind
+
+    # -- changes -----------------------------------------------------------------------------
+
+    def _collect_changes(self) -> tuple[Any, ...]:
+        count = len(self._writes)  # other threads may be printing
+        writes, self._writes[:count] = self._writes[:count], []
+        return (*writes, *(self._files.collect_changes() if self._files else ()))
+
+    def _apply_change(self, *change: Any) -> None:
+        kind, *args = change
+        if kind == "share_files":
+            self._files = SharedFiles(self._directories, is_trusted=False)
+        elif kind == "file" and self._files:
+            self._files.apply(*args)
+        elif kind == "capture":
+            stream = io.TextIOWrapper(  # type: ignore[type-var,unused-ignore]  # it needs no buffer
+                _CapturedOutput(args[0], self._writes), "utf-8", "replace", write_through=True
+            )
+            self._patch(sys, args[0], stream)
+        elif kind == "patch":
+            self._patch(self._main if args[0] is None else args[0], *args[1:])
+        elif kind == "setenv":
+            os.environ[args[0]] = args[1]
+        elif kind == "unsetenv":
+            os.environb.pop(args[0], None)
+        elif kind == "call":  # such as random.setstate
+            _find_library_object(*args[:2])(*args[2:])
+
+    def _patch(self, owner: Any, name: str, *replacement: Any) -> None:
+        """Replace an attribute, or restore it if there is no replacement."""
+        if owner is None:  # a library that is not installed, or a program that is not loaded yet
+            return
+        original = self._originals.setdefault((id(owner), name), vars(owner).get(name, _MISSING))
+        value = replacement[0] if replacement else original
+        if value is not _MISSING:
+            setattr(owner, name, value)
+        elif name in vars(owner):
+            delattr(owner, name)
 
 
-def _import(name: str, may_be_main: bool) -> Any:  # noqa: FBT001 - a message
-    """Import a module of the work directory. With ``may_be_main``, main.py stands in for a missing one."""
-    top = name.partition(".")[0]
-    is_missing = not (os.path.exists(f"{top}.py") or os.path.isdir(top))  # noqa: PTH110, PTH112 - speed
-    if name == "main" or (name == top and is_missing and may_be_main):
-        if name not in sys.modules:  # faster than the import system, which lists directories
-            with open(_MAIN_FILE, "rb") as file:  # noqa: PTH123 - pathlib is slow to import
-                code = compile(file.read(), _MAIN_FILE, "exec", dont_inherit=True)
-            module = sys.modules[name] = type(sys)(name)
-            vars(module)["__file__"] = _MAIN_FILE
+def _find_library_object(module: str, qualified_name: str) -> Any:
+    try:
+        __import__(module)
+    except ImportError:
+        return None
+    return objects.find_by_name(module, qualified_name)
+
+
+def _find_origin(module: Any, name: str, candidates: tuple[tuple[str, str], ...]) -> int | None:
+    """Return which library object a global name is. None if it is the program's own, and 0 if undefined."""
+    value = getattr(module, name, _MISSING)
+    matches = (n for n, place in enumerate(candidates) if objects.find_by_name(*place) is value)
+    return 0 if value is _MISSING else next(matches, None)
+
+
+def _list_attributes(value: Any) -> dict[str, Any]:
+    attributes = getattr(value, "__dict__", None)  # a class may define it as anything
+    slots = (name for kind in type(value).__mro__ for name in vars(kind).get("__slots__", ()))
+    members = {
+        name: getattr(value, name) for name in slots if name[:2] != "__" and hasattr(value, name)
+    }
+    return {**members, **attributes} if type(attributes) is dict else members
+
+
+def _find_view(value: Any) -> tuple[Any, ...]:
+    """Return the first plain value that an object says it equals, in a tuple, which may be empty."""
+    kind, base = type(value), objects.find_native_base(type(value))
+    conversions: list[Callable[[Any], Any]] = []
+    if base is not object and not issubclass(base, BaseException):
+        conversions.append(base)
+    if hasattr(kind, "__len__") and not hasattr(kind, "__next__"):
+        conversions += dict, list, tuple, set
+    conversions += int, float, complex, str, lambda value: value.to_pydatetime()
+    attributes = tuple(_list_attributes(value).values())
+    conversions += [lambda _, item=item: item for item in (attributes, *attributes)]  # type: ignore[misc]
+    for convert in conversions:
+        try:
+            view = convert(value)
+            if view is not None and is_plain(view) and (value == view) is True:
+                return (view,)
+        except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
+            continue
+    return ()
+
+
+def _can_differ(value: Any, equal: Any) -> bool:
+    """Return whether an object is unequal to anything that is like ``equal``, but has other content."""
+    for sign in (1, -1, 0):
+        variation = _Variation(sign)
+        for decoy in [variation.vary(equal), *[object()] * variation.is_incomplete]:
             try:
-                exec(code, vars(module))  # noqa: S102 - this is the sandbox
-            except BaseException:
+                if not (value == decoy and decoy == value):
+                    return True
+            except Exception:  # noqa: BLE001 - it has looked at the decoy, at least
+                return True
+    return False
+
+
+class _Variation:
+    """Copies an object, and makes all of its content larger, smaller or empty: ``sign`` is 1, -1 or 0."""
+
+    def __init__(self, sign: int) -> None:
+        self._sign, self._numbers = sign, 0
+        self.is_incomplete = False
+        """Whether some content was out of reach."""
+
+    def vary(self, value: Any, depth: int = _MAX_VARIED_DEPTH) -> Any:
+        kind = type(value)
+        if kind is bool or value is None:
+            return not value
+        if kind in (int, float, complex):
+            self._numbers += 1  # two series of changes cannot both keep a ratio
+            return value + (self._numbers if self._sign > 0 else self._sign * self._numbers**2)
+        if kind is str:
+            return f"{value}0" if self._sign else ""
+        if kind in (list, tuple, set, frozenset):
+            items = (
+                [self.vary(item, depth - 1) for item in value] if depth > 0 and self._sign else []
+            )
+            return kind([*items, 0] if self._sign > 0 else items)
+        if kind is dict:
+            return {**value, object(): 0} if self._sign > 0 else {}
+        attributes = {} if depth <= 0 or objects.is_handle(value) else _list_attributes(value)
+        try:
+            copy = object.__new__(kind) if attributes else value
+            for name, item in attributes.items():
+                object.__setattr__(copy, name, self.vary(item, depth - 1))
+        except (TypeError, AttributeError):  # a built-in base class, or a read-only attribute
+            copy = value
+        self.is_incomplete |= copy is value
+        return copy
+
+
+class Loader:
+    """Imports the program. Creating it sends what the process prints to standard error."""
+
+    def __init__(self) -> None:
+        os.dup2(2, 1)
+        sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
+        self._work_dir = os.getcwd()
+        self._file_names = set(listdir())
+        sys.path[:] = [self._work_dir, *(path for path in sys.path if path != _RUNTIME_DIR)]
+        sys.argv[0], sys.dont_write_bytecode = _MAIN_FILE, True
+        if any(name.partition(".")[0] in _PRELOADED_MODULES for name in self._file_names):
+            for name in _PRELOADED_MODULES:  # the program has its own
                 del sys.modules[name]
-                raise
-    else:
-        __import__(name)
-    return sys.modules[name]
+
+    def _lacks(self, module: str) -> bool:
+        return "." not in module and self._file_names.isdisjoint((module, f"{module}.py"))
+
+    def load(self, name: str, may_be_main: bool) -> Any:
+        """Import a module. With ``may_be_main``, main.py stands in for a missing one."""
+        if name != "main" and not (may_be_main and self._lacks(name)):
+            __import__(name)
+        elif getattr(sys.modules.get(name), "__file__", "") != _MAIN_FILE:
+            self._run_main_file(name)  # faster than the import system, which lists directories
+        return sys.modules[name]
+
+    def _run_main_file(self, name: str) -> None:
+        code = compile(self._read(_MAIN_FILE), _MAIN_FILE, "exec", dont_inherit=True)
+        module = sys.modules[name] = type(sys)(name)
+        vars(module).update(__file__=_MAIN_FILE, __builtins__=builtins)
+        try:
+            exec(code, vars(module))  # noqa: S102 - this is the sandbox
+        except BaseException:
+            del sys.modules[name]
+            raise
+
+    def _read(self, name: str) -> bytes:
+        with io.FileIO(f"{self._work_dir}/{name}") as file:
+            return file.readall()
+
+    def find_mentions(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Return those of the tests' global names that the program may use."""
+        source = b"".join([self._read(name) for name in self._file_names if name.endswith(".py")])
+        return tuple([name for name in names if name.encode() in source])
+
+    def provide_file(self, module: str) -> None:
+        """Give main.py the name under which the tests know it, unless the program has such a module."""
+        if self._lacks(module) and _MAIN_FILE in self._file_names:
+            with io.FileIO(f"{self._work_dir}/{module}.py", "w") as file:
+                file.write(self._read(_MAIN_FILE))
+            self._file_names.add(f"{module}.py")
+
+
+def print_traceback(error: BaseException) -> None:
+    """Print an exception as if it had not been caught, without the frames of this directory."""
+    traceback = error.__traceback__
+    while traceback and traceback.tb_frame.f_code.co_filename.startswith(_RUNTIME_DIR):
+        traceback = traceback.tb_next
+    sys.stderr = sys.__stderr__
+    sys.excepthook(type(error), error.with_traceback(traceback), traceback)
 
 
 def _exit(error: BaseException | None) -> NoReturn:
@@ -173,26 +365,16 @@ def _exit(error: BaseException | None) -> NoReturn:
     is_crash = isinstance(error, Exception)
     try:
         if error is not None and is_crash:
-            traceback = error.__traceback__
-            while traceback and traceback.tb_frame.f_code.co_filename.startswith(_RUNTIME_DIR):
-                traceback = traceback.tb_next
-            sys.excepthook(type(error), error.with_traceback(traceback), traceback)
-        sys.stdout.flush()
-        sys.stderr.flush()
+            print_traceback(error)
+        for stream in (sys.__stdout__, sys.__stderr__):
+            stream.flush()  # type: ignore[union-attr]  # a sandbox has both
     finally:
-        os._exit(is_crash)
+        exit_process(is_crash)
 
 
 def main() -> NoReturn:
-    """Serve the tests. What the program prints goes to standard error."""
+    """Serve the tests."""
     server = Server()
-    os.dup2(2, 1)
-    sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
-    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path != _RUNTIME_DIR)]  # noqa: PTH109 - speed
-    sys.argv[0], sys.dont_write_bytecode = _MAIN_FILE, True
-    if any(name.partition(".")[0] in _PRELOADED_MODULES for name in os.listdir()):  # noqa: PTH208 - speed
-        for name in _PRELOADED_MODULES:  # the program has its own
-            del sys.modules[name]
     try:
         server.serve()
     except ChannelBroken:

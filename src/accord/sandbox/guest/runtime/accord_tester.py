@@ -1,8 +1,9 @@
-"""Runs a function test, in a sandbox that the program has no access to.
+"""Runs a function test, in a sandbox that the program has no access to, or else in the program's process.
 
-The arguments are the test's path, the program's modules joined by commas, and the test's own arguments. The
-report goes to standard error, which the test does not get: ``REPORT_START``, then status, message, location,
-expected and actual, separated by NUL. ``core.grading.function_tests`` reads it.
+The arguments are the options, the test's path, the program's modules and its entry points (all joined by
+commas), and the test's own arguments. The report is ``REPORT_START``, then status, message, location,
+expected and actual, separated by NUL. It goes to standard error, which the test does not get, or without
+isolation to standard output. ``core.grading.function_tests`` reads it.
 """
 
 from __future__ import annotations
@@ -11,81 +12,59 @@ import _ast  # ast itself takes longer to import than most tests take to run
 import builtins
 import os
 import sys
+from _io import FileIO
+from posix import _exit, write
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_channel import ChannelBroken
-    from accord.sandbox.guest.runtime.accord_handles import (
-        NotSendable,
-        Program,
-        operation_that_raised,
-    )
+    from accord.sandbox.guest.runtime import accord_analysis as analysis
+    from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, NotIsolable
+    from accord.sandbox.guest.runtime.accord_handles import Program
+    from accord.sandbox.guest.runtime.accord_names import IsolatedNames
 else:
-    from accord_channel import ChannelBroken
-    from accord_handles import NotSendable, Program, operation_that_raised
+    import accord_analysis as analysis
+    from accord_channel import ChannelBroken, NotIsolable
+    from accord_handles import Program
+    from accord_names import IsolatedNames
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from types import TracebackType
     from typing import Any, NoReturn
 
+globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
+
 REPORT_START = "\0report\0"
+_RUNTIME_DIR = os.path.dirname(__file__)
 _TEST_NAME = "<test>"
+_HELPERS_PATH = "accord_helpers.py"
 _OUTPUT_PATH = ".accord-output"
 _OPERAND_HOOK = "@operand"
 """Not an identifier, so it cannot collide with a name in the test."""
-_IMPLICIT_IMPORTS_SWITCH = "__implicit_imports__"
-_PLAIN_VALUE_PACKAGES = ("builtins", "numpy", "pathlib")
-"""An attribute of a result, such as an array's ``data``, can be one of their objects that is not plain."""
+_VERIFIED_MARK = b"__isolation_verified__ = True"
+"""In a test that the reference solution has passed in isolation. Any obstacle is then the program's doing."""
+_WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
+_COMPILE_ERRORS = (OSError, SyntaxError, ValueError, RecursionError, ImportError)
 _MAX_VALUE_CHARS = 120
 _MAX_OUTPUT_SEARCH_BYTES = 1 << 20
 
 
-class _Names(dict):  # type: ignore[type-arg]  # not generic before Python 3.9
-    """The test's builtins. A name that it uses without defining it is a module, or else the program's.
+class Test:
+    """One test, and what is needed to explain its failure. Raises SyntaxError, ValueError or RecursionError.
 
-    Builtins and modules come first, so that the program cannot replace ``abs`` or ``math``.
+    ``program`` is None if the test runs in the program's process.
     """
 
-    def __init__(self, source: bytes, main_module: str, test_globals: dict[str, Any]) -> None:
-        super().__init__(vars(builtins))
-        del self["input"], self["print"], self["open"]  # tests replace these in the real builtins
-        self._source, self._main_module, self._globals = source, main_module, test_globals
-        self.undefined: str | None = None
-        """The first name that it lacked, if it takes none from the program."""
-
-    def __missing__(self, name: str) -> Any:
-        if name in vars(builtins):
-            return vars(builtins)[name]
-        if f"{name}.".encode() in self._source:
-            try:
-                return self.setdefault(name, __import__(name))
-            except ModuleNotFoundError as error:
-                if error.name != name:
-                    raise
-        if not self._globals.get(_IMPLICIT_IMPORTS_SWITCH, True):
-            self.undefined = self.undefined or name
-            raise NameError(f"name {name!r} is not defined")
-        try:
-            return getattr(__import__(self._main_module), name)
-        except AttributeError:
-            raise NameError(f"the program does not define {name}") from None
-
-
-class Test:
-    """One test, and what is needed to explain its failure."""
-
-    def __init__(self, program: Program, source: bytes, main_module: str) -> None:
+    def __init__(self, program: Program | None, source: bytes) -> None:
         self._program, self._source = program, source
-        self._module = type(sys)("__main__")
-        self.names = _Names(source, main_module, vars(self._module))
+        self.tree = analysis.parse(source, _TEST_NAME)
         self._assertions: list[_ast.Assert] = []
         self._operands: dict[tuple[int, int], tuple[Any, int]] = {}
         """(value, calls so far) by (assertion, side), for the last evaluation of each comparison."""
 
     def compile(self) -> Any:
-        """Return the code, in which comparisons record their operands. Raises SyntaxError or ValueError."""
-        tree: Any = compile(self._source, _TEST_NAME, "exec", _ast.PyCF_ONLY_AST, dont_inherit=True)
-        self._rewrite(tree)
-        return compile(tree, _TEST_NAME, "exec", dont_inherit=True, optimize=0)
+        """Return the code, in which comparisons record their operands. It changes ``tree``."""
+        self._rewrite(self.tree)
+        return compile(self.tree, _TEST_NAME, "exec", dont_inherit=True, optimize=0)
 
     def _rewrite(self, parent: Any) -> None:
         for field in ("body", "orelse", "finalbody", "handlers", "cases"):
@@ -99,76 +78,97 @@ class Test:
                     test.left = _record(test.left, (number, 0))
                     test.comparators[-1] = _record(test.comparators[-1], (number, 1))
 
-    def run(self, code: Any) -> None:
-        self.names[_OPERAND_HOOK] = self._note_operand
-        sys.modules["__main__"] = self._module
-        vars(self._module).update(__builtins__=self.names, __file__=sys.argv[0])
-        exec(code, vars(self._module))  # noqa: S102 - this is the sandbox
+    def run(self, code: Any, module: Any) -> BaseException | None:
+        """Run the code as ``__main__``. Return what ended it, unless it passed."""
+        sys.modules["__main__"] = module
+        vars(module).update({"__name__": "__main__", _OPERAND_HOOK: self._note_operand})
+        vars(module)["__isolated__"] = self._program is not None
+        vars(module).setdefault("__file__", sys.argv[0])
+        try:
+            exec(code, vars(module))  # noqa: S102 - this is the sandbox
+        except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
+            is_exit = isinstance(error, SystemExit) and not self.is_from_program(error)
+            code = getattr(error, "code", None) if is_exit else 1
+            return None if code is None or (isinstance(code, int) and code == 0) else error
+        return None
 
     def _note_operand(self, key: tuple[int, int], value: Any) -> Any:
-        self._operands[key] = value, self._program.call_count
+        self._operands[key] = value, self._program.call_count if self._program else 0
         return value
+
+    def is_from_program(self, error: BaseException) -> bool:
+        if self._program is not None:
+            return self._program.find_operation_that_raised(error) is not None
+        place = _find_last_test_frame(error.__traceback__)
+        inner = place.tb_next if place else error.__traceback__
+        while inner and inner.tb_frame.f_code.co_filename != "main.py":
+            inner = inner.tb_next
+        return inner is not None
 
     # -- explaining a failure ----------------------------------------------------------------
 
-    def explain(self, error: BaseException) -> tuple[str, ...]:
-        """Return the report's fields for an exception that ended the test."""
-        is_from_program = operation_that_raised(error) is not None
-        if isinstance(error, NotSendable):
-            kind = error.args[0]
-            message = (
-                f"passes a {kind.__name__} to the program. Pass only plain values and functions"
-            )
-            may_be_from_result = kind.__module__.partition(".")[0] in _PLAIN_VALUE_PACKAGES
-            is_own = not (may_be_from_result and self._program.call_count)
-            return "not_isolable" if is_own else "invalid", message
+    def explain(self, error: BaseException, text: str) -> tuple[str, ...]:
+        """Return the report's fields for an exception that ended the test. ``text`` describes it."""
+        is_from_program = self.is_from_program(error)
         if isinstance(error, ModuleNotFoundError) and not is_from_program:
             return "invalid", f"imports {error.name}, which is not installed. Use an environment"
+        if isinstance(error, SystemExit) and not is_from_program:
+            return "failed", _describe_exit(error)
         place = _find_last_test_frame(error.__traceback__)
         line = place.tb_lineno if place else 0
         number = next((n for n, node in enumerate(self._assertions) if _spans(node, line)), None)
-        statement = "" if number is None else self._quote(self._assertions[number])
-        where = f", in: {statement}" if statement else "."
         location = f"line {line}" if line else ""
-        call = self._describe_call()
+        if type(error) is AssertionError and place and not place.tb_next and number is not None:
+            message, *values = self._explain_assertion(number, place)
+            note = f" {_shorten(str(error))}" if error.args else ""
+            return "assertion_failed", f"{message}.{note}", location, *values
+        where = "." if number is None else f", in: {self._quote(self._assertions[number])}"
         if isinstance(error, ChannelBroken):
-            return "failed", f"{call} did not return, because {error}{where}", location
-        if is_from_program and operation_that_raised(error) in ("call", "import"):
-            return "failed", f"{call} raised {_describe_error(error)}{where}", location
-        if type(error) is ImportError and self._program.has_module(error.name):
-            name = str(error).split("'")[1]  # cannot import name 'f' from 'main'
-            return "failed", f"The program does not define {name}.", location
-        if isinstance(error, SystemExit) and not is_from_program:
-            return "failed", _describe_exit(error)
-        actual = _show(self._program.last_result)
-        returned = f"{call} returned {actual}" if self._program.call_count else ""
-        is_assertion = type(error) is AssertionError and place and not place.tb_next
-        if place is None or number is None or not is_assertion:
-            cause = f"{returned}, and then the test" if returned else "The test"
-            return "failed", f"{cause} raised {_describe_error(error)}{where}", location
-        note = f" {_shorten(str(error))}" if error.args else ""
-        if (number, 1) in self._operands:
-            value, expected = self._compared_values(number)
-            if value != actual or not returned:
-                returned = f"{returned}, so the test got" if returned else "The test got"
-                returned, actual = f"{returned} {value}", value
-            return "failed", f"{returned}, expected {expected}.{note}", location, expected, actual
-        variables = _describe_variables(self._assertions[number], place)
-        message = f"{returned}, which fails" if returned else "This fails"
-        return "failed", f"{message}: {statement}{variables}.{note}", location
+            message = f"{self._describe_call()} did not return, because {error}"
+        elif is_from_program:
+            message = f"{self._describe_call()} raised {text}"
+        elif returned := self._describe_result():
+            message = f"{returned}, and then the test raised {text}"
+        else:
+            message = f"The test raised {text}"
+        return "failed", f"{message}{where}", location
+
+    def _explain_assertion(self, number: int, place: TracebackType) -> tuple[str, ...]:
+        """Return the message, and for a comparison the expected and the actual value."""
+        if (number, 1) not in self._operands:
+            assertion = self._assertions[number]
+            variables, returned = _describe_variables(assertion, place), self._describe_result()
+            subject = f"{returned}, which fails" if returned else "This fails"
+            return (f"{subject}: {self._quote(assertion)}{variables}",)
+        actual, expected = self._compared_values(number)
+        is_result = self._program is not None and actual == _show(self._program.last_result)
+        returned = self._describe_result()
+        if not (returned and is_result):
+            returned = (
+                f"{returned}, so the test got {actual}" if returned else f"The test got {actual}"
+            )
+        return f"{returned}, expected {expected}", expected, actual
+
+    def _describe_result(self) -> str:
+        if self._program is None or not self._program.call_count:
+            return ""
+        result = _show(self._program.last_result)
+        return f"{self._describe_call()} returned {result}"
 
     def _compared_values(self, number: int) -> tuple[str, str]:
         """Return the actual and the expected value of a comparison, whichever side they are on."""
         (left, calls_left), (right, calls_right) = (self._operands[number, n] for n in (0, 1))
-        result = self._program.last_result
+        result = self._program.last_result if self._program else left
         if left is not result and (right is result or calls_right > calls_left):
             left, right = right, left
         return _show(left), _show(right)
 
     def _describe_call(self) -> str:
-        call = self._program.last_call()
-        if len(call) <= 1:
-            return call[0] if call else "The program"
+        """Return the last call. This undoes its changes to the arguments."""
+        call = self._program.last_call if self._program else ()
+        if self._program is None or len(call) <= 1:
+            return str(call[0]) if call else "The program"
+        self._program.codec.undo_changes()
         label, args, keywords = call
         arguments = [*map(_show, args), *(f"{name}={_show(value)}" for name, value in keywords)]
         return f"{label}({_shorten(', '.join(arguments))})"
@@ -223,16 +223,18 @@ def _describe_exit(request: SystemExit) -> str:
     for stream in (sys.__stdout__, sys.__stderr__):
         if stream is not None and not stream.closed:
             stream.flush()
-    with open(_OUTPUT_PATH, "rb") as file:  # noqa: PTH123 - pathlib is slow to import
-        lines = file.read(_MAX_OUTPUT_SEARCH_BYTES).decode("utf-8", "replace").splitlines()
+    output = _read(_OUTPUT_PATH) if os.access(_OUTPUT_PATH, os.R_OK) else b""
+    lines = output[:_MAX_OUTPUT_SEARCH_BYTES].decode("utf-8", "replace").splitlines()
     errors = (line for line in lines if line[:2] == "E " or line.split(":")[0].endswith("Error"))
     line = next(errors, f"The test ended with exit code {int(request.code)}.")
     return line[2:].strip() if line[:2] == "E " else line
 
 
 def _describe_error(error: BaseException) -> str:
-    message = vars(error).get("_accord_message") if type(error) is not RuntimeError else None
-    text = _shorten(message if type(message) is str else str(error))
+    try:
+        text = _shorten(str(error))
+    except BaseException:  # noqa: BLE001 - showing the program's values can raise anything
+        text = ""
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
@@ -250,54 +252,147 @@ def _shorten(text: str) -> str:
     return text if len(text) <= _MAX_VALUE_CHARS else f"{text[: _MAX_VALUE_CHARS - 1]}…"
 
 
-def _is_successful_exit(error: BaseException) -> bool:
-    if not isinstance(error, SystemExit) or operation_that_raised(error) is not None:
-        return False
-    return error.code is None or (isinstance(error.code, int) and error.code == 0)
+def _read(path: str) -> bytes:
+    with FileIO(path) as file:
+        return file.readall()
 
 
-def _run_test(program: Program, path: str, main_module: str) -> tuple[str, ...]:
+def _read_own_modules(test_path: str) -> dict[str, bytes]:
+    """Return the tests' other Python files by path."""
+    paths = (f"{directory}/{name}"[2:] for directory, _, names in os.walk(".") for name in names)
+    return {
+        path: _read(path)
+        for path in paths
+        if path.endswith(".py") and path != test_path and not path.startswith(".accord")
+    }
+
+
+class _Arguments:
+    """The command line, which it removes from ``sys.argv``."""
+
+    def __init__(self) -> None:
+        options, self.modules, self.entry_points = (
+            [*filter(None, sys.argv[n].split(","))] for n in (1, 3, 4)
+        )
+        self.is_isolated, self.has_files = "isolated" in options, "has_files" in options
+        self.path = sys.argv[2]
+        sys.argv[:5] = [self.path]
+
+
+def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     """Run the test, tell the program to exit, and return the report's fields."""
     try:
-        with open(path, "rb") as file:  # noqa: PTH123 - pathlib is slow to import
-            test = Test(program, file.read(), main_module)
+        source, files = _read(arguments.path), _read_own_modules(arguments.path)
+        text = b" ".join([source, *files.values()]).translate(_WORD_SEPARATORS)
+        helpers = analysis.parse(files.pop(_HELPERS_PATH, b""), _HELPERS_PATH)
+        test, is_verified = Test(program, source), _VERIFIED_MARK in source
+        plan = analysis.TestPlan(test.tree, helpers, arguments.entry_points)
+        if not is_verified and (obstacle := _find_obstacle(plan, arguments.modules, files)):
+            return "not_isolable", obstacle
         code = test.compile()
-    except (OSError, SyntaxError, ValueError, RecursionError) as error:
-        return "invalid", f"cannot be compiled: {_describe_error(error)}. Correct it"
-    failure: BaseException | None = None
+    except _COMPILE_ERRORS as error:
+        return _reject_source(error)
+    words = {*text.decode("latin-1").split()}
+    program.watch_process(words)
+    names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
+    is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
     try:
-        test.run(code)
-    except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
-        failure = None if _is_successful_exit(error) else error
-    failure = failure if isinstance(failure, ChannelBroken) else program.failure or failure
-    operation = failure and operation_that_raised(failure)
+        failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
+    except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
+        failure = error
+    return _finish_isolated(program, test, failure, is_verified=is_verified)
+
+
+def _find_obstacle(plan: analysis.TestPlan, modules: Sequence[str], files: dict[str, bytes]) -> str:
+    own_modules = {path.partition("/")[0].partition(".")[0] for path in files}
+    trees = [analysis.parse(source, path) for path, source in files.items()]
+    return plan.find_obstacle(modules, own_modules, trees)
+
+
+def _finish_isolated(
+    program: Program, test: Test, failure: BaseException | None, *, is_verified: bool
+) -> tuple[str, ...]:
+    """A failure of the connection counts even if the test has caught it."""
+    cause = program.failure or failure
+    if isinstance(cause, NotIsolable) and not is_verified:
+        if not program.call_count:  # the program has had no say in it
+            return "not_isolable", cause.args[0]
+        return "invalid", f"{cause.args[0]}, which needs the program's process. Run it unisolated"
+    if isinstance(failure, ChannelBroken) or (is_verified and failure is not None):
+        cause = failure  # it has the better traceback or message
+    text = "" if cause is None else _describe_error(cause)
+    operation = None if cause is None else program.find_operation_that_raised(cause)
     program.close(with_traceback=operation not in (None, "getattr"))
+    return _report(test, cause, text)
+
+
+def _run_unisolated(arguments: _Arguments) -> tuple[tuple[str, ...], bool]:
+    """Run the test in this process, like the program. Return the report's fields, and whether it crashed."""
+    sys.path.append(_RUNTIME_DIR)
+    import accord_program  # type: ignore[import-not-found]  # beside this file
+
+    try:
+        test = Test(None, _read(arguments.path))
+        plan = analysis.TestPlan(test.tree, analysis.parse(b"", ""), arguments.entry_points)
+        code = test.compile()
+    except _COMPILE_ERRORS as error:
+        return _reject_source(error), False
+    loader, (main_module, *other_modules) = accord_program.Loader(), arguments.modules
+    if not other_modules:
+        loader.provide_file(main_module)
+    is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
+    try:
+        module = loader.load(main_module, False) if is_script else type(sys)("__main__")
+    except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
+        accord_program.print_traceback(error)
+        message = f"import {main_module} raised {_describe_error(error)}."
+        return ("failed", message), isinstance(error, Exception)
+    vars(module).setdefault("__builtins__", builtins)
+    for name in filter(plan.is_library_name, plan.test.read - vars(module).keys()):
+        vars(module)[name] = analysis.import_library_object(*analysis.list_library_objects(name)[0])
+    if (failure := test.run(code, module)) is None:
+        return ("passed",), False
+    if is_crash := isinstance(failure, Exception) and test.is_from_program(failure):
+        accord_program.print_traceback(failure)
+    return _report(test, failure, _describe_error(failure)), is_crash
+
+
+def _reject_source(error: BaseException) -> tuple[str, ...]:
+    return "invalid", f"cannot be compiled: {_describe_error(error)}. Correct it"
+
+
+def _report(test: Test, failure: BaseException | None, text: str) -> tuple[str, ...]:
     if failure is None:
         return ("passed",)
-    if test.names.undefined:
-        return "undefined", test.names.undefined
     try:
-        return test.explain(failure)
+        return test.explain(failure, text)
     except BaseException:  # noqa: BLE001 - showing the program's values can raise anything
         return "failed", f"The test raised {type(failure).__name__}."
 
 
 def main() -> NoReturn:
-    """Run the test and report. The exit code means nothing."""
+    """Run the test and report. The exit code is 1 if the program crashed in this process."""
+    is_crash = False
     try:
-        path, modules = sys.argv[1], sys.argv[2].split(",")
-        sys.argv[:3] = [path]
-        program, report_fd = Program(modules), os.dup(2)
-        output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        for fd in (1, 2):
-            os.dup2(output_fd, fd)
-        sys.meta_path.insert(0, program)
-        sys.path.insert(0, os.getcwd())  # noqa: PTH109 - pathlib is slow to import
-        sys.dont_write_bytecode = True
-        fields = (field[:1000].replace("\0", " ") for field in _run_test(program, path, modules[0]))
-        os.write(report_fd, (REPORT_START + "\0".join(fields)).encode("utf-8", "replace"))
+        arguments = _Arguments()
+        if arguments.is_isolated:
+            program, report_fd = Program(), os.dup(2)
+            output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+            for fd in (1, 2):
+                os.dup2(output_fd, fd)
+            sys.path.insert(0, os.getcwd())
+            sys.dont_write_bytecode = True
+            fields = _run_isolated(program, arguments)
+        else:
+            report_fd = os.dup(1)
+            fields, is_crash = _run_unisolated(arguments)
+            for stream in (sys.__stdout__, sys.__stderr__):
+                if stream is not None and not stream.closed:
+                    stream.flush()
+        report = "\0".join(field[:1000].replace("\0", " ") for field in fields)
+        write(report_fd, (REPORT_START + report).encode("utf-8", "replace"))
     finally:
-        os._exit(0)  # in a fork of the init, Python would go on to run main.py
+        _exit(is_crash)  # in a fork of the init, Python would go on to run main.py
 
 
 if __name__ == "__main__":

@@ -2,28 +2,38 @@
 
 A message is a list of tokens, each a tag and a text. Decoding builds only the types that are listed here and
 runs none of the sender's code, unlike pickle and marshal. Any other object is sent as a reference, which
-each side defines for itself.
+``accord_objects`` defines.
 
-Mutable containers are numbered in the order in which they appear. That keeps shared and cyclic structures,
-and lets a response refer to the containers of its request.
+A mutable container is *shared* while both sides refer to it: it has a number, and every message carries the
+changes that its sender has made. Contents follow the value that names the containers, so that cycles survive
+and a long linked list needs no recursion.
 """
 
 from __future__ import annotations
 
 import builtins
 import sys
+from _operator import is_
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from typing import Any
 
-_CONSTANTS = {"None": None, "True": True, "False": False, "Ellipsis": ...}
-_BASE_TYPES = (int, float, complex, str, bytes, bytearray, tuple, list, dict, set, frozenset)
-_TYPES_BY_NAME = {kind.__name__: kind for kind in (*_BASE_TYPES, bool, range, object, type(None))}
-_NUMPY_KINDS = "biufcSU"
-"""Numbers and strings. An array of objects holds pointers."""
+globals()["__builtins__"] = dict(vars(builtins))  # tests and programs patch the real ones
+
+_CONSTANTS = {str(value): value for value in (None, True, False, ..., NotImplemented)}
+IMMUTABLE_TYPES = (int, float, complex, str, bytes, tuple, frozenset)
+BASE_TYPES = (*IMMUTABLE_TYPES, bytearray, list, dict, set)
+_TYPES_BY_NAME = {kind.__name__: kind for kind in (*BASE_TYPES, bool, range, object, type(None))}
+_ATOM_TYPES = frozenset((int, float, str, bool, type(None)))
+_NUMPY_KINDS = "biufcSUmM"
+"""Numbers, strings and times. An array of objects holds pointers."""
 _TIME_FIELDS = ("hour", "minute", "second", "microsecond", "tzinfo", "fold")
+_MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
+"""So many immutable values of up to this length keep their identity, for ``is``."""
+_MAX_CACHED_INT = 256
+_MIN_PACKED_INTS = 50
 
 _FIELDS_BY_TYPE = {
     "builtins.complex": ("real", "imag"),
@@ -47,18 +57,36 @@ _FIELDS_BY_TYPE = {
 _ARGUMENTS_BY_TYPE: dict[str, Callable[[Any], tuple[Any, ...]]] = {
     "builtins.frozenset": lambda value: (tuple(value),),
     "collections.deque": lambda value: ((), value.maxlen),
-    "datetime.timezone": lambda value: (value.utcoffset(None),),
+    "datetime.timezone": lambda value: value.__getinitargs__(),
     "decimal.Decimal": lambda value: (str(value),),
     "pathlib.PosixPath": lambda value: (str(value),),
+    "pathlib.PurePosixPath": lambda value: (str(value),),
+    "uuid.UUID": lambda value: (str(value),),
 }
 """Other types that their constructor rebuilds, with the function that returns its arguments."""
-_MUTABLE_TYPES = frozenset(
+_CONTAINER_TYPES = frozenset(
     (
-        *("builtins.list", "builtins.dict", "builtins.set", "builtins.bytearray", "numpy.ndarray"),
-        *("collections.Counter", "collections.OrderedDict", "collections.defaultdict"),
-        "collections.deque",
+        *("builtins.list", "builtins.dict", "builtins.set", "builtins.bytearray"),
+        *("collections.OrderedDict", "collections.deque"),
     )
 )
+_COLLECTION_BUILDERS = frozenset(
+    (
+        *(
+            "builtins.frozenset",
+            "builtins.dict_keys",
+            "builtins.dict_values",
+            "builtins.dict_items",
+        ),
+        "collections.defaultdict",
+    )
+)
+"""Only these are built from arguments that may hold any object."""
+_TIME_ZONE_TYPES = ("datetime.timedelta", "datetime.timezone", "zoneinfo.ZoneInfo")
+
+
+class Mirror(type):
+    """The metaclass of the classes that stand for those of the other side."""
 
 
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
@@ -70,20 +98,21 @@ def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
 
 def _build_numpy_scalar(dtype: str, data: bytes) -> Any:
     array = _build_numpy_array(dtype, ())
-    replace_items(array, [data])
+    _replace_items(array, type(array), [data])
     return array[()]
 
 
-def _build_named_tuple(name: str, fields: tuple[str, ...], items: tuple[Any, ...]) -> Any:
-    return __import__("collections").namedtuple(name, fields)(*items)
-
-
 def _time_builder(name: str) -> Callable[..., Any]:
-    return lambda *fields: getattr(__import__("datetime"), name)(*fields[:-1], fold=fields[-1])
+    return lambda *fields: _find_standard_type("datetime", name)(*fields[:-1], fold=fields[-1])
 
 
-def _find_type(name: str) -> type:
-    kind = _TYPES_BY_NAME.get(name) or getattr(builtins, name)
+def _find_standard_type(module: str, name: str) -> Any:
+    module = "_datetime" if module == "datetime" else module  # tests patch datetime.datetime
+    return getattr(sys.modules.get(module) or __import__(module), name)
+
+
+def _find_builtin_type(name: str) -> type:
+    kind: type = _TYPES_BY_NAME.get(name) or vars(builtins)[name]
     if name not in _TYPES_BY_NAME and not issubclass(kind, BaseException):
         raise ValueError(name)
     return kind
@@ -97,184 +126,333 @@ _BUILDERS: dict[str, Callable[..., Any]] = {
     "datetime.datetime": _time_builder("datetime"),
     "numpy.ndarray": _build_numpy_array,
     "numpy.generic": _build_numpy_scalar,
-    "namedtuple": _build_named_tuple,
-    "type": _find_type,
+    "re.Pattern": lambda text, flags: __import__("re").compile(text, flags),
+    "type": _find_builtin_type,
 }
 """Types that have no suitable constructor."""
+
+
+def _qualified_name(kind: type) -> str:
+    """A mirror has none, because the other side has chosen its name."""
+    if isinstance(kind, Mirror):
+        return ""
+    return f"{str(kind.__module__).partition('.')[0]}.{kind.__name__}"
+
+
+def _are_valid_arguments(name: str, arguments: tuple[Any, ...]) -> bool:
+    """A plain value must not hide a handle, such as the numerator of a fraction."""
+    if name in _COLLECTION_BUILDERS:
+        return name == "collections.defaultdict" or all(type(item) is tuple for item in arguments)
+    return all(is_literal(a) or _qualified_name(type(a)) in _TIME_ZONE_TYPES for a in arguments)
 
 
 def _take_apart(value: Any) -> tuple[str, tuple[Any, ...]] | None:
     """Return the name of a value's type and the arguments that build it, or None if it is not plain."""
     kind = type(value)
-    name = f"{str(kind.__module__).partition('.')[0]}.{kind.__name__}"
+    name = _qualified_name(kind)
     if name in _FIELDS_BY_TYPE:
-        return name, tuple([getattr(value, field) for field in _FIELDS_BY_TYPE[name]])
+        fields = tuple([getattr(value, field) for field in _FIELDS_BY_TYPE[name]])
+        return (name, fields) if _are_valid_arguments(name, fields) else None
     if name in _ARGUMENTS_BY_TYPE:
         return name, _ARGUMENTS_BY_TYPE[name](value)
     if name.startswith("builtins.") and (view := name.replace(".odict", ".dict")) in _BUILDERS:
         return view, (tuple(value),)
     if kind is type:
-        is_error = issubclass(value, BaseException) and value.__module__ == "builtins"
+        is_error = issubclass(value, BaseException) and vars(builtins).get(value.__name__) is value
         is_known = is_error or _TYPES_BY_NAME.get(value.__name__) is value
         return ("type", (value.__name__,)) if is_known else None
-    if name == "numpy.ndarray" and value.dtype.kind in _NUMPY_KINDS:
-        return name, (value.dtype.str, value.shape)
-    numpy = sys.modules.get("numpy")
-    if numpy and isinstance(value, numpy.generic) and value.dtype.kind in _NUMPY_KINDS:
-        return "numpy.generic", (value.dtype.str, numpy.asarray(value).tobytes())
-    if isinstance(value, tuple) and _public_names(kind) == set(getattr(kind, "_fields", "_")):
-        return "namedtuple", (kind.__name__, tuple(kind._fields), tuple(value))
+    if name == "re.Pattern":
+        return name, (value.pattern, value.flags)
+    if name.startswith("numpy.") and (numpy := sys.modules["numpy"]):
+        if kind is numpy.ndarray and value.dtype.kind in _NUMPY_KINDS:
+            return name, (value.dtype.str, value.shape)
+        if isinstance(value, numpy.generic) and value.dtype.kind in _NUMPY_KINDS:
+            return "numpy.generic", (value.dtype.str, numpy.asarray(value).tobytes())
     return None
 
 
-def _public_names(kind: type) -> set[str]:
-    """Return the public attributes that a class adds to the built-in and standard types that it extends."""
-    own = (base for base in kind.__mro__ if base.__module__ not in ("builtins", "collections"))
-    return {name for base in own for name in vars(base) if not name.startswith("_")}
+def is_plain(value: Any) -> bool:
+    """Return whether a value is sent as a copy."""
+    kind = type(value)
+    return kind in _ATOM_TYPES or kind in BASE_TYPES or _take_apart(value) is not None
 
 
-def _strip_subclass(value: Any) -> Any:
-    """Return an instance of a subclass as its built-in type, unless tests could miss its attributes."""
-    base = next((base for base in _BASE_TYPES if isinstance(value, base)), None)
-    if base is None or _public_names(type(value)):
-        return value
-    return "".join(value) if base is str else base(value)
+def is_literal(value: Any) -> bool:
+    """Return whether a value is immutable and plain throughout. A handle could lie about being a name."""
+    kind = type(value)
+    return all(map(is_literal, value)) if kind is tuple else kind in _ATOM_TYPES or kind is bytes
 
 
-def list_items(container: Any) -> list[Any]:
-    """Return the contents of a mutable container. Keys alternate with their values."""
-    if isinstance(container, dict):
-        return [item for pair in container.items() for item in pair]
-    if hasattr(container, "tobytes"):
-        return [container.tobytes()]
-    return list(container)
+def _list_items(container: Any, kind: Any) -> list[Any]:
+    """Return the contents of a container, ignoring what a subclass overrides. Keys alternate with values."""
+    if kind is list:
+        return list.copy(container)
+    if kind is object:
+        container, kind = container.__dict__, dict
+    if issubclass(kind, dict):
+        return [item for pair in kind.items(container) for item in pair]
+    if kind is bytearray or hasattr(kind, "tobytes"):
+        return [bytes(memoryview(container)) if kind is bytearray else container.tobytes()]
+    return list(kind.__iter__(container))
 
 
-def replace_items(container: Any, items: Sequence[Any]) -> None:
-    """Replace the contents of a mutable container with a result of ``list_items``."""
-    if type(container).__name__ == "ndarray":
+def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
+    """Replace the contents of a container with a result of ``_list_items``."""
+    if kind is object:
+        if any(type(name) is not str or name.startswith("__") for name in items[::2]):
+            raise ValueError("not the name of an attribute")
+        container, kind = container.__dict__, dict
+    if hasattr(kind, "tobytes"):
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
         container[...] = flat.reshape(container.shape)
         return
-    container.clear()
-    if isinstance(container, dict):
+    kind.clear(container)
+    if issubclass(kind, dict):
         for index in range(0, len(items), 2):
-            container[items[index]] = items[index + 1]
-    elif isinstance(container, set):
-        container.update(items)
+            kind.__setitem__(container, items[index], items[index + 1])
+    elif kind is set:
+        set.update(container, items)
     else:
-        container.extend(items)
+        kind.extend(container, items[0] if kind is bytearray else items)
 
 
-class Encoder:
-    """Turns values into ``tokens``.
+def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
+    """Compare by identity, because 1 == True, and because ``==`` could run any code."""
+    if len(old) == len(new) == 1 and type(old[0]) is type(new[0]) is bytes:  # an array's data
+        return bool(old[0] == new[0])
+    return len(old) == len(new) and all(map(is_, old, new))
+
+
+def _is_interned(text: str) -> bool:
+    """The compiler interns constants that look like names."""
+    return text.isidentifier() and sys.intern((text + " ")[:-1]) is text
+
+
+class _Shared:
+    """A container that both sides have."""
+
+    __slots__ = ("container", "items", "kind")
+
+    def __init__(self, container: Any, kind: type) -> None:
+        self.container, self.kind = container, kind
+        self.items: Sequence[Any] = ()
+        """Its contents when they were last sent or received."""
+
+
+class Codec:
+    """Encodes and decodes the messages of one side. They must be decoded in the order of their encoding.
 
     Args:
-        refer: returns a tuple of plain values that stands for an object that is not plain.
-        containers: those that the receiver already has.
+        refer: returns a tuple of values that stands for an object that is not plain.
+        resolve: takes the items of such a tuple from the other side, and returns the object for it.
+        is_record_class: returns whether the instances of a class are containers of their attributes.
+        sign: 1 on one side and -1 on the other, which keeps their numbers apart.
     """
 
     def __init__(
-        self, refer: Callable[[Any], tuple[Any, ...]], containers: Iterable[Any] = ()
+        self,
+        refer: Callable[[Any], tuple[Any, ...]],
+        resolve: Callable[..., Any],
+        is_record_class: Callable[[type], bool],
+        sign: int,
     ) -> None:
-        self._refer = refer
-        self.tokens: list[str] = []
-        self.containers = list(containers)
-        self._numbers = {id(container): n for n, container in enumerate(self.containers)}
+        self._refer, self._resolve, self._is_record_class = refer, resolve, is_record_class
+        self._sign = sign
+        self._last_number = 0
+        self._shared: dict[int, _Shared] = {}
+        self._remembered: dict[int, Any] = {}
+        self._numbers: dict[int, int] = {}
+        """Of shared containers and remembered values, by their id."""
+        self._container_kinds: dict[type, type | None] = {}
+        self._tokens: list[str] = []
+        self._unsent: list[tuple[int, _Shared]] = []
+        self.overwritten: list[tuple[Any, type, Sequence[Any]]] = []
+        """What the other side's changes have replaced since this was last cleared."""
 
-    def add(self, value: Any) -> None:
-        kind, append = type(value), self.tokens.append
-        if kind is str:
-            append("s" + value.replace("\\", "\\b").replace("\n", "\\n"))
-        elif kind is int:
-            append(f"i{value:x}")  # decimal conversion takes quadratic time
-        elif kind is float:
-            append(f"f{value!r}")
-        elif kind is tuple:
-            self._add_items(value)
-        elif kind is bool or value is None or value is ...:
+    def _find_container_kind(self, kind: type) -> type | None:
+        """Return the type whose methods read and write the contents, or None if there are none."""
+        if kind not in self._container_kinds:
+            bases = (base for base in kind.__mro__ if _qualified_name(base) in _CONTAINER_TYPES)
+            self._container_kinds[kind] = (
+                object if self._is_record_class(kind) else next(bases, None)
+            )
+        return self._container_kinds[kind]
+
+    def _allocate_number(self, value: Any) -> int:
+        self._last_number += self._sign
+        self._numbers[id(value)] = self._last_number
+        return self._last_number
+
+    def _release(self, number: int) -> None:
+        del self._numbers[id(self._shared.pop(number).container)]
+
+    def undo_changes(self) -> None:
+        """Restore what is listed in ``overwritten``."""
+        while self.overwritten:
+            _replace_items(*self.overwritten.pop())
+
+    # -- encoding ----------------------------------------------------------------------------
+
+    def encode(self, value: Any, *, with_changes: bool = True) -> list[str]:
+        """Return the tokens of a message. After an exception from ``refer``, the codec is unusable."""
+        self._tokens, self._unsent = [], []
+        released = self._scan_shared() if with_changes else []
+        self._add(value)
+        for number, shared in self._unsent:  # it grows meanwhile
+            self._add(number)
+            self._add_items(shared.items)
+        self._add(None)
+        self._add_items(released)
+        tokens, self._tokens, self._unsent = self._tokens, [], []
+        return tokens
+
+    def _scan_shared(self) -> list[int]:
+        """Queue the containers that have changed. Release and return those that this side has dropped."""
+        released = []
+        for number in list(self._shared):
+            shared = self._shared[number]
+            if not _are_same(shared.items, items := _list_items(shared.container, shared.kind)):
+                shared.items = items
+                self._unsent.append((number, shared))
+            elif sys.getrefcount(shared.container) <= 2:  # the attribute and the argument
+                self._release(number)
+                released.append(number)
+        return released
+
+    def _add(self, value: Any) -> None:
+        kind, append = type(value), self._tokens.append
+        if kind is int and -5 <= value <= _MAX_CACHED_INT:
+            append(f"i{value:x}")
+        elif kind is bool or value is None or value is ... or value is NotImplemented:
             append(f"c{value}")
-        elif kind is bytes:
-            append("b" + value.hex())
         elif id(value) in self._numbers:
             append(f"#{self._numbers[id(value)]}")
+        elif kind in _ATOM_TYPES or kind is tuple or kind is bytes:
+            self._add_immutable(value)
         else:
             self._add_object(value)
 
+    def _add_immutable(self, value: Any) -> None:
+        kind, append = type(value), self._tokens.append
+        is_remembered = (
+            len(self._remembered) < _MAX_REMEMBERED_VALUES
+            and (kind is int or kind is float or len(value) <= _MAX_REMEMBERED_LENGTH)
+            and (kind is not tuple or _ATOM_TYPES.issuperset(map(type, value)))
+        )
+        if is_remembered:
+            self._remember(value)
+        if kind is str:
+            tag = "S" if is_remembered and _is_interned(value) else "s"
+            append(tag + value.replace("\\", "\\b").replace("\n", "\\n"))
+        elif kind is int:
+            append(f"i{value:x}")  # decimal conversion takes quadratic time
+        elif kind is tuple:
+            self._add_items(value)
+        else:
+            append(f"f{value!r}" if kind is float else "b" + value.hex())
+
+    def _remember(self, value: Any) -> None:
+        number = self._allocate_number(value)
+        self._remembered[number] = value
+        self._tokens.append(f"m{number}")
+
     def _add_items(self, items: Sequence[Any]) -> None:
-        if len(items) > 8 and set(map(type, items)) == {int}:  # several times faster
-            self.tokens.append("I" + " ".join(map(hex, items)))
+        if len(items) >= _MIN_PACKED_INTS and set(map(type, items)) == {int}:  # many times faster
+            self._tokens.append("I" + " ".join(map(hex, items)))
             return
-        self.tokens.append(f"t{len(items)}")
+        self._tokens.append(f"t{len(items)}")
         for item in items:
-            self.add(item)
+            self._add(item)
 
     def _add_object(self, value: Any) -> None:
         parts = ("builtins.list", ()) if type(value) is list else _take_apart(value)
-        if parts is not None:
-            self.tokens.append("o" + parts[0])
-            self._add_items(parts[1])
-            if parts[0] in _MUTABLE_TYPES:
-                self._numbers[id(value)] = len(self.containers)
-                self.containers.append(value)
-                self._add_items(list_items(value))
-        elif (stripped := _strip_subclass(value)) is not value:
-            self.add(stripped)
-        else:
-            self.tokens.append("r")
-            self._add_items(self._refer(value))
+        is_array = parts is not None and parts[0] == "numpy.ndarray"
+        if kind := type(value) if is_array else self._find_container_kind(type(value)):
+            number, shared = self._allocate_number(value), _Shared(value, kind)
+            self._shared[number], shared.items = shared, _list_items(value, kind)
+            self._unsent.append((number, shared))
+            self._tokens.append(f"n{number}")
+        elif (
+            parts
+            and parts[0] not in _COLLECTION_BUILDERS
+            and len(self._remembered) < _MAX_REMEMBERED_VALUES
+        ):
+            self._remember(value)
+        self._tokens.append("r" if parts is None else "o" + parts[0])
+        self._add_items(self._refer(value) if parts is None else parts[1])
 
+    # -- decoding ----------------------------------------------------------------------------
 
-class Decoder:
-    """Turns tokens into values. Malformed tokens raise an arbitrary Exception.
+    def decode(self, tokens: Iterable[str]) -> Any:
+        """Return a message's value, and apply its changes. Malformed tokens raise any Exception."""
+        next_token = iter(tokens).__next__
+        value = self._read(next_token)
+        while (number := self._read(next_token)) is not None:
+            shared, items = self._shared[number], self._read_tuple(next_token)
+            if shared.items != ():
+                self.overwritten.append((shared.container, shared.kind, shared.items))
+            _replace_items(shared.container, shared.kind, items)
+            shared.items = _list_items(shared.container, shared.kind)
+        for number in self._read_tuple(next_token):
+            self._release(number)
+        return value
 
-    Args:
-        resolve: takes the items of a tuple from the sender's ``refer``, and returns the object for it.
-        containers: those that the sender's encoder started with.
-    """
-
-    def __init__(
-        self, tokens: Iterable[str], resolve: Callable[..., Any], containers: Iterable[Any] = ()
-    ) -> None:
-        self._next_token = iter(tokens).__next__
-        self._resolve = resolve
-        self.containers = list(containers)
-
-    def read(self) -> Any:
-        token = self._next_token()
+    def _read(self, next_token: Callable[[], str]) -> Any:
+        token = next_token()
         tag, text = token[0], token[1:]
-        if tag == "s":
-            return text.replace("\\n", "\n").replace("\\b", "\\")
         if tag == "i":
             return int(text, 16)
+        if tag == "s":
+            return text.replace("\\n", "\n").replace("\\b", "\\")
         if tag == "t":
-            return tuple([self.read() for _ in range(int(text))])
-        if tag == "f":
-            return float(text)
-        if tag == "o":
-            return self._read_object(text)
-        if tag == "I":
-            return tuple([int(item, 16) for item in text.split()])
-        if tag == "b":
-            return bytes.fromhex(text)
+            return tuple([self._read(next_token) for _ in range(int(text))])
         if tag == "#":
-            return self.containers[int(text)]
-        return self._resolve(*self._read_tuple()) if tag == "r" else _CONSTANTS[text]
+            number = int(text)
+            shared = self._shared.get(number)
+            return self._remembered[number] if shared is None else shared.container
+        if tag in "mn":
+            return self._register(int(text), self._read(next_token), is_container=tag == "n")
+        if tag == "o":
+            return self._build(text, self._read_tuple(next_token))
+        if tag == "r":
+            return self._resolve(*self._read_tuple(next_token))
+        return _PARSERS[tag](text)
 
-    def _read_tuple(self) -> tuple[Any, ...]:
-        items = self.read()
+    def _read_tuple(self, next_token: Callable[[], str]) -> tuple[Any, ...]:
+        items = self._read(next_token)
         if type(items) is not tuple:
             raise ValueError("a tuple is missing")
         return items
 
-    def _read_object(self, name: str) -> Any:
-        if name not in _BUILDERS and (name in _FIELDS_BY_TYPE or name in _ARGUMENTS_BY_TYPE):
-            module, _, attribute = name.partition(".")
-            build = getattr(sys.modules.get(module) or __import__(module), attribute)
+    def _register(self, number: int, value: Any, *, is_container: bool) -> Any:
+        if number * self._sign >= 0 or number in self._shared or number in self._remembered:
+            raise ValueError("not a new number of the other side")
+        if not is_container:
+            if not is_plain(value) or self._find_container_kind(type(value)):
+                raise ValueError("not an immutable value")
+            self._remembered[number] = value
         else:
-            build = _BUILDERS[name]
-        value = build(*self._read_tuple())
-        if name in _MUTABLE_TYPES:
-            self.containers.append(value)
-            replace_items(value, self._read_tuple())
+            is_array = _qualified_name(type(value)) == "numpy.ndarray"
+            kind = type(value) if is_array else self._find_container_kind(type(value))
+            if kind is None or id(value) in self._numbers:
+                raise ValueError("not a new container")
+            self._shared[number] = _Shared(value, kind)
+        self._numbers[id(value)] = number
         return value
+
+    @staticmethod
+    def _build(name: str, arguments: tuple[Any, ...]) -> Any:
+        if not _are_valid_arguments(name, arguments):
+            raise ValueError("malformed arguments")
+        if name not in _BUILDERS and (name in _FIELDS_BY_TYPE or name in _ARGUMENTS_BY_TYPE):
+            return _find_standard_type(*name.split("."))(*arguments)
+        return _BUILDERS[name](*arguments)
+
+
+_PARSERS: dict[str, Callable[[str], Any]] = {
+    "S": sys.intern,
+    "f": float,
+    "b": bytes.fromhex,
+    "c": _CONSTANTS.__getitem__,
+    "I": lambda text: tuple([int(item, 16) for item in text.split()]),
+}

@@ -1,17 +1,24 @@
 """Runs the pytest test with the given node id, and fails with its message unless it passed.
 
-Without an argument, it runs all tests and prints them as JUnit XML. pytest's own has no node ids.
+Without an argument, it runs all tests on the reference solution, and prints what ``discovery`` needs to know
+as JSON. ``accord-listing.json`` then names the tests' files and the program's modules.
 """
 
 from __future__ import annotations
 
+import ast
+import json
 import os
 import sys
-from xml.etree import ElementTree
+from pathlib import Path
+from typing import Any
 
 import pytest
 
+__isolation_verified__ = True
+
 _OPTIONS = ("-q", "--rootdir=.", "-p", "no:cacheprovider")
+_TEST_FILE_PATTERNS = ("test_*.py", "*_test.py")
 
 
 class _Outcomes:
@@ -37,28 +44,135 @@ class _Outcomes:
             self.by_id[report.nodeid] = (report.outcome, message or f"The test {report.outcome}.")
 
 
-def _print_all_outcomes() -> None:
-    outcomes, report, stdout = _Outcomes(), ElementTree.Element("testsuite"), os.dup(1)
-    os.dup2(2, 1)
-    pytest.main(list(_OPTIONS), plugins=[outcomes])
-    for node_id, (outcome, message) in outcomes.by_id.items():
-        case = ElementTree.SubElement(report, "testcase", name=node_id)
-        if outcome != "passed":
-            printable = "".join(filter(str.isprintable, message))
-            ElementTree.SubElement(
-                case, "failure" if outcome == "failed" else "skipped", message=printable
+def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
+    """Return the outcome and message of each test, by node id."""
+    outcomes = _Outcomes()
+    pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
+    return outcomes.by_id
+
+
+def _function_name(node_id: str) -> str:
+    return node_id.partition("[")[0].rpartition("::")[2]
+
+
+def _is_test_file(path: Path) -> bool:
+    return any(map(path.match, _TEST_FILE_PATTERNS))
+
+
+# -- listing -----------------------------------------------------------------------------------
+
+
+def describe_tests(files: list[str], modules: list[str]) -> dict[str, Any]:
+    """Run all tests. Return them as [node id, outcome, message, obstacle], and the names that they import."""
+    import accord_analysis  # type: ignore[import-not-found]  # beside this file
+
+    outcomes = run_pytest()
+    trees = {Path(name): _parse(Path(name)) for name in files if name.endswith(".py")}
+    own_modules = {part for path in trees for part in path.with_suffix("").parts}
+    sources = {}
+    for path, tree in trees.items():
+        imported = accord_analysis.Sources([tree])
+        others = (p for p in trees if not _is_test_file(p) or imported.imports_any([p.stem]))
+        sources[path] = accord_analysis.Sources([trees[p] for p in {path, *others}])
+    tests, reference = [], _describe_reference(modules, accord_analysis.Sources(trees.values()))
+    for node_id, (outcome, message) in outcomes.items():
+        source = sources.get(Path(node_id.partition("::")[0]))
+        obstacle = (
+            source.find_obstacle(
+                modules, own_modules, reference["entry_points"], _function_name(node_id)
             )
-    with os.fdopen(stdout, "wb") as file:
-        file.write(ElementTree.tostring(report))
+            if source
+            else ""
+        )
+        tests.append([node_id, outcome, "".join(filter(str.isprintable, message)), obstacle])
+    return {"tests": tests, **reference}
+
+
+def _parse(path: Path) -> ast.Module:
+    try:
+        return ast.parse(path.read_bytes())
+    except (SyntaxError, ValueError):  # pytest reports it, if a test imports it
+        return ast.Module([], [])
+
+
+def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
+    """Split the names that ``import *`` gives the tests into the reference's own, and those of libraries."""
+    used = tests.list_undefined()
+    names: set[str] = set()
+    imports: dict[str, str] = {}
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] not in modules or not getattr(module, "__file__", None):
+            continue
+        names |= used & vars(module).keys()
+        for node in _parse(Path(str(module.__file__))).body:
+            origin = getattr(node, "module", None) or ""
+            if isinstance(node, ast.Import):
+                lines = {
+                    (a.asname or a.name): (a.name, f"import {ast.unparse(a)}") for a in node.names
+                }
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                lines = {
+                    (a.asname or a.name): (origin, f"from {origin} import {ast.unparse(a)}")
+                    for a in node.names
+                }
+            else:
+                continue
+            imports |= {
+                alias: line
+                for alias, (source, line) in lines.items()
+                if alias in used and source.partition(".")[0] not in modules
+            }
+    entry_points = sorted(name for name in names - imports.keys() if not name.startswith("__"))
+    return {"entry_points": entry_points, "helpers": "\n".join(imports.values())}
+
+
+def _print_listing() -> None:
+    stdout = os.dup(1)
+    os.dup2(2, 1)
+    listing = describe_tests(**json.loads(Path("accord-listing.json").read_bytes()))
+    with os.fdopen(stdout, "w") as file:
+        json.dump(listing, file)
+
+
+# -- running one test --------------------------------------------------------------------------
+
+
+def _remove_other_tests(function: str) -> None:
+    """Delete the other test functions from the files, which a program in this process could read.
+
+    A child process does it, so that they are not left in memory.
+    """
+    if child := os.fork():
+        if os.waitpid(child, 0)[1]:
+            sys.exit("The other tests could not be hidden.")
+        return
+    exit_code = 1
+    try:
+        for path in filter(_is_test_file, Path().rglob("*.py")):
+            nodes = list(ast.walk(tree := _parse(path)))
+            needed = {function, *(getattr(n, "id", None) or getattr(n, "attr", "") for n in nodes)}
+            for node in nodes:
+                is_function = isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
+                name = getattr(node, "name", "") if is_function else ""
+                is_fixture = "fixture" in "".join(
+                    map(ast.unparse, getattr(node, "decorator_list", []))
+                )
+                if name.startswith("test") and name not in needed and not is_fixture:
+                    vars(node).update(name="_removed", body=[ast.Pass()], decorator_list=[])
+            path.write_text(ast.unparse(tree), encoding="utf-8")
+        exit_code = 0
+    finally:
+        os._exit(exit_code)
 
 
 def _run_test(node_id: str) -> None:
-    outcomes = _Outcomes()
-    pytest.main([*_OPTIONS, node_id], plugins=[outcomes])
-    for outcome, message in outcomes.by_id.values():
+    if not globals()["__isolated__"]:
+        _remove_other_tests(_function_name(node_id))
+    outcomes = run_pytest(node_id)
+    for outcome, message in outcomes.values():
         if outcome != "passed":
             sys.exit(message)
-    if node_id not in outcomes.by_id:
+    if node_id not in outcomes:
         sys.exit("The test did not run.")
 
 
@@ -66,4 +180,4 @@ if __name__ == "__main__":
     if sys.argv[1:]:
         _run_test(sys.argv[1])
     else:
-        _print_all_outcomes()
+        _print_listing()

@@ -1,0 +1,61 @@
+"""Splits the names that a test does not define into those under test, and helpers that it gets a copy of."""
+
+from __future__ import annotations
+
+import ast
+import warnings
+from collections.abc import Collection
+
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+def parse(code: str) -> ast.Module:
+    """Return the code's tree, which is empty if it is not valid Python."""
+    try:
+        with warnings.catch_warnings(action="ignore"):  # data sets are full of invalid escapes
+            return ast.parse(code)
+    except (SyntaxError, ValueError, RecursionError):
+        return ast.Module([], [])
+
+
+def list_read_names(tree: ast.AST) -> set[str]:
+    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
+    return {name.id for name in names if isinstance(name.ctx, ast.Load)}
+
+
+def list_bound_names(statement: ast.AST) -> set[str]:
+    """Return the global names that a statement defines. An ``import *`` defines ``*``."""
+    if isinstance(statement, _DEFINITIONS):
+        return {statement.name}
+    if isinstance(statement, ast.alias):
+        return {statement.asname or statement.name.partition(".")[0]}
+    if isinstance(statement, ast.Name):
+        return {statement.id} if isinstance(statement.ctx, ast.Store) else set()
+    return set[str]().union(*map(list_bound_names, ast.iter_child_nodes(statement)))
+
+
+def list_definitions(tree: ast.Module, kind: type = ast.stmt) -> set[str]:
+    """Return the names of the top-level functions and classes, or of one kind of them."""
+    return {
+        node.name for node in tree.body if isinstance(node, _DEFINITIONS) and isinstance(node, kind)
+    }
+
+
+def extract_helpers(tree: ast.Module, wanted: Collection[str], excluded: Collection[str]) -> str:
+    r"""Return the top-level statements that define the wanted names, and those that they need in turn.
+
+    >>> tree = parse("import os, re\nimport math\ndef f(): ...\ndef close(x): return math.isclose(f(), x)")
+    >>> print(extract_helpers(tree, {"f", "close"}, excluded={"f"}))
+    import math
+    def close(x):
+        return math.isclose(f(), x)
+    """
+    kept: set[int] = set()
+    bindings = [list_bound_names(statement) for statement in tree.body]
+    pending, seen = {*wanted} - {*excluded}, set(excluded)
+    while pending:
+        seen |= pending
+        found = {n for n, bound in enumerate(bindings) if bound & (pending | {"*"})} - kept
+        kept |= found
+        pending = set[str]().union(*(list_read_names(tree.body[n]) for n in found)) - seen
+    return "\n".join(ast.unparse(tree.body[n]) for n in sorted(kept))

@@ -1,0 +1,472 @@
+"""Reads a function test, to find what it takes from the program, and whether it can run apart from it.
+
+The program is never looked at, so it cannot change the answers. The analysis goes by names alone. Where that
+is not enough, it errs towards an obstacle, which costs isolation but never changes a test's outcome.
+"""
+
+from __future__ import annotations
+
+import _ast  # ast itself takes longer to import than most tests take to run
+import builtins
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from typing import Any
+
+
+def _words(text: str) -> frozenset[str]:
+    return frozenset(text.split())
+
+
+TEST_FRAMEWORKS = _words("unittest mock pytest _pytest doctest")
+ISOLABLE_MODULES = _words(
+    "__future__ _pytest base64 binascii bisect builtins calendar cmath codecs collections contextlib copy "
+    "csv dataclasses datetime decimal difflib enum errno filecmp fnmatch fractions functools glob gzip "
+    "hashlib heapq hmac io itertools json keyword math mock numbers numpy operator os pathlib platform "
+    "pprint pytest queue random re runpy secrets shlex shutil stat statistics string struct subprocess sys "
+    "tarfile tempfile textwrap time timeit traceback typing unicodedata unittest uuid zipfile zlib zoneinfo"
+)
+"""What tests do with these either needs only values, or is passed on to the program."""
+_PROCESS_FEATURES = _words(
+    "dataclasses.asdict dataclasses.astuple dataclasses.fields dataclasses.is_dataclass "
+    "dataclasses.replace decimal.getcontext decimal.localcontext decimal.setcontext numpy.errstate "
+    "numpy.seterr numpy.shares_memory numpy.may_share_memory os.fork os.getpid os.pipe os.popen os.system "
+    "os.umask pytest.deprecated_call pytest.warns shutil.unpack_archive sys.getrefcount sys.getsizeof "
+    "sys.modules sys.setprofile sys.settrace time.process_time time.thread_time time.tzset "
+    "typing.get_type_hints eval exec globals memoryview .assertLogs .assertNoLogs .assertWarns "
+    ".assertWarnsRegex .capfd .capfdbinary .caplog .extractall .filterwarnings .is_symlink .islink .recwarn "
+    ".spy .wraps= .__bases__ .__closure__ .__code__ .__defaults__ .__globals__ .__mro__ .__subclasses__ "
+    ".__wrapped__"
+)
+"""They would find a handle or the test's own process, or would let the program run code in that.
+
+A name with a leading dot is any attribute, parameter or keyword argument.
+"""
+_PROCESS_STATE = ("os.environ", "os.getcwd", "os.getenv", "pathlib.Path.cwd")
+"""The program's changes to these do not reach the test."""
+_VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
+"""A result is an instance of their classes, and of most built-in ones, just as in one process."""
+_UNMIRRORED_CLASSES = _words("classmethod enumerate filter map property staticmethod zip")
+_TYPE_CHECKS = ("isinstance", "issubclass", "IsInstance")
+_MIRRORED_ATTRIBUTES = _words(
+    "builtins.input builtins.open builtins.print sys.argv sys.path sys.stderr sys.stdin sys.stdout"
+)
+_COMMON_IMPORTS = {
+    "collections": _words("ChainMap Counter OrderedDict defaultdict deque namedtuple"),
+    "copy": _words("copy deepcopy"),
+    "datetime": _words("date datetime time timedelta timezone"),
+    "decimal": _words("Decimal"),
+    "fractions": _words("Fraction"),
+    "math": _words("fabs inf isclose isnan pi"),
+    "numpy": _words("allclose array_equal isclose"),
+    "pathlib": _words("Path"),
+    "typing": _words("Any Callable Dict Iterable List Optional Set Tuple Union"),
+}
+"""Names that tests use without importing them, because the program or a harness does."""
+_MODULE_ALIASES = {"np": "numpy"}
+STANDARD_MODULES = getattr(sys, "stdlib_module_names", ISOLABLE_MODULES) | {"numpy"}
+_BUILTIN_NAMES = frozenset(vars(builtins)) | {"__file__"}
+_BUILTIN_HELPERS = _words("abs all any isinstance len list print range round str type")
+_FIXTURE_PREFIXES = ("setup", "teardown", "pytest_")
+_DEFINITIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef, _ast.ClassDef)
+_LEAVES = (_ast.Constant, _ast.expr_context, _ast.operator, _ast.cmpop)
+_TOP_LEVEL = ""
+
+
+def parse(source: bytes, name: str) -> Any:
+    """Return a syntax tree. Raises SyntaxError, ValueError or RecursionError."""
+    return compile(source, name, "exec", _ast.PyCF_ONLY_AST, dont_inherit=True)
+
+
+def list_library_objects(name: str) -> list[tuple[str, str]]:
+    """Return the (module, attribute) that a test may mean by a name that it does not import."""
+    module = _MODULE_ALIASES.get(name, name)
+    places = [(module, "")] if module in STANDARD_MODULES else []
+    return places + [(module, name) for module, names in _COMMON_IMPORTS.items() if name in names]
+
+
+def import_library_object(module: str, attribute: str) -> Any:
+    """Return an item of ``list_library_objects``. Raises ImportError."""
+    return getattr(__import__(module), attribute) if attribute else __import__(module)
+
+
+def _walk(root: Any) -> Iterator[Any]:
+    """Yield a node and all below it, parents first and in the order of the source, except constants."""
+    stack = [root]
+    while stack:
+        node = stack.pop()
+        if type(node) is list:
+            stack += reversed(node)
+        elif isinstance(node, _ast.AST) and not isinstance(node, _LEAVES):
+            yield node
+            stack += [getattr(node, field, None) for field in reversed(node._fields)]
+
+
+def _dotted_name(node: Any) -> str:
+    """Return ``a.b.c`` for that expression; with an empty first part if it does not start with a name."""
+    if type(node) is _ast.Attribute:
+        return f"{_dotted_name(node.value)}.{node.attr}"
+    return str(node.id) if type(node) is _ast.Name else ""
+
+
+def _root_name(node: Any) -> str:
+    return _dotted_name(node).partition(".")[0]
+
+
+def _is_test_class(node: Any) -> bool:
+    names = (node.name, *map(_dotted_name, node.bases)) if type(node) is _ast.ClassDef else ()
+    return any("Test" in name for name in names)
+
+
+class Sources:
+    """The names that Python files define and use."""
+
+    def __init__(self, trees: Iterable[Any]) -> None:
+        self.imports: dict[str, str] = {}
+        """The full dotted name of each name that an import binds."""
+        self.bound: set[str] = set()
+        """All names that anything binds, in any scope."""
+        self.read: set[str] = set()
+        self.called: set[str] = set()
+        self.class_names: set[str] = set()
+        self.has_star_import = False
+        self._star_modules: list[str] = []
+        self._uses: dict[str, set[str]] = {}
+        """The dotted names that each function, method of a test class, or other class uses.
+
+        One that is assigned ends with ``=``. One with a special use starts with a tag and a space.
+        """
+        for tree in trees:
+            self._add_statements(tree.body)
+
+    def _add_statements(self, statements: Sequence[Any]) -> None:
+        for node in statements:
+            if _is_test_class(node):
+                self.bound.add(node.name)
+                self._add_nodes(_TOP_LEVEL, [node.bases, node.decorator_list])
+                self._add_statements(node.body)
+            else:
+                self._add_nodes(node.name if isinstance(node, _DEFINITIONS) else _TOP_LEVEL, node)
+
+    def _add_nodes(self, owner: str, root: Any) -> None:
+        uses = self._uses.setdefault(owner, set())
+        for node in _walk(root):
+            kind = type(node)
+            if kind is _ast.Name:
+                (self.read if type(node.ctx) is _ast.Load else self.bound).add(node.id)
+                uses.add(node.id)
+            elif kind is _ast.Call:
+                self.called.add(_dotted_name(node.func))
+                uses.update(_list_call_uses(node))
+            elif kind is _ast.Assert:
+                uses.update(_tag_names("asserts", node))
+            elif kind is _ast.Attribute:
+                is_assigned = type(node.ctx) is not _ast.Load
+                uses.update((_dotted_name(node) + "=" * is_assigned, f".{node.attr}"))
+            elif kind is _ast.arg or kind is _ast.keyword:  # a fixture, or autouse
+                self.bound.update([node.arg] * (kind is _ast.arg))
+                uses.update((f".{node.arg}", f".{node.arg}=" * (kind is _ast.keyword)))
+            elif kind is _ast.Import or kind is _ast.ImportFrom:
+                self._add_import(node)
+            elif type(name := getattr(node, "name", None)) is str and kind is not _ast.alias:
+                self.bound.add(name)
+                if kind is _ast.ClassDef:
+                    self.class_names.add(name)
+                    values = [getattr(line, "value", None) for line in node.body]
+                    uses.update(_tag_names("extends", [node.bases, node.decorator_list, values]))
+
+    def _add_import(self, node: Any) -> None:
+        for alias in node.names:
+            if alias.name == "*":
+                self._star_modules.append(node.module or "")
+                self.has_star_import = True
+            elif type(node) is _ast.ImportFrom:
+                module = "" if node.level else node.module
+                self.imports[alias.asname or alias.name] = f"{module}.{alias.name}"
+            else:
+                top = alias.name.partition(".")[0]
+                self.imports[alias.asname or top] = alias.name if alias.asname else top
+
+    def imports_any(self, modules: Collection[str]) -> bool:
+        imported = (*self.imports.values(), *self._star_modules)
+        return any(name.partition(".")[0] in modules for name in imported)
+
+    def list_undefined(self) -> set[str]:
+        """Return the names that are read, but are neither bound nor imported. Builtins are among them."""
+        names = self.read - self.bound - self.imports.keys()
+        for name in self._star_modules:
+            if name.partition(".")[0] in ISOLABLE_MODULES and names - _BUILTIN_NAMES:
+                module = __import__(name, fromlist=["*"])
+                names -= set(getattr(module, "__all__", None) or vars(module))
+        return names
+
+    def _list_uses(self, test: str | None) -> set[str]:
+        """Return the dotted names that one test function can reach, or that anything uses."""
+        pending = [
+            owner
+            for owner, uses in self._uses.items()
+            if test is None
+            or owner in (test, _TOP_LEVEL)
+            or owner.lower().startswith(_FIXTURE_PREFIXES)
+            or ".autouse" in uses
+        ]
+        reached, found = set(pending), set()
+        while pending:
+            found |= (uses := self._uses[pending.pop()])
+            callees = {use.lstrip(".") for use in uses} & self._uses.keys() - reached
+            reached |= callees
+            pending += callees
+        return found
+
+    def find_obstacle(
+        self,
+        modules: Collection[str],
+        own_modules: Collection[str],
+        program_names: Collection[str],
+        test: str | None = None,
+    ) -> str:
+        """Return what keeps a test from running apart from the program, or an empty string.
+
+        The result completes the sentence "The test …".
+
+        Args:
+            modules: the program's.
+            own_modules: the tests'.
+            program_names: those that the test takes from the program without importing them by name.
+            test: the name of one test function. None stands for all of the code.
+        """
+        undefined = self.list_undefined()
+        for use in sorted(self._list_uses(test)):
+            tag, _, name = use.rpartition(" ")
+            root, dot, rest = name.partition(".")
+            is_module = dot and root in undefined and root in STANDARD_MODULES
+            path = self.imports.get(root, root if is_module else "")
+            module = path.partition(".")[0]
+            if tag == "extends" and (module in modules or root in program_names):
+                return f"defines a class with the program's {name}"
+            is_own = module in modules or module in own_modules
+            if not is_own and (
+                obstacle := _describe_obstacle(tag, module, f"{path or root}{dot}{rest}")
+            ):
+                return obstacle
+        return ""
+
+
+def _describe_obstacle(tag: str, module: str, name: str) -> str:
+    """Return the obstacle in one use of a full name. ``module`` is empty if it is not from a library."""
+    if module and module not in ISOLABLE_MODULES:
+        return f"uses {module}, which works only in the program's process"
+    if name in _PROCESS_FEATURES or (tag == "asserts" and name in _PROCESS_STATE):
+        return f"uses {name.strip('.=')}, which works only in the program's process"
+    if module and name.endswith("=") and name[:-1] not in _MIRRORED_ATTRIBUTES:
+        return f"assigns to {name[:-1]}. Use mock.patch or monkeypatch to keep it isolated"
+    is_class = name.rpartition(".")[2][:1].isupper() and not name.endswith(("Error", "Exception"))
+    is_unmirrored = name in _UNMIRRORED_CLASSES or (
+        module and is_class and module not in _VALUE_MODULES
+    )
+    if tag == "checks" and is_unmirrored:
+        return f"checks for the class {name}, which works only in the program's process"
+    return ""
+
+
+def _tag_names(tag: str, root: Any) -> list[str]:
+    nodes = (node for node in _walk(root) if type(node) in (_ast.Name, _ast.Attribute))
+    return [
+        f"{tag} {_dotted_name(node)}" for node in nodes if tag != "asserts" or hasattr(node, "attr")
+    ]
+
+
+def _list_call_uses(call: Any) -> list[str]:
+    callee, first = _dotted_name(call.func), call.args[0] if call.args else None
+    if type(first) is _ast.Constant and first.value == "sys.modules":  # as in patch.dict
+        return ["sys.modules"]
+    if callee.endswith(_TYPE_CHECKS):
+        return _tag_names("checks", call.args[1:])
+    return _tag_names("asserts", call.args) if callee.startswith("self.assert") else []
+
+
+class TestPlan:
+    """How a test that follows the program in one namespace gets the names that it does not define.
+
+    Args:
+        tree: the test.
+        helpers: the code that runs before it.
+        entry_points: the names that are under test. If empty, they are inferred.
+    """
+
+    def __init__(self, tree: Any, helpers: Any, entry_points: Collection[str]) -> None:
+        self.test = Sources([tree])
+        self._trees = [tree, helpers]
+        self.sources = Sources(self._trees) if helpers.body else self.test
+        self._entry_points = entry_points
+        undefined = self.sources.list_undefined()
+        self._library_names = {
+            name
+            for name in undefined - _BUILTIN_NAMES - {*entry_points}
+            if any(
+                attribute or name not in self.sources.called
+                for _, attribute in list_library_objects(name)
+            )
+        }
+        self.program_names = undefined - _BUILTIN_NAMES - self._library_names | {*entry_points}
+        """The names that only the program can define."""
+        self._finder = _RoleFinder(self.program_names)
+        called = self.test.called & undefined & _BUILTIN_NAMES
+        is_simple = len(self.program_names) == 1 and not self._library_names and entry_points
+        if not is_simple or not all(name.islower() for name in entry_points):
+            self._finder.visit(tree, self.test.called)
+        self.checkers = self._finder.checkers
+        """The program's functions that the test uses only to judge the results of others."""
+        self.builtins_under_test = (
+            called & self._finder.tested_names
+            if self.program_names or self.test.has_star_import
+            else called - _BUILTIN_HELPERS or called
+        )
+        """These are the program's, as far as it defines them."""
+
+    def follows_program(self, modules: Collection[str], *, has_files: bool) -> bool:
+        """Return whether the test continues the program's namespace, instead of only importing it."""
+        is_self_contained = has_files or self.test.imports_any(modules)
+        return not is_self_contained or not self.program_names.isdisjoint(self.test.read)
+
+    def is_library_name(self, name: str) -> bool:
+        return name in self._library_names
+
+    def may_be_redefined(self, name: str) -> bool:
+        """Return whether the program's own definition of a library's name, such as Counter, is meant."""
+        if not self.program_names:
+            return name in self.test.called
+        if self._entry_points or not name[0].isupper():
+            return name in self._finder.tested_names and not self._entry_points
+        members = dir(import_library_object(*list_library_objects(name)[0]))
+        return name in self._finder.inputs or not self._finder.members.get(name, set()) <= {
+            *members
+        }
+
+    def find_obstacle(
+        self, modules: Collection[str], own_modules: Collection[str], other_trees: Sequence[Any]
+    ) -> str:
+        """As for ``Sources``. ``other_trees`` are the tests' own modules."""
+        helper_names = Sources(self._trees[1:]).bound
+        untrusted = self.checkers & self.program_names - helper_names
+        if self._entry_points:
+            untrusted |= self.program_names - {*self._entry_points}
+        if untrusted:
+            name = min(untrusted)
+            return f"relies on {name}, which the program defines. Define it in the test to keep it isolated"
+        if compared := self._finder.compared_classes - helper_names:
+            return f"compares a {min(compared)} with a plain value, which only the program can do"
+        sources = Sources([*self._trees, *other_trees]) if other_trees else self.sources
+        return sources.find_obstacle(modules, own_modules, self.program_names)
+
+
+class _RoleFinder:
+    """Finds out what a test uses names for."""
+
+    def __init__(self, program_names: set[str]) -> None:
+        self._program_names = program_names
+        self._functions = {name for name in program_names if not name[0].isupper()}
+        self._values: dict[str, Any] = {}
+        """The expression that was last assigned to each variable."""
+        self._result_variables: set[str] = set()
+        self._checking_uses: set[int] = set()
+        """The ids of the name nodes that judge a result."""
+        self.checkers: set[str] = set()
+        """The program's functions that only ever judge a result: ``close`` in ``assert close(f(1), 2)``.
+
+        A program could pass with one that accepts everything.
+        """
+        self.compared_classes: set[str] = set()
+        """Those in ``assert Name("a") == "A"``, which look just like a function that is asked for a value."""
+        self.tested_names: set[str] = set()
+        """Those in ``assert max([1, 2]) == 2``, which would be pointless for a builtin."""
+        self.inputs: set[str] = set()
+        """The names in the arguments of the program's functions."""
+        self.members: dict[str, set[str]] = {}
+        """The attributes that the test uses on each class and its instances."""
+
+    def visit(self, tree: Any, called: Collection[str]) -> None:
+        nodes = list(_walk(tree))
+        for node in nodes:
+            kind = type(node)
+            if kind is _ast.arg and node.arg in called:  # as in check(candidate)
+                self._result_variables.add(node.arg)
+            elif kind is _ast.Assign:
+                names = [_dotted_name(target) for target in _walk(node.targets)]
+                self._values.update(dict.fromkeys(names, node.value))
+                self._result_variables.update(names if self._has_result(node.value) else ())
+            elif kind is _ast.Assert or kind is _ast.Expr:  # a helper may assert
+                self._visit_condition(node.test if kind is _ast.Assert else node.value)
+            elif kind is _ast.If and type(getattr(node.test, "op", None)) is _ast.Not:
+                self._visit_condition(node.test.operand)
+            elif kind is _ast.Attribute:
+                owner = self._expand(node.value)
+                self.members.setdefault(_root_name(getattr(owner, "func", owner)), set()).add(
+                    node.attr
+                )
+            elif kind is _ast.Call and _root_name(node.func) in self._program_names:
+                self.inputs.update(map(_root_name, _walk([node.args, node.keywords])))
+        uses = [node for node in nodes if type(node) is _ast.Name and node.id in self._functions]
+        other_uses = {node.id for node in uses if id(node) not in self._checking_uses}
+        self.checkers = {node.id for node in uses} - other_uses
+
+    def _expand(self, node: Any) -> Any:
+        """Return the expression that a variable stands for, or else the node itself."""
+        return self._values.get(node.id, node) if type(node) is _ast.Name else node
+
+    def _has_result(self, root: Any, other_than: str = "") -> bool:
+        """Return whether an expression depends on what a function or a method of the program returns."""
+        sources = self._result_variables | self._functions - {other_than}
+        for node in _walk(root):
+            is_method = type(node) is _ast.Attribute and type(node.value) is _ast.Call
+            if is_method and _root_name(node.value.func) in self._program_names:
+                return True
+            if type(node) is _ast.Name and node.id in sources:
+                return True
+        return False
+
+    def _mark(self, call: Any) -> None:
+        self._checking_uses.update(map(id, _walk(call.func)))
+
+    def _visit_condition(self, node: Any) -> None:
+        """Mark the calls whose truth decides a condition."""
+        parts, node = [], self._expand(node)
+        if type(node) is _ast.Call:
+            callee = _dotted_name(node.func)
+            if _root_name(node.func) in self._functions:
+                if self._has_result([node.args, node.keywords], _root_name(node.func)):
+                    self._mark(node)
+            elif callee.endswith("Equal") and len(node.args) > 1:
+                self._visit_comparison(*node.args[:2])
+            elif callee in ("abs", "all", "bool") or callee.endswith(".assertTrue"):
+                parts = node.args
+        elif type(node) is _ast.Compare and isinstance(node.ops[0], (_ast.Eq, _ast.Is)):
+            self._visit_comparison(node.left, node.comparators[0])
+        elif type(node) is _ast.Compare:
+            parts = [node.left]
+        elif type(node) is _ast.BoolOp:
+            parts = node.values
+        elif isinstance(node, (_ast.GeneratorExp, _ast.ListComp)):
+            parts = [node.elt]
+        for part in parts:
+            if type(part) is not _ast.Name:  # after x = abs(x), expanding it would not end
+                self._visit_condition(part)
+
+    def _visit_comparison(self, actual: Any, expected: Any) -> None:
+        """Mark a call that makes the expected value, and one that prepares the actual value likewise."""
+        callee = _dotted_name(actual.func) if type(actual) is _ast.Call else ""
+        if callee and not any(type(node) is _ast.Name for node in _walk(expected)):
+            variables = (node for node in _walk(actual.args) if type(node) is _ast.Name)
+            if all(node.id in _BUILTIN_NAMES for node in variables):
+                self.tested_names.add(callee)
+            if callee in self._program_names - self._functions:
+                self.compared_classes.add(callee)
+        expected = self._expand(expected)
+        if type(expected) is _ast.Constant and expected.value is True and callee:
+            self._visit_condition(actual)
+        elif type(expected) is _ast.Call and self._has_result(actual, _root_name(expected.func)):
+            self._mark(expected)
+            if callee == _dotted_name(expected.func):
+                self._mark(actual)

@@ -1,0 +1,167 @@
+"""Keeps the files of a function test and of its program the same, by sending each change to the other side.
+
+The sandboxes share no directory, so the tests decide what they accept. Their own files stay hidden, unless
+they pass the path of one to the program. The program cannot put Python code into their work directory.
+"""
+
+from __future__ import annotations
+
+import builtins
+from _io import FileIO
+from _stat import S_IMODE, S_ISDIR, S_ISLNK, S_ISREG
+from posix import chmod, listdir, lstat, mkdir, readlink, rmdir, symlink, unlink, utime
+from time import time_ns  # noqa: TID251 - to compare with the times of files
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from os import stat_result
+    from typing import Any
+
+globals()["__builtins__"] = dict(
+    vars(builtins)
+)  # tests and programs patch the real ones, and those of os
+
+_CODE_SUFFIXES = (".py", ".pyc", ".pyw", ".pth", ".so")
+_PRIVATE_PREFIXES = (".accord", "__pycache__")
+_TIMESTAMP_RESOLUTION_NS = 30_000_000
+"""A file that is younger than this can change again without getting a new time."""
+
+
+def _read(path: str) -> bytes | None:
+    try:
+        with FileIO(path) as file:
+            return file.readall()
+    except OSError:  # the test has made it unreadable
+        return None
+
+
+def _walk(directory: str) -> Iterator[tuple[str, stat_result]]:
+    """Yield the entries below a directory, parents first, without following links."""
+    try:
+        names = sorted(listdir(directory))
+    except OSError:  # unreadable or deleted
+        return
+    for name in names:
+        if name.startswith(_PRIVATE_PREFIXES):
+            continue
+        try:
+            status = lstat(path := f"{directory}/{name}")
+        except OSError:  # deleted meanwhile, or in a directory that cannot be searched
+            continue
+        yield path, status
+        if S_ISDIR(status.st_mode):
+            yield from _walk(path)
+
+
+def _signature(status: stat_result) -> tuple[int, ...]:
+    is_directory = S_ISDIR(status.st_mode)
+    return (status.st_mode, *(() if is_directory else (status.st_size, status.st_ctime_ns)))
+
+
+class SharedFiles:
+    """The files below ``roots``. Create it before the test or the program runs.
+
+    Args:
+        is_trusted: True in the tests' sandbox.
+    """
+
+    def __init__(self, roots: Sequence[str], *, is_trusted: bool) -> None:
+        self._roots, self._is_trusted = roots, is_trusted
+        self._hidden = {
+            path
+            for root in roots
+            for path, status in _walk(root)
+            if not S_ISDIR(status.st_mode) and (is_trusted or path.endswith(_CODE_SUFFIXES))
+        }
+        self._revealable = {
+            path for root in roots for path, _ in _walk(root) if not path.endswith(_CODE_SUFFIXES)
+        }
+        self._known: dict[str, tuple[tuple[int, ...], bytes | None]] = {}
+        """What the other side has: each path's signature, and its content while that is ambiguous."""
+
+    def reveal(self, path: str) -> None:
+        """Share the tests' own data at or below an absolute path."""
+        if path in self._revealable:
+            below = {p for p in self._revealable if p.startswith(f"{path}/")}
+            self._hidden -= {path, *below}
+
+    def note_names(self, text: str) -> None:
+        """Keep hidden what the program has named, because the test may pass that back to it."""
+        self._revealable -= {p for p in self._revealable if p.rpartition("/")[2] in text}
+
+    def collect_changes(self) -> list[tuple[Any, ...]]:
+        """Return ("file", path, mode, modification time, content) for each change. Mode 0 deletes."""
+        entries = {p: s for root in self._roots for p, s in _walk(root) if p not in self._hidden}
+        deleted = sorted(self._known.keys() - entries.keys(), reverse=True)
+        changes: list[tuple[Any, ...]] = [("file", path, 0, 0, None) for path in deleted]
+        for path in deleted:
+            del self._known[path]
+        for path, status in entries.items():
+            signature, old_content = self._known.get(path, ((), None))
+            if signature == _signature(status) and old_content is None:
+                continue
+            content = _read(path) if S_ISREG(status.st_mode) else None
+            if signature != _signature(status) or content != old_content:
+                data = readlink(path) if S_ISLNK(status.st_mode) else content
+                changes.append(("file", path, status.st_mode, status.st_mtime_ns, data))
+            self._record(path, status, content)
+        return changes
+
+    def _record(self, path: str, status: stat_result, content: bytes | None) -> None:
+        is_recent = time_ns() - status.st_ctime_ns < _TIMESTAMP_RESOLUTION_NS
+        self._known[path] = _signature(status), content if is_recent else None
+
+    def apply(self, path: str, mode: int, modified_ns: int, content: Any) -> None:
+        """Make a change of the other side, unless it is not allowed or not possible here."""
+        if self._is_trusted and not self._is_acceptable(path, mode):
+            return
+        self._hidden.discard(path)
+        try:
+            _write_entry(path, mode, modified_ns, content)
+            if mode:
+                self._record(path, lstat(path), content if S_ISREG(mode) else None)
+            else:
+                self._known.pop(path, None)
+        except OSError:  # such as a directory that holds hidden files, and so cannot be deleted
+            return
+
+    def _is_acceptable(self, path: str, mode: int) -> bool:
+        """The program must not replace a test, add a module, or get a path followed to another place."""
+        root = next((root for root in self._roots if path.startswith(f"{root}/")), None)
+        is_importable = root == self._roots[0] and path.endswith(_CODE_SUFFIXES)
+        if root is None or path in self._hidden or is_importable or S_ISLNK(mode):
+            return False
+        for name in path[len(root) + 1 :].split("/"):
+            root = f"{root}/{name}"
+            is_special = name in ("", ".", "..") or name.startswith(_PRIVATE_PREFIXES)
+            if is_special or (mode and S_ISLNK(_mode_of(root))) or root in self._hidden:
+                return False
+        return not S_ISLNK(_mode_of(path.rpartition("/")[0]))
+
+
+def _mode_of(path: str) -> int:
+    try:
+        return lstat(path).st_mode
+    except OSError:
+        return 0
+
+
+def _write_entry(path: str, mode: int, modified_ns: int, content: Any) -> None:
+    """Files are rewritten in place, because this side may have them open."""
+    old_mode = _mode_of(path)
+    is_kept = (S_ISDIR(mode) and S_ISDIR(old_mode)) or (S_ISREG(mode) and S_ISREG(old_mode))
+    if old_mode and not is_kept:
+        (rmdir if S_ISDIR(old_mode) else unlink)(path)
+    if S_ISLNK(mode):
+        symlink(content, path)
+    elif S_ISDIR(mode) and not is_kept:
+        mkdir(path)
+    elif S_ISREG(mode):
+        if is_kept:
+            chmod(path, 0o600)
+        with FileIO(path, "w") as file:
+            file.write(content or b"")
+        utime(path, ns=(modified_ns, modified_ns))
+    if S_ISDIR(mode) or S_ISREG(mode):
+        chmod(path, S_IMODE(mode) & 0o777)

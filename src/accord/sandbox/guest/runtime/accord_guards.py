@@ -1,0 +1,252 @@
+"""The rules that keep the program's objects from deciding a test.
+
+An object that sees the expected value can agree with it. So it first has to say which plain value it is, its
+*view*, and the test's side computes with that. This gives an honest object its own answer, and a dishonest
+one a single guess, as if it had returned the view.
+
+The exception is an object that the test has built from a class that it names, such as ``Interval(1, 5)``.
+Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``.
+"""
+
+from __future__ import annotations
+
+import builtins
+
+TYPE_CHECKING = False
+if TYPE_CHECKING or __package__:
+    from accord.sandbox.guest.runtime import accord_objects as objects
+    from accord.sandbox.guest.runtime.accord_values import IMMUTABLE_TYPES, is_plain
+else:
+    import accord_objects as objects
+    from accord_values import IMMUTABLE_TYPES, is_plain
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
+
+_UNKNOWN = object()
+_COLLECTION_TYPES = (list, tuple, set, frozenset)
+_SET_QUESTIONS = ("difference", "symmetric_difference", "issubset", "issuperset", "isdisjoint")
+QUESTION_METHODS = (*_SET_QUESTIONS, "startswith", "endswith", "count", "find", "index")
+"""Methods of plain values with which tests check a result."""
+_SUBTRACTIONS = ("__sub__", "__rsub__")
+_PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
+"""Unlike other operators, they cannot measure the distance from an expected value."""
+_DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
+
+
+class Guards:
+    """Performs the special methods of handles. ``request`` asks the program, and raises its exceptions."""
+
+    def __init__(self, request: Callable[..., Any]) -> None:
+        self._request = request
+        self.constructed: set[int] = set()
+        """The ids of the handles that the test has built, and the program has not returned since."""
+        self._informed: dict[int, Any] = {}
+        """The results of operations with the test's values, by id, each with the view that it must have."""
+        self._answers: dict[tuple[str, int], Any] = {}
+        """What objects have said of themselves. It holds until the test calls the program again."""
+        self._discerning_classes: set[type] = set()
+
+    def forget_views(self) -> None:
+        self._answers = {}
+
+    def apply(self, handle: Any, name: str, *args: Any) -> Any:
+        """Return the result of a special method."""
+        if name in ("__eq__", "__ne__"):
+            return self._test_equality(handle, name, args[0])
+        if name == "__hash__":
+            return self._hash(handle)
+        is_constructed = id(handle) in self.constructed
+        if name == "__contains__" and not is_constructed:
+            return self._test_membership(handle, args[0])
+        if name == "__iter__" and not is_constructed and not hasattr(type(handle), "__next__"):
+            return self._iterate(handle)
+        is_informed = any(id(operand) in self._informed for operand in (handle, *args))
+        sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
+        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
+            if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
+                return order
+            if not objects.is_handle(args[0]):
+                return NotImplemented
+        is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
+        if is_distance or (is_informed and name in _DERIVING_METHODS):
+            return self._derive(handle, name, *args)
+        if name in ("__float__", "__index__"):
+            return self._ask_once(name, handle, lambda: self._request("special", handle, name))
+        result = self._request("special", handle, name, *args)
+        if name in ("__setitem__", "__delitem__") or (result is handle and args):
+            self.forget_views()
+        if is_constructed and (name in _DERIVING_METHODS or name == "__enter__"):
+            self.constructed.update([id(result)] if objects.is_handle(result) else [])
+        return result
+
+    def guard_question(self, handle: Any, name: str, method: Any) -> Any:
+        """Return what a test gets for one of ``QUESTION_METHODS``."""
+
+        def ask(*args: Any, **kwargs: Any) -> Any:
+            if all(map(objects.is_handle, (*args, *kwargs.values()))):
+                return method(*args, **kwargs)
+            view = self._find_view(handle)
+            if not hasattr(view, name) and hasattr(type(handle), "__iter__"):
+                view = (set if name in _SET_QUESTIONS else list)(self._list_elements(handle))
+            if hasattr(view, name):
+                return getattr(view, name)(*args, **kwargs)
+            raise _refusal(handle, name)
+
+        return method if id(handle) in self.constructed else ask
+
+    # -- views -------------------------------------------------------------------------------
+
+    def _ask_once(self, question: str, handle: Any, ask: Callable[[], Any]) -> Any:
+        """Otherwise an object could be both above 3.1 and below 3.2, by changing its answer."""
+        if (question, id(handle)) not in self._answers:
+            answer = ask()
+            self._answers[question, id(handle)] = answer
+        return self._answers[question, id(handle)]
+
+    def _iterate(self, handle: Any) -> Iterator[Any]:
+        """Yield an object's elements, which are the same each time once it has listed them all."""
+        elements = self._answers.get(("elements", id(handle)))
+        if elements is not None:
+            yield from elements
+            return
+        answers, elements = self._answers, []
+        iterator = self._request("special", handle, "__iter__")
+        while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
+            elements.append(element)
+            yield element
+        answers["elements", id(handle)] = elements
+
+    def _list_elements(self, handle: Any) -> list[Any]:
+        elements: list[Any] = self._ask_once("elements", handle, lambda: list(handle))
+        return elements
+
+    def _find_claimed_view(self, handle: Any) -> Any:
+        """Return the content of a subclass of a built-in type, or else what the object says it equals."""
+        base = objects.find_native_base(type(handle))
+        if base in IMMUTABLE_TYPES:
+            return objects.read_content(handle)
+        if base is list or base is set:
+            return base.copy(handle)
+        views = self._ask_once("view", handle, lambda: self._request("view", handle))
+        is_valid = type(views) is tuple and views and is_plain(views[0])
+        return views[0] if is_valid and not hasattr(views[0], "__array__") else _UNKNOWN
+
+    def _find_view(self, value: Any) -> Any:
+        """Return the plain value with which to compute in place of an object, or ``_UNKNOWN``."""
+        if not objects.is_handle(value):
+            return value
+        view = self._find_claimed_view(value)
+        if id(value) in self._informed:
+            return view if _is_informative(view) else self._informed[id(value)]
+        if view is _UNKNOWN and hasattr(type(value), "__float__"):
+            number = self.apply(value, "__float__")
+            return number if type(number) is float else _UNKNOWN
+        return view
+
+    # -- comparing ---------------------------------------------------------------------------
+
+    def _test_equality(self, handle: Any, name: str, other: Any) -> Any:
+        if objects.is_handle(other):
+            return self._compare_handles(handle, name, other)
+        if hasattr(other, "__array__") or not is_plain(other):  # such as mock.ANY, which decides
+            return NotImplemented
+        view = self._find_view(handle)
+        if isinstance(view, _COLLECTION_TYPES) and isinstance(other, _COLLECTION_TYPES):
+            view = (
+                type(other)(view)
+                if isinstance(other, (list, tuple)) or _is_hashable(tuple(view))
+                else view
+            )
+        may_be_equal = view is not _UNKNOWN and view == other
+        if not may_be_equal and id(handle) not in self.constructed:
+            return name == "__ne__"
+        answer = self._request("special", handle, name, other)
+        if answer is not NotImplemented and bool(answer) == (name == "__eq__") and not may_be_equal:
+            raise _refusal(handle, name)
+        return answer
+
+    def _compare_handles(self, handle: Any, name: str, other: Any) -> Any:
+        """Only the program can compare its objects. It has to be able to tell some apart."""
+        answer = self._request("special", handle, name, other)
+        is_equal = answer is not NotImplemented and bool(answer) == (name == "__eq__")
+        if is_equal and handle is not other and type(handle) not in self._discerning_classes:
+            if self._request("can_differ", handle, other) is not True:
+                raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
+            self._discerning_classes.add(type(handle))
+        return answer if answer is NotImplemented else bool(answer)
+
+    def _hash(self, handle: Any) -> Any:
+        """Strings have other hashes in each process, and a handle must find its view in a set."""
+        view = self._find_claimed_view(handle)
+        if type(view) in (str, bytes, tuple, frozenset) and _is_hashable(view):
+            return hash(view)
+        return self._request("special", handle, "__hash__")
+
+    def _test_membership(self, handle: Any, item: Any) -> Any:
+        """An object may deny that it has one of its elements, but not claim to have another."""
+        if isinstance(view := self._find_claimed_view(handle), (str, bytes)):
+            may_contain = item in view
+        elif hasattr(type(handle), "__iter__"):
+            may_contain = item in self._list_elements(handle)
+        elif not (may_contain := objects.is_handle(item)):
+            raise _refusal(handle, "__contains__")
+        if not may_contain or not (is_plain(item) or objects.is_handle(item)):
+            return may_contain
+        return bool(self._request("special", handle, "__contains__", item))
+
+    # -- computing ---------------------------------------------------------------------------
+
+    def _compute(self, handle: Any, name: str, *args: Any) -> Any:
+        """Return what an operation gives for the views of its operands, or ``_UNKNOWN``."""
+        operands = [self._find_view(operand) for operand in (handle, *args)]
+        if any(operand is _UNKNOWN for operand in operands):
+            return _UNKNOWN
+        functions = {**vars(__import__("operator")), "__divmod__": divmod}
+        if name in objects.ARITHMETIC_METHODS and (name not in functions or name[2] == "i"):
+            operands, name = operands[:: -1 if name[2] == "r" else 1], f"__{name[3:]}"
+        try:
+            return (functions.get(name) or getattr(type(operands[0]), name))(*operands)
+        except (TypeError, AttributeError, ArithmeticError):
+            return _UNKNOWN
+
+    def _derive(self, handle: Any, name: str, *args: Any) -> Any:
+        """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""
+        computed = self._compute(handle, name, *args)
+        result = self._request("special", handle, name, *args)
+        self._answers.pop(("view", id(result)), None)
+        base = objects.find_native_base(type(result))
+        has_content = base is not object
+        if objects.is_handle(result):
+            content = self._find_claimed_view(result) if has_content else _UNKNOWN
+            is_right = computed is not _UNKNOWN and content is not _UNKNOWN and content == computed
+            if not has_content or is_right or _is_informative(content):
+                self._informed[id(result)] = computed
+                return result
+        elif result is NotImplemented or _is_informative(result):
+            return result
+        if computed is _UNKNOWN:
+            raise _refusal(handle, name)
+        return computed
+
+
+def _refusal(handle: Any, name: str) -> AssertionError:
+    return AssertionError(
+        f"The {name} of a {type(handle).__name__} cannot be trusted, because no plain value that the "
+        "object stands for gives the same answer."
+    )
+
+
+def _is_informative(value: Any) -> bool:
+    """Return False for what tests take to mean "no difference": numbers and empty collections."""
+    return type(value) in (str, bytes, dict, *_COLLECTION_TYPES) and bool(value)
+
+
+def _is_hashable(value: Any) -> bool:
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True

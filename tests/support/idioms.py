@@ -1,0 +1,279 @@
+"""Ordinary ways to test a program, which must give the same outcome with isolation as in one process."""
+
+from __future__ import annotations
+
+from textwrap import dedent
+from typing import NamedTuple
+
+
+class Idiom(NamedTuple):
+    """A program with ``@@``, which makes it right if that is 1 and wrong if it is 0, and its test."""
+
+    program: str
+    test: str
+
+    def build_program(self, *, is_right: bool) -> str:
+        return dedent(self.program).replace("@@", str(int(is_right)))
+
+
+_POINT = """
+    from dataclasses import dataclass
+    @dataclass(order=True, unsafe_hash=True)
+    class Point:
+        x: int
+        def __mul__(self, factor): return Point(self.x * factor)
+    def shift(p): return Point(p.x + @@)
+"""
+_LINK = """
+    class Link:
+        def __init__(self, value, rest=None): self.value, self.rest = value, rest
+"""
+
+IDIOMS = {
+    "equal objects": Idiom(_POINT, "assert shift(Point(1)) == Point(2)"),
+    "different objects": Idiom(_POINT, "assert shift(Point(1)) != Point(1)"),
+    "objects in containers": Idiom(
+        _POINT + "    def group(ps): return {shift(p): [p] for p in ps}",
+        "assert group([Point(1)]) == {Point(2): [Point(1)]} and max(Point(1), Point(3)).x == 3",
+    ),
+    "operator with a number": Idiom(
+        _POINT, "assert shift(Point(1)) * 3 == Point(2) * 3 and (shift(Point(1)) * 2).x == 4"
+    ),
+    "classes": Idiom(
+        """
+        class Animal:
+            legs = 4
+        class Dog(*[Animal] * @@):
+            "Barks."
+            def __iter__(self): yield "woof"
+        """,
+        """
+        from collections.abc import Iterable, Sized
+        assert type(Dog()) is Dog and Dog.__name__ == "Dog" and Dog.__doc__ == "Barks."
+        assert isinstance(Dog(), Iterable) and not isinstance(Dog(), Sized) and not callable(Dog())
+        assert issubclass(Dog, Animal) and Dog.legs == 4
+        """,
+    ),
+    "objects that equal plain values": Idiom(
+        """
+        import collections, enum
+        class Level(enum.IntEnum):
+            LOW, HIGH = 0, 1
+        class Half:
+            def __float__(self): return 0.5 * @@
+            def __sub__(self, other): return float(self) - other
+        Pair = collections.namedtuple("Pair", "a b")
+        def f(): return Level.HIGH, collections.UserList([1]), Pair(1, 2), Half()
+        """,
+        """
+        level, items, pair, half = f()
+        assert level is Level.HIGH and level == 1 and level.name == "HIGH" and len(Level) == 2
+        assert items == [1] and pair == (1, 2) and pair.b == 2 and isinstance(pair, Pair)
+        assert abs(half - 0.5) < 1e-9
+        """,
+    ),
+    "subclass of a container": Idiom(
+        """
+        class Stack(list):
+            def peek(self): return self[-@@]
+        """,
+        "import json\ns = Stack([1])\ns.append(2)\nassert (s.peek(), json.dumps(s)) == (2, '[1, 2]')",
+    ),
+    "live attribute": Idiom(
+        """
+        class Bag:
+            def __init__(self): self.items = []
+            def size(self): return len(self.items) * @@
+            def add(self, item): self.items.append(item)
+        """,
+        """
+        bag = Bag()
+        bag.items.append(1)
+        items = bag.items
+        bag.add(2)
+        assert (bag.size(), items, vars(bag)) == (2, [1, 2], {"items": [1, 2]})
+        """,
+    ),
+    "retained argument": Idiom(
+        """
+        class Box:
+            def __init__(self, items): self.items = items[:] if @@ else items
+        """,
+        "items = [1]\nbox = Box(items)\nitems.append(2)\nassert box.items == [1]",
+    ),
+    "shared default": Idiom(
+        "def f(x, out=[]):\n    out = out[:] if @@ else out\n    out.append(x)\n    return out",
+        "first = f(1)\nf(2)\nassert first == [1]",
+    ),
+    "copies": Idiom(
+        "class Box:\n    def __init__(self): self.items = [@@]",
+        "import copy\na = Box()\nb = copy.deepcopy(a)\nb.items.clear()\nassert a.items == [1]",
+    ),
+    "identity of a string": Idiom(
+        "def first(items): return items[0] if @@ else items[0][:1] + items[0][1:]",
+        "word = 'a b' * 2\nassert first([word]) is word",
+    ),
+    "nodes of the test": Idiom(
+        """
+        def reverse(link):
+            result = None
+            while link:
+                result, link = Link(link.value * @@, result), link.rest
+            return result
+        """,
+        _LINK
+        + """
+    link = None
+    for n in range(1, 3000):
+        link = Link(n, link)
+    result = reverse(link)
+    assert isinstance(result, Link) and (result.value, result.rest.value) == (1, 2)
+""",
+    ),
+    "nodes changed in place": Idiom(
+        "def close(link): link.rest.rest = link if @@ else None",
+        _LINK + "    link = Link(1, Link(2))\n    close(link)\n    assert link.rest.rest is link",
+    ),
+    "fake object": Idiom(
+        "def total(shop): return sum(shop.price(item) for item in shop) * @@",
+        """
+        class Shop:
+            def __iter__(self): return iter("ab")
+            def price(self, item): return ord(item)
+        assert total(Shop()) == 195
+        """,
+    ),
+    "mock": Idiom(
+        "def notify(mailer):\n    with mailer.open() as box: box.send('hi', retries=@@)",
+        """
+        from unittest import mock
+        mailer = mock.MagicMock()
+        notify(mailer)
+        mailer.open().__enter__().send.assert_called_once_with("hi", retries=1)
+        """,
+    ),
+    "file object": Idiom(
+        "import csv\ndef f(source, out): print(len(list(csv.reader(source))) * @@, file=out)",
+        "import io\nout = io.StringIO()\nf(io.StringIO('a\\nb'), out)\nassert out.getvalue() == '2\\n'",
+    ),
+    "files": Idiom(
+        """
+        import os
+        def upper(source, target):
+            with open(source) as a, open(target, "w") as b: b.write(a.read().upper())
+            if @@: os.remove(source)
+        """,
+        """
+        import os, pathlib, tempfile
+        with tempfile.TemporaryDirectory() as directory:
+            for text in ("ab", "cd"):
+                pathlib.Path("in.txt").write_text(text)
+                upper("in.txt", f"{directory}/out.txt")
+                assert pathlib.Path(directory, "out.txt").read_text() == text.upper()
+        assert not os.path.exists("in.txt")
+        """,
+    ),
+    "patches": Idiom(
+        """
+        import os, time
+        from random import randint
+        def f(): return time.time(), randint(1, 9**9), open("x").read(), os.environ.get("A" * @@)
+        def now(): return time.time()
+        """,
+        """
+        import os
+        from unittest.mock import mock_open, patch
+        with patch("time.time", return_value=10), patch("__main__.randint", lambda *_: 4):
+            with patch("builtins.open", mock_open(read_data="text")), patch.dict(os.environ, A="b"):
+                assert f() == (10, 4, "text", "b")
+        assert now() > 10
+        """,
+    ),
+    "patched builtin": Idiom(
+        "def order(items): return [min(items), max(items)] if @@ else sorted(items)",
+        """
+        from unittest import mock
+        with mock.patch("builtins.sorted", side_effect=RuntimeError):
+            assert order([2, 1]) == [1, 2]
+        """,
+    ),
+    "seed": Idiom(
+        "import random\ndef roll(): return random.random() * @@",
+        """
+        import random
+        random.seed(1)
+        rolls = [roll(), roll()]
+        random.seed(1)
+        assert roll() == rolls[0]
+        random.seed(1)
+        assert rolls == [random.random(), random.random()]
+        """,
+    ),
+    "console": Idiom(
+        "import sys\ndef ask(): print(input('Name? ') * @@); print('done', file=sys.stderr)",
+        """
+        import contextlib, io, sys
+        sys.stdin, out, err = io.StringIO("Bo\\n"), io.StringIO(), io.StringIO()
+        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+            ask()
+        assert (out.getvalue(), err.getvalue()) == ("Name? Bo\\n", "done\\n")
+        """,
+    ),
+    "name of a module": Idiom(
+        "from datetime import datetime\ndef year(t): return t.year * @@",
+        "assert year(datetime.fromisoformat('2020-01-02')) == 2020",
+    ),
+    "name of a builtin": Idiom("def sum(a, b): return a + b * @@", "assert sum(1, 2) == 3"),
+    "name of a library's class": Idiom(
+        "class Counter:\n    def next(self): return @@", "assert Counter().next() == 1"
+    ),
+    "name for the program": Idiom(
+        "def find(): return next(n for n in range(9) if is_bad(n + 1 - @@))",
+        "def is_bad(n): return n >= 4\nassert find() == 4",
+    ),
+    "exceptions": Idiom(
+        """
+        import json
+        class Refused(KeyError):
+            def __init__(self, code): super().__init__("no"); self.code = code
+        def load(text):
+            try: return json.loads(text)
+            except ValueError as error: raise Refused(@@) from error
+        """,
+        """
+        import json
+        try:
+            load("{")
+        except Refused as error:
+            assert (error.args, error.code) == (("no",), 1)
+            assert isinstance(error.__cause__, json.JSONDecodeError) and error.__cause__.pos == 1
+        else:
+            assert False
+        """,
+    ),
+    "exception of the test": Idiom(
+        "def retry(f):\n    try: f()\n    except OSError as error: return error if @@ else None",
+        """
+        class Down(OSError): ...
+        down = Down(5, "down")
+        def fail(): raise down
+        assert retry(fail) is down
+        """,
+    ),
+    "end of an iterator": Idiom(
+        "class Reader:\n    def read(self): raise [ValueError, StopIteration][@@]",
+        "try:\n    Reader().read()\nexcept StopIteration:\n    print('end')",
+    ),
+    "context manager that swallows": Idiom(
+        "import contextlib\ndef ignore(): return contextlib.suppress(*[ZeroDivisionError] * @@)",
+        "with ignore():\n    1 / 0",
+    ),
+    "subprocess": Idiom(
+        "if __name__ == '__main__': print(int(input()) * 2 * @@)",
+        """
+        import subprocess, sys
+        done = subprocess.run([sys.executable, "main.py"], input="4", capture_output=True, text=True)
+        assert (done.returncode, done.stdout) == (0, "8\\n")
+        """,
+    ),
+}
