@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.problems.input_validation import validate_inputs
+from accord.apps.problems.isolation import has_function_tests, mark_unisolated_cases
 from accord.apps.problems.pdf_pictures import convert_pdf_pictures
 from accord.apps.problems.trials import Trial, TrialRun
 from accord.apps.problems.unit_tests.discovery import add_unit_tests
-from accord.apps.problems.unit_tests.isolation import has_function_tests, mark_unisolated_cases
 from accord.apps.problems.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.verification import Verifier, limits_with_time
 from accord.client import Client, NotFound, Problem

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from accord.apps.problems.isolation import has_function_tests
 from accord.apps.problems.trials import (
     Trial,
     TrialRun,
@@ -20,7 +21,6 @@ from accord.apps.problems.trials import (
     meets_expectations,
     slowest_bounding_seconds,
 )
-from accord.apps.problems.unit_tests.isolation import has_function_tests
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Invalid, NotFound, Problem, Task
 from accord.client.problems.model import ExampleSubmission, ProblemPackage
