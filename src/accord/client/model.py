@@ -361,6 +361,8 @@ class Executor(_ApiModel):
 
     name: str
     state: str = ""
+    disk_full: bool = False
+    """True if its disk is too full to start tasks."""
     slots: int = 0
     cores: int = 0
     memory: int = 0

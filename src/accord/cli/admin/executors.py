@@ -71,7 +71,7 @@ def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
 def _executor_row(executor: Executor) -> tuple[object, ...]:
     return (
         executor.name,
-        f"{executor.state}, disk full" if executor.raw.get("disk_full") else executor.state,
+        f"{executor.state}, disk full" if executor.disk_full else executor.state,
         executor.slots,
         format_size(executor.memory),
         executor.isolation,
