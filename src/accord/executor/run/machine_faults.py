@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import signal
 
+from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.errors import Interrupted, SandboxError, ToolchainBroken
 from accord.core.model.result import Verdict
 from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
@@ -34,11 +35,15 @@ _MIN_INTERRUPTION_SECONDS = 1.0
 def note_interruption(run: Run, result: CommandResult, stderr: OutputCapture) -> None:
     """Remember if something outside the sandbox may have interfered with a step that has ended."""
     signum = result.signal or (result.exit_code or 0) - _SHELL_SIGNAL_OFFSET
+    # Otherwise a student who always prints "Killed" would get another try after each wrong answer.
+    is_credible = result.exit_code != 0 or not has_hidden_cases(run.assignment.task)
     if result.disturbed_seconds >= _MIN_INTERRUPTION_SECONDS:
         run.interruption = "The machine was paused, or its clock was set, during the run."
     elif result.was_stopped and result.limit == "wall":
         run.interruption = "A process of the run was stopped by a signal."
-    elif not result.limit and (signum in _KILL_SIGNALS or _reports_killed_child(stderr)):
+    elif not result.limit and (
+        signum in _KILL_SIGNALS or (is_credible and _reports_killed_child(stderr))
+    ):
         run.interruption = "A process of the run was killed by a signal that Accord did not send."
 
 

@@ -68,6 +68,12 @@ def test_the_killed_checker_of_a_problem_is_not_blamed(bench):
     assert failure(run_repeatable(bench, **spec)).error_class is ErrorClass.INTERRUPTED
 
 
+def test_a_submission_gets_no_second_try_by_printing_that_it_was_killed(bench):
+    bench.provider.acts["victim"] = ScriptedProgram(stdout=b"guess", stderr=b"Killed\n")
+    spec = packed_spec(bench, "sums") | {"execute": VICTIM}
+    assert result(run_repeatable(bench, **spec)).verdict is Verdict.WRONG_ANSWER
+
+
 @pytest.mark.parametrize(
     "program",
     [
