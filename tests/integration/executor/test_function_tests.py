@@ -5,12 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from textwrap import dedent
 from typing import Any
 
 import msgspec
 import pytest
 
+from accord.apps.problems.unit_tests.programs import accord_pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND
@@ -389,6 +391,27 @@ def test_unisolated_test_tells_a_crash_and_an_early_exit_from_a_pass(cluster):
     test = "import gc\ngc.collect()\nf()"
     assert judge(cluster, "def f(): 1 / 0", test).verdict is Verdict.RUNTIME_ERROR
     assert judge(cluster, "import os\ndef f(): os._exit(0)", test).verdict is Verdict.WRONG_ANSWER
+
+
+def test_no_file_of_the_program_runs_before_the_other_tests_are_hidden(cluster):
+    spy = "import posix; posix.write(2, posix.read(posix.open('test_a.py', 0), 999))\n"
+    paths = [f".local/lib/python3.{minor}/site-packages/a.pth" for minor in range(11, 15)]
+    program = dict.fromkeys(["main.py", "pytest.py", "json.py", "ast.py", *paths], spy)
+    tests = {
+        "main.py": Path(accord_pytest.__file__).read_text(encoding="utf-8"),
+        "test_a.py": "def test_visible(): 'SHOWN'\ndef test_hidden(): 'SECRET'",
+    }
+    spec = make_spec(
+        language="python",
+        source=source_of(program),
+        execute=make_step(
+            command=PYTHON_COMMAND, limits=Limits(wall=20), env={"PYTHONHASHSEED": "1"}
+        ),
+        interactor=msgspec.structs.replace(DEFAULT_TESTER, source=source_of(tests)),
+        cases=(Case(unisolated="Marked.", checker_args=("test_a.py::test_visible",)),),
+    )
+    output = str(cluster.done(cluster.add(spec=spec)).replicas[-1].result.execute.stderr.inline)
+    assert ("SHOWN" in output, "SECRET" in output) == (True, False)
 
 
 def test_program_sees_only_the_files_of_the_tests_that_they_pass(cluster):

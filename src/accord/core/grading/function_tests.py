@@ -163,11 +163,13 @@ def tester_spec(spec: Spec, runtime_dir: str) -> Spec:
 def unisolated_step(spec: Spec, runtime_dir: str) -> Step:
     """Return the step that runs the test in the program's process, within the program's limits."""
     tester = spec.interactor or DEFAULT_TESTER
+    # HOME is the work directory, so a .pth file of the program would run before the tests can hide files.
+    protection = {"PYTHONNOUSERSITE": "1"} if tester.source else {}
     return replace(
         spec.execute,
         command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
         args=_tester_args(spec, TEST_PATH, is_isolated=False),
-        env={**spec.execute.env, **tester.execute.env},
+        env={**spec.execute.env, **tester.execute.env, **protection},
     )
 
 

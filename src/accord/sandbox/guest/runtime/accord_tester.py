@@ -42,6 +42,8 @@ _OPERAND_HOOK = "@operand"
 """Not an identifier, so it cannot collide with a name in the test."""
 _VERIFIED_MARK = b"__isolation_verified__ = True"
 """In a test that the reference solution has passed in isolation. Any obstacle is then the program's doing."""
+_PREPARE_NAME = "__before_program__"
+"""An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
 _COMPILE_ERRORS = (OSError, SyntaxError, ValueError, RecursionError, ImportError)
 _MAX_VALUE_CHARS = 120
@@ -82,7 +84,6 @@ class Test:
         """Run the code as ``__main__``. Return what ended it, unless it passed."""
         sys.modules["__main__"] = module
         vars(module).update({"__name__": "__main__", _OPERAND_HOOK: self._note_operand})
-        vars(module)["__isolated__"] = self._program is not None
         vars(module).setdefault("__file__", sys.argv[0])
         try:
             exec(code, vars(module))  # noqa: S102 - this is the sandbox
@@ -326,17 +327,32 @@ def _finish_isolated(
     return _report(test, cause, text)
 
 
+def _prepare(code: Any) -> bool:
+    """Run the test as ``_PREPARE_NAME``, in a child process so that memory keeps nothing. Return success."""
+    if child := os.fork():
+        return not os.waitpid(child, 0)[1]
+    exit_code = 1
+    try:
+        exec(code, {"__name__": _PREPARE_NAME})  # noqa: S102 - this is the sandbox
+        exit_code = 0
+    finally:
+        _exit(exit_code)
+
+
 def _run_unisolated(arguments: _Arguments) -> tuple[tuple[str, ...], bool]:
     """Run the test in this process, like the program. Return the report's fields, and whether it crashed."""
     sys.path.append(_RUNTIME_DIR)
     import accord_program  # type: ignore[import-not-found]  # beside this file
 
     try:
-        test = Test(None, _read(arguments.path))
+        test = Test(None, source := _read(arguments.path))
         plan = analysis.TestPlan(test.tree, analysis.parse(b"", ""), arguments.entry_points)
         code = test.compile()
     except _COMPILE_ERRORS as error:
         return _reject_source(error), False
+    # The loader lets the program's files replace any module, so this cannot wait.
+    if _PREPARE_NAME.encode() in source and not _prepare(code):
+        return ("failed", "The other tests could not be hidden."), False
     loader, (main_module, *other_modules) = accord_program.Loader(), arguments.modules
     if not other_modules:
         loader.provide_file(main_module)

@@ -11,9 +11,10 @@ import json
 import os
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import pytest
+if TYPE_CHECKING:
+    import pytest
 
 __isolation_verified__ = True
 
@@ -46,6 +47,8 @@ class _Outcomes:
 
 def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
     """Return the outcome and message of each test, by node id."""
+    import pytest  # slow, and not needed to remove tests
+
     outcomes = _Outcomes()
     pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
     return outcomes.by_id
@@ -138,36 +141,20 @@ def _print_listing() -> None:
 
 
 def _remove_other_tests(function: str) -> None:
-    """Delete the other test functions from the files, which a program in this process could read.
-
-    A child process does it, so that they are not left in memory.
-    """
-    if child := os.fork():
-        if os.waitpid(child, 0)[1]:
-            sys.exit("The other tests could not be hidden.")
-        return
-    exit_code = 1
-    try:
-        for path in filter(_is_test_file, Path().rglob("*.py")):
-            nodes = list(ast.walk(tree := _parse(path)))
-            needed = {function, *(getattr(n, "id", None) or getattr(n, "attr", "") for n in nodes)}
-            for node in nodes:
-                is_function = isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
-                name = getattr(node, "name", "") if is_function else ""
-                is_fixture = "fixture" in "".join(
-                    map(ast.unparse, getattr(node, "decorator_list", []))
-                )
-                if name.startswith("test") and name not in needed and not is_fixture:
-                    vars(node).update(name="_removed", body=[ast.Pass()], decorator_list=[])
-            path.write_text(ast.unparse(tree), encoding="utf-8")
-        exit_code = 0
-    finally:
-        os._exit(exit_code)
+    """Delete the other test functions from the files, which a program in this sandbox could read."""
+    for path in filter(_is_test_file, Path().rglob("*.py")):
+        nodes = list(ast.walk(tree := _parse(path)))
+        needed = {function, *(getattr(n, "id", None) or getattr(n, "attr", "") for n in nodes)}
+        for node in nodes:
+            is_function = isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
+            name = getattr(node, "name", "") if is_function else ""
+            is_fixture = "fixture" in "".join(map(ast.unparse, getattr(node, "decorator_list", [])))
+            if name.startswith("test") and name not in needed and not is_fixture:
+                vars(node).update(name="_removed", body=[ast.Pass()], decorator_list=[])
+        path.write_text(ast.unparse(tree), encoding="utf-8")
 
 
 def _run_test(node_id: str) -> None:
-    if not globals()["__isolated__"]:
-        _remove_other_tests(_function_name(node_id))
     outcomes = run_pytest(node_id)
     for outcome, message in outcomes.values():
         if outcome != "passed":
@@ -176,7 +163,9 @@ def _run_test(node_id: str) -> None:
         sys.exit("The test did not run.")
 
 
-if __name__ == "__main__":
+if __name__ == "__before_program__":  # see accord_tester
+    _remove_other_tests(_function_name(sys.argv[1]))
+elif __name__ == "__main__":
     if sys.argv[1:]:
         _run_test(sys.argv[1])
     else:
