@@ -4,7 +4,8 @@ Usage: ``python -m benchmarks.isolation DIRECTORY [MUTANTS]``
 
 DIRECTORY holds exercises, either as Accord's packages with ``unit_tests``, or as ``exercises/practice`` of
 github.com/exercism/python does. MUTANTS is the number per exercise, which cosmic-ray makes (the dependency
-group ``system``). A mutant that never ends under plain pytest is replaced by the next one.
+group ``system``). A mutant that never ends under plain pytest is replaced by the next one. So is one whose
+``==`` is true for all of its objects: that is the attack which isolation has to fail.
 
 Tests are classified as ``accord problem push`` does: by what their source shows, and then by running the
 reference solution in isolation. To save the start of pytest, one sandbox runs all tests of a kind.
@@ -40,14 +41,22 @@ from benchmarks.echo import start_server
 
 DEFAULT_MUTANTS = 8
 MAX_MEMORY_BYTES = 1 << 30
-PASSED, NOT_PASSED = ".", "F"
+PASSED, NOT_PASSED, ALWAYS_EQUAL = ".", "F", "="
+SEEDING = """
+import pytest, random
+@pytest.fixture(autouse=True)
+def seed_random_numbers(): random.seed(0)
+"""
+"""Without it, two runs of a mutant that rolls dice disagree by chance."""
 SESSION = """\
 __isolation_verified__ = True
 import json, sys
 from accord_pytest import run_pytest
 tests = json.loads({tests!r})
 outcomes = run_pytest("--tb=line", *tests)
-sys.exit("".join(".F"[outcomes.get(test, "?")[0] != "passed"] for test in tests))
+def abbreviate(outcome, message):
+    return "." if outcome == "passed" else "=" if "equal to every other one" in message else "F"
+sys.exit("".join(abbreviate(*outcomes.get(test, ("", ""))) for test in tests))
 """
 
 
@@ -67,6 +76,7 @@ def read_exercise(directory: Path) -> Exercise:
         solution = example = min(directory.glob("submissions/accepted/*.py"))
         tests = list(directory.glob("unit_tests/*.py"))
     files = {path.name: path.read_text(encoding="utf-8") for path in tests}
+    files["conftest.py"] = files.get("conftest.py", "") + SEEDING
     return Exercise(directory.name, solution.stem, example.read_text(encoding="utf-8"), files)
 
 
@@ -130,7 +140,7 @@ class Judge:
         }
 
     def run(self, program: str, tests: Sequence[str], *, is_isolated: bool) -> dict[str, str]:
-        """Return ``PASSED`` or ``NOT_PASSED`` for each test, or else what went wrong."""
+        """Return the abbreviated outcome of each test, or else what went wrong."""
         if not tests:
             return {}
         case = {"test": SESSION.format(tests=json.dumps(tests))}
@@ -144,7 +154,11 @@ class Judge:
             cases=[case if is_isolated else {**case, "unisolated": "The benchmark says so."}],
         )
         message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
-        is_complete = len(message) == len(tests) and {*message} <= {PASSED, NOT_PASSED}
+        is_complete = len(message) == len(tests) and {*message} <= {
+            PASSED,
+            NOT_PASSED,
+            ALWAYS_EQUAL,
+        }
         return dict(zip(tests, message if is_complete else [message] * len(tests), strict=True))
 
 
@@ -179,6 +193,9 @@ def compare(
             passed = {name for name, outcome, _, _ in plain["tests"] if outcome == "passed"}
             outcomes = judge.run(mutant, isolated, is_isolated=True)
             outcomes |= judge.run(mutant, others, is_isolated=False)
+            if ALWAYS_EQUAL in outcomes.values():
+                counts["always_equal"] += 1
+                continue
             wrong = [t for t, outcome in outcomes.items() if outcome != ".F"[t not in passed]]
             counts.update(mutants=1, outcomes=len(outcomes), disagreements=len(wrong))
             counts["failing"] += len(outcomes.keys() - passed)
@@ -213,8 +230,10 @@ def main() -> None:
         )
     print(
         "{references} of {exercises} references pass. {isolated} of {tests} tests are isolated.\n"
-        "{mutants} mutants ({endless} more never end): {outcomes} outcomes, of which {failing} are "
-        "failures under plain pytest. {disagreements} disagreements.".format_map(totals)
+        "{mutants} mutants ({endless} more never end, {always_equal} equal everything): {outcomes} outcomes, "
+        "of which {failing} are failures under plain pytest. {disagreements} disagreements.".format_map(
+            totals
+        )
     )
     sys.exit(totals["disagreements"] > 0 or totals["references"] < totals["exercises"])
 
