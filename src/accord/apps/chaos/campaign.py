@@ -155,7 +155,8 @@ class Campaign:
 
     def _create_workload(self, scene: str) -> LedgerWorkload:
         ledger = self._ledgers / scene
-        ledger.touch()
+        ledger.unlink(missing_ok=True)
+        ledger.touch(exist_ok=False)  # never through a link that another user has placed
         ledger.chmod(0o666)  # sandboxes run under other UIDs
         return LedgerWorkload(
             self.machines.client.url,

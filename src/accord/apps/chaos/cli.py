@@ -237,7 +237,7 @@ def running_cluster(
 
     ledgers = directory / _LEDGERS_DIR
     ledgers.mkdir()
-    ledgers.chmod(0o777)  # sandboxes run under other UIDs
+    ledgers.chmod(0o1777)  # sandboxes run under other UIDs, but must not replace a ledger
     (directory / _SETTINGS_FILE).write_bytes(msgspec.json.encode(node_settings(ledgers)))
     os.environ.pop("ACCORD_LOG_LEVEL", None)  # the checks need the debug log
     with ExitStack() as cleanup:
