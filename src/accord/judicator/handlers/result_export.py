@@ -183,7 +183,7 @@ class ResultsArchive:
             cursor = page[-1].id
 
     def _select_files(self, task: Task) -> dict[str, str]:
-        """Select the task's output files that fit, and return their paths in the archive."""
+        """Select the task's output files that fit and are intact, and return their paths in the archive."""
         result = result_of(task)
         output_files = result.output_files if result else {}
         archive_paths: dict[str, str] = {}
@@ -192,6 +192,7 @@ class ResultsArchive:
                 len(self._files) >= MAX_ARCHIVE_FILES
                 or content.size > self._remaining_file_bytes
                 or not _is_extractable_path(path)
+                or not self._is_intact(content)
             ):
                 self.omitted += 1
                 continue
@@ -203,13 +204,18 @@ class ResultsArchive:
     def _write_file(
         self, content: Content, file: IO[bytes], buffer: _WriteBuffer
     ) -> Iterator[bytes]:
+        """Raises NotFound or Corrupt for a file that was lost since it was selected."""
+        for chunk in read_content(content, self._blobs):
+            file.write(chunk)
+            if compressed := buffer.drain():
+                yield compressed
+
+    def _is_intact(self, content: Content) -> bool:
+        """Read a file through, because its path is in ``results.jsonl`` before its entry is written."""
         try:
-            for chunk in read_content(content, self._blobs):
-                file.write(chunk)
-                if compressed := buffer.drain():
-                    yield compressed
-        except NotFound:  # purged meanwhile: the archive entry stays empty
-            self.omitted += 1
+            return sum(map(len, read_content(content, self._blobs))) == content.size
+        except (NotFound, Corrupt):
+            return False
 
 
 def _is_extractable_path(path: str) -> bool:

@@ -23,7 +23,7 @@ from accord.core.model.errors import AlreadyDone, Invalid, NotDone, NotFound, Un
 from accord.core.model.ids import MAX_ATTEMPTS_PER_INDEX, UserName, batch_task_id, index_and_attempt
 from accord.core.model.parameters import ListAxis, RangeAxis, TableAxis
 from accord.core.model.replica import Stage
-from accord.core.model.result import Verdict, inline_content
+from accord.core.model.result import Content, Verdict, inline_content
 from accord.core.model.spec import Assimilation, Redundancy
 from accord.core.model.task import Task
 from accord.judicator.daemons import assimilator
@@ -424,6 +424,21 @@ def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
     whole, omitted = archive_of(world, batch)
     assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
     assert omitted == 3
+
+
+def test_missing_file_is_omitted_from_the_archive_and_not_empty(world: JudicatorHarness) -> None:
+    batch = world.judicator.create_batch(make_sweep(1))
+    digest, size = world.blobs.put([b"x" * 100_000], batch.user)
+    files = {"good": inline_content(b"y"), "lost": Content(digest=digest, size=size)}
+    run_all(world, world.machine(), end=make_result(output_files=files))
+    assert archive_of(world, batch)[1] == 0
+    world.blobs.sweep([], world.clock.now() + 1, 0)
+    whole, omitted = archive_of(world, batch)
+    assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
+    assert (omitted, "path" in json.loads(whole.read("results.jsonl"))["files"]["lost"]) == (
+        1,
+        False,
+    )
 
 
 @pytest.mark.parametrize("size", [10_000, 30_000, 60_000])
