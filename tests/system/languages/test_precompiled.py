@@ -53,7 +53,7 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
         )
         assert library_path is not None
         (watched,) = tmp_path.glob(f"libraries/*/{HEADER_LIST_FILE}")
-        assert re.search(rf"{COMPILER_FILE[language]} \d+ \d+$", watched.read_text())
+        assert re.search(rf"{COMPILER_FILE[language]} \d+ \d+$", watched.read_text(), re.M)
         artifacts = []
         for prefix in ((), ("bash", "-c", waiting.wrapper_script, library_path)):
             sandbox = provider.open(0, DEFAULT_COMPILE_LIMITS.disk, libraries.mounts)
