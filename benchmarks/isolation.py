@@ -32,8 +32,8 @@ from cosmic_ray import plugins
 from cosmic_ray.ast import ast_nodes, get_ast
 from cosmic_ray.mutating import mutate_code
 
-from accord.apps.problems.unit_tests.programs import accord_pytest
-from accord.apps.problems.unit_tests.pytest_environment import provide_pytest
+from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
+from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
 from accord.client import Client
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.sandbox.guest.runtime import accord_analysis

@@ -18,8 +18,8 @@ from pathlib import Path
 import msgspec
 from tests.support.samples import START_TIME, succeeded
 
-from accord.apps.problems.handler import ENTRY_PREFIX, version_key
-from accord.apps.problems.model import GroupSummary, ProblemVersion, build_entry
+from accord.apps.problems.catalog.handler import ENTRY_PREFIX, version_key
+from accord.apps.problems.catalog.model import GroupSummary, ProblemVersion, build_entry
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
 from accord.config import Settings

@@ -23,7 +23,8 @@ from typing import Annotated, Any
 import msgspec
 from typer import Argument, Exit, Option, Typer
 
-from accord.apps.problems.push import push_package
+from accord.apps.problems.authoring.packages.package import read_package
+from accord.apps.problems.authoring.services import push_package
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.uwsgi import is_port_free
 from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
@@ -33,7 +34,7 @@ from accord.cli.options import Data
 from accord.cli.output import print_table
 from accord.cli.user.run import format_score
 from accord.cli.user.tasks import format_agreement
-from accord.client import Batch, Client, Task, read_package, spec
+from accord.client import Batch, Client, Task, spec
 from accord.clock import SystemClock
 from accord.core.model.units import format_seconds, format_size
 

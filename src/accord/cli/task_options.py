@@ -31,7 +31,7 @@ from accord.cli.options import (
     without_none,
 )
 from accord.client import load_cases
-from accord.client.problems.programs import load_checker
+from accord.client.programs import load_checker
 from accord.config import field_docs
 from accord.core.model.limits import Limits
 from accord.core.model.serialization import constraints_of

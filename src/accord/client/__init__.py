@@ -41,7 +41,6 @@ from accord.client.model import (
     StoreMember,
     Task,
 )
-from accord.client.problems.package import read_package
 from accord.client.specs import spec
 from accord.client.transport import new_idempotency_key
 
@@ -77,7 +76,6 @@ __all__ = [
     "Unreachable",
     "load_cases",
     "new_idempotency_key",
-    "read_package",
     "spec",
 ]
 

@@ -10,10 +10,10 @@ from typing import IO, Any, Self
 from urllib.parse import quote
 
 from accord.client.batches import encode_changes
+from accord.client.courses import CourseMethods
 from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
-from accord.client.problems.courses import CourseMethods
 from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
 from accord.client.transport import (
     LONG_POLL_SECONDS,

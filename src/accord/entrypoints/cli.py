@@ -43,7 +43,7 @@ _PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
 """What the apps add to ``accord doctor``."""
-APP_BLOB_ROOTS = {"a problem": "accord.apps.problems.handler:problem_blobs"}
+APP_BLOB_ROOTS = {"a problem": "accord.apps.problems.catalog.handler:problem_blobs"}
 """What lists the blobs that the apps need, for ``accord backup`` and ``accord verify-store``."""
 
 KERNEL_COMMANDS = (
@@ -89,8 +89,8 @@ KERNEL_COMMANDS = (
 APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
-    Command(_PROGRAMS, "problem", "accord.apps.problems.cli:app"),
-    Command(_PROGRAMS, "course", "accord.apps.problems.course_cli:app"),
+    Command(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
+    Command(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),
     Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
     Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.apps.problems.unit_tests.programs import accord_pytest
+from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND

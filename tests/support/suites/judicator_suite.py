@@ -16,16 +16,16 @@ import msgspec
 import pytest
 
 from accord.apps.autoscale.client import PoolStub
-from accord.apps.problems.client import ProblemStub
-from accord.apps.problems.course_model import CourseChange
-from accord.apps.problems.model import (
+from accord.apps.problems.catalog.model import (
     Audience,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
     apply_problem,
 )
-from accord.apps.problems.roster import Roster
+from accord.apps.problems.client import ProblemStub
+from accord.apps.problems.courses.model import CourseChange
+from accord.apps.problems.courses.roster import Roster
 from accord.core.lifecycle.attestation import AttestedFile, build_statement, verify_attestation
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (

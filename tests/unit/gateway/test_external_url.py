@@ -15,7 +15,7 @@ from accord.core.model.user import Role
 from tests.support.builders import make_result
 from tests.support.crawl import crawl
 from tests.support.site import Site, open_site
-from tests.unit.apps.problems.test_api import finish_with_points, put_problem, submit
+from tests.unit.apps.problems.catalog.test_api import finish_with_points, put_problem, submit
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 from tests.unit.gateway.web.test_batch_pages import PNG, TEMPLATE
 

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from accord.apps.problems.contest import ContestBoard
-from accord.apps.problems.course_model import Course, CourseChange, Courses, Enrollment
-from accord.apps.problems.deadlines import Adjustment, AdjustmentChange, Adjustments, ScheduleChange
-from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls, ScoreCalls
-from accord.apps.problems.model import (
+from accord.apps.problems.catalog.model import (
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
 )
-from accord.apps.problems.roster import Roster
-from accord.apps.problems.scoreboard import Verdicts
-from accord.apps.problems.scores import ScoreList, SubmissionList
+from accord.apps.problems.courses.model import Course, CourseChange, Courses, Enrollment
+from accord.apps.problems.courses.roster import Roster
+from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls, ScoreCalls
+from accord.apps.problems.scoring.contest import ContestBoard
+from accord.apps.problems.scoring.deadlines import (
+    Adjustment,
+    AdjustmentChange,
+    Adjustments,
+    ScheduleChange,
+)
+from accord.apps.problems.scoring.model import ScoreList, SubmissionList
+from accord.apps.problems.scoring.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
 from accord.gateway.http.auth import current_services
 from accord.ports.calls import Channel

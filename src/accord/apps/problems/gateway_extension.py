@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from accord.apps.problems import (
-    api,
-    course_api,
-    course_pages,
-    grading_api,
-    pages,
-    score_api,
-    score_pages,
-)
-from accord.apps.problems.model import Problem, ProblemSubmission
-from accord.apps.problems.policy import SubmissionPolicy
-from accord.apps.problems.upload import pages as upload_pages
+from accord.apps.problems.authoring import pages as authoring_pages
+from accord.apps.problems.catalog import api as catalog_api
+from accord.apps.problems.catalog import pages as catalog_pages
+from accord.apps.problems.catalog.model import Problem, ProblemSubmission
+from accord.apps.problems.courses import api as courses_api
+from accord.apps.problems.courses import pages as courses_pages
+from accord.apps.problems.scoring import api as scoring_api
+from accord.apps.problems.scoring import pages as scoring_pages
+from accord.apps.problems.submissions import api as submissions_api
+from accord.apps.problems.submissions.policy import SubmissionPolicy
 from accord.core.model.user import Role
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
@@ -26,12 +24,23 @@ def _can_teach(caller: Caller) -> bool:
 
 
 PROBLEMS = GatewayExtension(
-    apis=[api.api, grading_api.api, course_api.api, score_api.api],
+    apis=[
+        catalog_api.api,
+        submissions_api.api,
+        scoring_api.problems_api,
+        courses_api.api,
+        scoring_api.courses_api,
+    ],
     schemas={
         Problem: {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected": "42"}]}]},
         ProblemSubmission: {"language": "python", "source": "print(6 * 7)"},
     },
-    pages=[pages.blueprint, course_pages.blueprint, score_pages.blueprint, upload_pages.blueprint],
+    pages=[
+        catalog_pages.blueprint,
+        courses_pages.blueprint,
+        scoring_pages.blueprint,
+        authoring_pages.blueprint,
+    ],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
         MenuItem(

@@ -6,8 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
-from accord.apps.problems.contest import ContestBoard
-from accord.apps.problems.course_model import (
+from accord.apps.problems.catalog.model import (
+    ProblemEntry,
+    ProblemPage,
+    ProblemQuery,
+    ProblemVersion,
+    RejudgeProgress,
+)
+from accord.apps.problems.courses.model import (
     MAX_MEMBERS,
     MAX_TABLE_CELLS,
     Course,
@@ -15,27 +21,18 @@ from accord.apps.problems.course_model import (
     Courses,
     Enrollment,
 )
-from accord.apps.problems.deadlines import Adjustment, AdjustmentChange, Adjustments, ScheduleChange
-from accord.apps.problems.model import (
-    ProblemEntry,
-    ProblemPage,
-    ProblemQuery,
-    ProblemVersion,
-    RejudgeProgress,
+from accord.apps.problems.courses.roster import Roster
+from accord.apps.problems.scoring.contest import ContestBoard
+from accord.apps.problems.scoring.deadlines import (
+    Adjustment,
+    AdjustmentChange,
+    Adjustments,
+    ScheduleChange,
 )
-from accord.apps.problems.roster import Roster
-from accord.apps.problems.scoreboard import Verdicts
-from accord.apps.problems.scores import ScoreList, SubmissionList
+from accord.apps.problems.scoring.model import ScoreList, SubmissionList
+from accord.apps.problems.scoring.scoreboard import Verdicts
 from accord.core.model.ids import TaskId, UserName
-from accord.ports.calls import (
-    GATEWAYS,
-    VISIBLE,
-    ThriftService,
-    always,
-    never,
-    remote,
-    rpc,
-)
+from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, remote, rpc
 from accord.ports.store import ScoresQuery
 
 SERVICE = ThriftService(

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from accord.apps.problems.course_handler import CourseHandler
-from accord.apps.problems.handler import ProblemHandler, problem_blobs, problem_bytes
-from accord.apps.problems.rules import ProblemRules
-from accord.apps.problems.score_handler import ScoreHandler
+from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
+from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.scoring.handler import ScoreHandler
+from accord.apps.problems.submissions.rules import ProblemRules
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 

@@ -21,7 +21,7 @@ from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.reports import Assignment
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
-from tests.unit.apps.problems.test_api import finish_with_points, put_problem, submit
+from tests.unit.apps.problems.catalog.test_api import finish_with_points, put_problem, submit
 from tests.unit.gateway.api.test_execute import call_with_executor
 
 FAULT = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no box")

@@ -13,7 +13,7 @@ from accord.core.model.ids import UserName
 from accord.core.model.user import Role
 from accord.judicator.handlers import environments
 from tests.support.site import Site
-from tests.unit.apps.problems.test_api import put_problem, submit
+from tests.unit.apps.problems.catalog.test_api import put_problem, submit
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar+gzip"
 

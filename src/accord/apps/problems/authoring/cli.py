@@ -1,0 +1,106 @@
+"""``accord problem push``: verify a package and store it as a problem."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated
+
+from typer import Argument, Option
+
+from accord.apps.problems.authoring.packages.package import read_package
+from accord.apps.problems.authoring.services import push_package
+from accord.apps.problems.authoring.trials import Trial
+from accord.apps.problems.cli_options import format_time
+from accord.cli.connection import connect, print_progress
+from accord.cli.errors import CliError
+from accord.cli.options import Json, Token, Url
+from accord.cli.output import print_json, print_table
+from accord.core.model.units import format_seconds
+
+
+def push(
+    directory: Annotated[
+        Path,
+        Argument(
+            help="A directory or zip: tests (1.in, 1.ans), or a Kattis, DOMjudge or Polygon package."
+        ),
+    ],
+    name: Annotated[
+        str | None, Option(help="The name of the problem. Default: the directory name.")
+    ] = None,
+    course: Annotated[
+        list[str] | None, Option(help="Show it to this course's members. Can be repeated.")
+    ] = None,
+    everyone: Annotated[bool, Option("--everyone", help="Show it to all signed-in users.")] = False,
+    force: Annotated[
+        bool,
+        Option("--force", help="Store it even if an example submission gets the wrong verdict."),
+    ] = False,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Store a problem, or a new version of it.
+
+    The example programs in submissions/ are run first. Each must get the verdict of its directory:
+    accepted/, wrong_answer/, time_limit_exceeded/ or run_time_error/.
+
+    Without --course or --everyone, the audience is unchanged. A new problem is visible only to you.
+
+    Example: accord problem push two-sum/ --course algorithms
+    """
+    try:
+        package = read_package(directory)
+    except ValueError as error:
+        raise CliError(str(error)) from error
+    for note in package.notes:
+        print_progress(note.removesuffix("."))
+    audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
+    if audience is None and "audience" in package.problem:
+        print_progress(f"accord.yaml shows the problem to {package.problem['audience']!r}")
+    with connect(url, token) as client:
+        name = name or (directory.resolve().name if directory.is_dir() else directory.stem)
+        stored, trials = push_package(
+            client, name, package, audience, force=force, report=print_progress
+        )
+        has_submissions = stored and stored.version > 1 and client.scores(name)
+    if json and stored:
+        print_json(stored.raw)
+    elif trials:
+        _print_trials(trials)
+    for trial in trials:
+        if trial.warning:
+            print_progress(f"{trial.name}: {trial.warning}")
+    if stored is None:
+        failed = next(trial for trial in trials if not trial.passed)
+        raise CliError(
+            f"The problem was not stored, because {failed.name} got an unexpected verdict. Fix the "
+            "program or the tests, or store it with --force."
+        )
+    if not json:
+        case_count = sum(group["case_count"] for group in stored.groups)
+        points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
+        closes = f", closes {format_time(stored.closes)}" if stored.closes else ""
+        print(f"{name} version {stored.version}: {case_count} tests, {points}{closes}")
+    if has_submissions:
+        print_progress(
+            f"To judge earlier submissions by this version: accord problem rejudge {name}"
+        )
+
+
+def _print_trials(trials: Sequence[Trial]) -> None:
+    has_scores = any(trial.score not in (None, 0, 1) for trial in trials)
+    columns = ("", "program", "must be", "is", *(["points"] * has_scores), "slowest test")
+    rows = [
+        (
+            "✓" if trial.passed else "✗",
+            trial.name,
+            trial.expected,
+            trial.actual,
+            *(["" if trial.score is None else f"{trial.score:g}"] * has_scores),
+            format_seconds(trial.max_cpu_seconds),
+        )
+        for trial in trials
+    ]
+    print_table(columns, rows, shrink_column="is", overflow="fold")

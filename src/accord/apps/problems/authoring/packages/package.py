@@ -1,0 +1,108 @@
+"""Reads a problem, in any supported format, into the document that the API accepts.
+
+``accord.yaml`` holds API fields that the formats cannot express.
+"""
+
+from __future__ import annotations
+
+import atexit
+import dataclasses
+import datetime
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from accord.apps.problems.authoring.packages.model import ProblemPackage
+from accord.client.links import check_package_links
+
+
+def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackage:
+    """Load a Kattis, DOMjudge or Polygon package, or a directory of tests or unit tests. It may be zipped.
+
+    Archives and packages with constants are unpacked to the empty directory ``scratch``, by default one
+    that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot judge the
+    package as its format specifies, or if a link leaves it.
+    """
+    from accord.apps.problems.authoring.packages.archive import unpack_package
+
+    path = root = Path(path)
+    if not path.exists():
+        raise ValueError(f"{path} does not exist. Pass a problem's directory, or a zip file of it.")
+    if scratch is None:
+        scratch = Path(tempfile.mkdtemp(prefix="accord-"))
+        atexit.register(shutil.rmtree, scratch, ignore_errors=True)
+    if not path.is_dir():
+        root = unpack_package(path, scratch / "unpacked")
+    try:
+        check_package_links(root)
+        return _with_overrides(_read_directory(root, scratch), root)
+    except (ValueError, OSError) as error:
+        # Name the files that the user knows rather than their temporary copies.
+        message = str(error).replace(
+            str(scratch / "with-constants" / root.resolve().name), str(root)
+        )
+        raise ValueError(message.replace(str(root), str(path))) from error
+
+
+def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
+    # Imported late, because every command of the client loads this module.
+    from accord.apps.problems.authoring.packages import kattis, plain, polygon, unit_tests
+
+    if (root / unit_tests.DIRECTORY_NAME).is_dir():
+        return unit_tests.read_unit_tests(root)
+    if (root / "problem.yaml").is_file() or (root / "domjudge-problem.ini").is_file():
+        return kattis.read_kattis(root, scratch)
+    if (root / "problem.xml").is_file():
+        return polygon.read_polygon(root)
+    return plain.read_plain(root)
+
+
+def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
+    from accord.apps.problems.authoring.packages.included_tests import isolate_included_tests
+    from accord.apps.problems.authoring.packages.settings import Settings
+    from accord.apps.problems.authoring.packages.unit_tests import read_isolate
+
+    overrides = Settings.load(root / "accord.yaml")
+    limits = overrides.section("limits")
+    limits.number("cpu")  # the verification computes with it
+    problem = {
+        **package.problem,
+        **overrides.values,
+        "limits": {**package.problem.get("limits", {}), **limits.values},
+    }
+    problem.pop("unit_tests", None)
+    test_settings = overrides.section("unit_tests")
+    if package.unit_tests is None and test_settings.values.keys() - {"isolate"}:
+        raise overrides.error("unit_tests", "needs a directory of that name with the tests")
+    for name in ("opens", "closes"):
+        if name in overrides:
+            problem[name] = _parse_timestamp(problem[name])
+    timing = package.timing
+    if "cpu" in limits:  # the teacher knows better than the package's margins
+        timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
+    problem = {name: value for name, value in problem.items() if value}
+    package = dataclasses.replace(package, problem=problem, timing=timing)
+    isolate = read_isolate(test_settings)
+    # What accord.yaml gives in the API's form has no paths, and has not been checked yet.
+    has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}
+    if package.unit_tests or has_raw_fields or isolate is False:
+        return package
+    package = isolate_included_tests(package)
+    if isolate:
+        if package.problem.get("interactor", {}).get("protocol") != "python":
+            raise test_settings.error(
+                "isolate", "needs Python tests that can be isolated. Remove it"
+            )
+        package.problem["interactor"]["require_isolation"] = True
+    return package
+
+
+def _parse_timestamp(value: Any) -> float:
+    """Parse a time into seconds since the epoch. A time without a zone is local."""
+    if isinstance(value, int | float):
+        return value
+    try:
+        return datetime.datetime.fromisoformat(str(value)).timestamp()
+    except ValueError as error:
+        raise ValueError(f"accord.yaml: {value} is not a time such as 2026-12-24 18:00.") from error

@@ -1,0 +1,75 @@
+"""Reads a plain problem directory: ``1.in``, ``1.ans`` and so on, each worth one point.
+
+``sample``, ``secret``, ``submissions``, ``include``, a checker and an interactor are optional.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from accord.apps.problems.authoring.packages.expectations import find_examples
+from accord.apps.problems.authoring.packages.model import ExampleOutput, ProblemPackage
+from accord.apps.problems.authoring.packages.programs import find_program, load_included_code
+from accord.apps.problems.authoring.packages.statements import read_statement
+from accord.client.case_directories import find_cases, list_directory, natural_sort_key
+from accord.client.programs import load_checker
+
+_TEST_DIRECTORIES = ("data", "tests")
+"""If none of these exists, the test cases are in the problem's own directory."""
+_PACKAGE_FILES = ("testdata.yaml", "test_group.yaml")
+
+
+def read_plain(root: Path) -> ProblemPackage:
+    """Load a directory without ``problem.yaml``. Raises ValueError, naming the file and the fix."""
+    data_dir = next((root / name for name in _TEST_DIRECTORIES if (root / name).is_dir()), root)
+    checker = find_program(root, "checker", "output_validator", "output_validators")
+    interactor = find_program(root, "interactor")
+
+    def collect(directory: Path) -> list[dict[str, Any]]:
+        for name in _PACKAGE_FILES:
+            if (directory / name).exists():
+                raise ValueError(f"{directory / name} needs a problem.yaml in {root}. Add one.")
+        prefix = directory.relative_to(data_dir).as_posix().removeprefix("secret").strip("/.")
+        cases = [
+            case | {"name": f"{prefix}/{case['name']}".lstrip("/")}
+            for case in find_cases(directory, allow_missing_expected=bool(checker or interactor))
+        ]
+        # The other subdirectories of the top one need not hold test cases.
+        children = [] if directory == data_dir else filter(Path.is_dir, list_directory(directory))
+        for child in sorted(children, key=lambda path: natural_sort_key(path.name)):
+            cases += collect(child)
+        return cases
+
+    hidden_dir = data_dir / "secret" if (data_dir / "secret").is_dir() else data_dir
+    samples, hidden = collect(data_dir / "sample"), collect(hidden_dir)
+    if not hidden:
+        raise ValueError(
+            f"{hidden_dir} has no tests. Name them 1.in and 1.ans, and so on, or put pytest or JUnit "
+            "tests into a directory unit_tests."
+        )
+    examples, notes = find_examples(root, packaged=False), list[str]()
+    statement = read_statement(root, {})
+    sample_group = {"name": "sample", "sample": True, "points": 0, "cases": samples}
+    problem = {
+        **statement.fields,
+        "groups": [*([sample_group] if samples else []), {"cases": hidden}],
+        "expected": checker and {"type": "program", **_load_program(checker)},
+        "interactor": interactor and _load_program(interactor),
+        **load_included_code(root, examples, notes),
+    }
+    outputs = [
+        ExampleOutput(case=case, output=case["expected"])
+        for case in (*samples, *hidden)
+        if checker and not interactor and "expected" in case
+    ]
+    return ProblemPackage(
+        problem=problem, programs=examples, outputs=outputs, notes=[*notes, *statement.notes]
+    )
+
+
+def _load_program(path: Path) -> dict[str, Any]:
+    is_validator = any(
+        name.startswith("output_validator") for name in (path.name, path.parent.name)
+    )
+    return load_checker(path, packaged=is_validator)

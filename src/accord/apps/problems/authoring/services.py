@@ -1,0 +1,133 @@
+"""Upload a problem package, after verifying its test cases with its example submissions."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from accord.apps.problems.authoring.input_validation import validate_inputs
+from accord.apps.problems.authoring.isolation import has_function_tests, mark_unisolated_cases
+from accord.apps.problems.authoring.packages.model import ProblemPackage
+from accord.apps.problems.authoring.pdf_pictures import convert_pdf_pictures
+from accord.apps.problems.authoring.trials import Trial, TrialRun
+from accord.apps.problems.authoring.unit_tests.discovery import add_unit_tests
+from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
+from accord.apps.problems.authoring.verification import Verifier, limits_with_time
+from accord.client import Client, NotFound, Problem
+
+_MAX_INLINE_BYTES = 3 << 20
+"""The total size of files sent inside the problem document. The rest are uploaded as blobs."""
+
+
+def push_package(
+    client: Client,
+    name: str,
+    package: ProblemPackage,
+    audience: Mapping[str, Any] | None = None,
+    *,
+    force: bool = False,
+    report: Callable[[str], None] = lambda _: None,
+) -> tuple[Problem | None, Sequence[Trial]]:
+    """Verify and store a package. Return the stored problem and the outcomes of its example submissions.
+
+    If an example gets an unexpected verdict, nothing is stored and the problem is None, unless ``force``
+    is set. If neither ``audience`` nor the package gives an audience, the current one is kept. ``report``
+    receives lines of progress.
+    """
+    resolve_files = partial(_resolve_files, client, report, {})
+    problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
+    if audience is not None:
+        problem["audience"] = audience
+    elif "audience" not in problem:
+        with suppress(NotFound):
+            problem["audience"] = client.problem(name).raw.get("audience") or {}
+    if package.uses_pytest and "environment" not in problem:
+        problem["environment"] = provide_pytest(client)
+    verifier_for = partial(Verifier, client, name, package, resolve_files, report)
+    if package.unit_tests:
+        problem = add_unit_tests(problem, package.unit_tests, verifier_for)
+        case_counts = (f"{len(group['cases'])} {group['name']}" for group in problem["groups"])
+        report(f"Unit tests: {', '.join(case_counts)}")
+    attempts: list[tuple[Verifier, list[Trial]]] = []
+
+    def run_examples() -> dict[str, TrialRun]:
+        with verifier_for(problem) as verifier:
+            attempts.append((verifier, [*verifier.check_outputs(), *verifier.check_submissions()]))
+        return {name: run for name, run in verifier.runs.items() if name.startswith("accepted/")}
+
+    if has_function_tests(problem):
+        mark_unisolated_cases(problem, run_examples)
+    else:
+        run_examples()
+    verifier, trials = attempts[-1]
+    trials += validate_inputs(client, package.input_validators, resolve_files)
+    if not force and not all(trial.passed for trial in trials):
+        return None, trials
+    problem["limits"] = limits_with_time(problem, verifier.time_limit)
+    _raise_full_score(problem["groups"], trials, verifier.full_score)
+    stored = client.put_problem(name, problem)
+    for warning in stored.warnings:
+        report(warning.removesuffix("."))
+    return stored, trials
+
+
+def _raise_full_score(
+    groups: list[dict[str, Any]], trials: Sequence[Trial], full_score: float
+) -> None:
+    """If an example exceeds the full score because nothing bounds it, let it define the full score."""
+    roots = [group for group in groups if not group.get("parent")]
+    best = max((trial.score or 0.0 for trial in trials), default=0.0)
+    if len(roots) == 1 and best > full_score:
+        roots[0].setdefault("max_points", best)
+
+
+def _resolve_files(
+    client: Client,
+    report: Callable[[str], None],
+    uploads: dict[Path, Any],
+    problem: Mapping[str, Any],
+) -> dict[str, Any]:
+    """Replace the paths in a document: small files by their content, others by an uploaded blob.
+
+    ``uploads`` remembers the blobs by path, because many test cases may link to one large file.
+    """
+    budget, inline = _MAX_INLINE_BYTES, dict[Path, Any]()
+    files = sorted(_find_paths(problem), key=lambda path: path.stat().st_size)
+    for path in files:
+        if path.stat().st_size > budget:
+            break
+        text = _encode_content(path.read_bytes())
+        budget -= len(json.dumps(text))
+        inline[path] = text
+    if missing := {path.resolve() for path in files if path not in inline} - uploads.keys():
+        report(f"Uploading {len(missing)} files that the server may not have")
+        uploads |= {path: client.upload(path) for path in sorted(missing)}
+
+    def resolve(value: Any) -> Any:
+        if isinstance(value, Path):
+            return inline[value] if value in inline else uploads[value.resolve()]
+        if isinstance(value, Mapping):
+            return {key: resolve(inner) for key, inner in value.items()}
+        return [resolve(inner) for inner in value] if isinstance(value, list | tuple) else value
+
+    return {key: resolve(inner) for key, inner in problem.items()}
+
+
+def _find_paths(value: Any) -> Iterator[Path]:
+    if isinstance(value, Path):
+        yield value
+    elif isinstance(value, Mapping | list | tuple):
+        for inner in value.values() if isinstance(value, Mapping) else value:
+            yield from _find_paths(inner)
+
+
+def _encode_content(data: bytes) -> str | dict[str, str]:
+    try:
+        return data.decode("utf-8")
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(data).decode()}

@@ -1,0 +1,1 @@
+"""Problems and their versions: statements, test cases and who may see them."""

@@ -1,0 +1,156 @@
+"""The HTTP API for problems and their versions."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from flask import Response, request
+from flask_openapi3.models.tag import Tag
+from flask_openapi3.types import ResponseDict
+
+from accord.apps.problems.catalog.intake import ProblemIntake
+from accord.apps.problems.catalog.model import ProblemQuery
+from accord.apps.problems.catalog.schemas import (
+    ActivateVersionIn,
+    ProblemFilePath,
+    ProblemOut,
+    ProblemPath,
+    ProblemsOut,
+    ProblemsQuery,
+    ReadQuery,
+)
+from accord.apps.problems.catalog.services import (
+    entry_out,
+    get_editable_problem,
+    get_visible_problem,
+    problem_out,
+    resolve_owner,
+)
+from accord.apps.problems.client import problem_client
+from accord.core.model.errors import NotFound
+from accord.core.model.ids import ProblemName
+from accord.core.model.ids import validate_name as checked_name
+from accord.core.model.user import Role
+from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
+from accord.gateway.api.intake.uploads import new_pending_blobs
+from accord.gateway.api.responses import API_PREFIX, json_response, read_content
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.parsing import NoQuery
+from accord.gateway.http.routing import LazyApiBlueprint
+
+_DISPLAYED_TYPES = {
+    "gif": "image/gif",
+    "jpeg": "image/jpeg",
+    "jpg": "image/jpeg",
+    "pdf": "application/pdf",
+    "png": "image/png",
+    "svg": "image/svg+xml",
+    "webp": "image/webp",
+}
+"""By suffix. A problem's other files are only ever sent as bytes to download."""
+_FILE_RESPONSES: ResponseDict = BINARY_RESPONSES | {
+    200: {
+        "description": "The exact bytes.",
+        "content": {"*/*": {"schema": {"type": "string", "format": "binary"}}},
+    }
+}
+
+api = LazyApiBlueprint(
+    "problems",
+    __name__,
+    url_prefix=f"{API_PREFIX}/problems",
+    abp_tags=[Tag(name="Problems")],
+    abp_responses=ERROR_RESPONSES,
+)
+
+
+def _request_body_schema(model: str) -> dict[str, Any]:
+    schema = {"schema": {"$ref": f"#/components/schemas/{model}"}}
+    return {"requestBody": {"required": True, "content": {"application/json": schema}}}
+
+
+@api.get("", responses={200: ProblemsOut}, operation_id="list_problems")
+def index(query: ProblemsQuery) -> Response:
+    """List the problems that you may see, by name."""
+    who = current_caller()
+    who.require_role(Role.READER)
+    user = None if who.admin else who.user
+    page = problem_client().list_problems(ProblemQuery(user=user, **query.model_dump()))
+    return json_response(
+        ProblemsOut(items=[entry_out(entry) for entry in page.items], next=page.next)
+    )
+
+
+@api.get("/<problem>", responses={200: ProblemOut}, operation_id="get_problem")
+def get(path: ProblemPath, query: ReadQuery) -> Response:
+    """Read a problem: its statement, samples and rules."""
+    return json_response(problem_out(get_visible_problem(path.problem, query.version)))
+
+
+@api.get(
+    "/<problem>/files/<path:name>", responses=_FILE_RESPONSES, operation_id="download_problem_file"
+)
+def download_file(path: ProblemFilePath, query: ReadQuery) -> Response:
+    """Download a picture of a problem's statement, or an attachment."""
+    content = get_visible_problem(path.problem, query.version).public_files.get(path.name)
+    if content is None:
+        raise NotFound(f"The problem {path.problem} has no such file.")
+    media_type = _DISPLAYED_TYPES.get(path.name.rpartition(".")[2].lower())
+    response = download_response(
+        Download(
+            name=path.name.rpartition("/")[2],
+            size=content.size,
+            etag=content.digest,
+            read=partial(read_content, current_services().judicator, content),
+            media_type=media_type or "application/octet-stream",
+        )
+    )
+    response.headers["Cache-Control"] = "private, no-cache"
+    if (
+        media_type == "application/pdf"
+    ):  # browsers isolate their viewer, which needs no sandbox policy
+        response.headers["Content-Disposition"] = "inline"
+        response.headers["Content-Security-Policy"] = "default-src 'none'; frame-ancestors 'none'"
+    elif media_type == "image/svg+xml":  # it may style itself, but never runs a script
+        response.headers["Content-Security-Policy"] = (
+            "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:"
+        )
+    return response
+
+
+@api.put(
+    "/<problem>",
+    responses={201: ProblemOut},
+    openapi_extensions=_request_body_schema("Problem"),
+    operation_id="put_problem",
+)
+def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Create a problem or a new version of it, and make that version active.
+
+    Upload large test files as blobs first, and reference them as {"sha256": …}.
+    """
+    who = current_caller()
+    who.require_role(Role.TEACHER)
+    name, owner = ProblemName(checked_name(path.problem)), resolve_owner(path.problem, who)
+    services = current_services()
+    intake = ProblemIntake(services, new_pending_blobs(owner), owner)
+    stored = problem_client().put_problem(intake.build_version(name, request.get_json()))
+    return json_response(problem_out(stored), 201)
+
+
+@api.patch("/<problem>", responses={200: ProblemOut}, operation_id="activate_problem_version")
+def activate_version(path: ProblemPath, query: NoQuery, body: ActivateVersionIn) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Activate another version, for new submissions and for scoring."""
+    get_editable_problem(path.problem)
+    problem_client().activate_version(path.problem, body.version)
+    return json_response(problem_out(get_visible_problem(path.problem)))
+
+
+@api.delete("/<problem>", responses={204: None}, operation_id="delete_problem")
+def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Delete a problem. Its submissions are kept."""
+    get_editable_problem(path.problem)
+    problem_client().delete_problem(path.problem)
+    return Response(status=204)

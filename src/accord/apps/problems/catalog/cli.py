@@ -1,0 +1,76 @@
+"""The ``accord problem`` commands that list, show, activate and delete problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated
+
+from typer import Argument
+
+from accord.apps.problems.cli_options import ProblemName, format_time
+from accord.cli.connection import connect
+from accord.cli.options import Json, SearchText, Token, Url
+from accord.cli.output import escape_unprintable, print_fields, print_json, print_json_or_table
+from accord.client import Problem
+
+
+def list_problems(
+    text: SearchText = None, json: Json = False, url: Url = None, token: Token = None
+) -> None:
+    """List the problems that you can see."""
+    with connect(url, token) as client:
+        problems = list(client.problems(search=text))
+    rows = [
+        (p.name, p.title, p.version, f"{p.max_score:g}", format_time(p.closes)) for p in problems
+    ]
+    columns = ("name", "title", "version", "points", "closes")
+    print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")
+
+
+def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = None) -> None:
+    """Show a problem's statement, limits and sample test cases."""
+    with connect(url, token) as client:
+        problem = client.problem(name)
+    if json:
+        print_json(problem.raw)
+        return
+    facts = [
+        ("title", problem.title),
+        ("version", problem.version),
+        ("points", f"{problem.max_score:g}"),
+        ("tests", sum(group["case_count"] for group in problem.groups)),
+        ("languages", ", ".join(problem.languages) or "all"),
+        ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
+        ("closes", format_time(problem.closes)),
+        ("attachments", ", ".join(problem.attachments)),
+    ]
+    print_fields(facts)
+    for heading, text in (("", problem.statement), *_sample_sections(problem)):
+        if text:
+            print(f"\n{heading}".rstrip(" "))
+            print("\n".join(escape_unprintable(line) for line in text.splitlines()))
+
+
+def _sample_sections(problem: Problem) -> Iterator[tuple[str, str]]:
+    for sample in problem.samples:
+        yield f"--- input of {sample['name']}", sample["stdin"] or ""
+        yield f"--- output of {sample['name']}", sample["expected"] or ""
+
+
+def activate(
+    name: ProblemName,
+    version: Annotated[int, Argument(min=1, help="The version to use.")],
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Activate another version of a problem, for new submissions and for scores."""
+    with connect(url, token) as client:
+        client.activate_problem_version(name, version)
+    print(f"{name} version {version} is active")
+
+
+def delete(name: ProblemName, url: Url = None, token: Token = None) -> None:
+    """Delete a problem with all versions. Its submissions stay."""
+    with connect(url, token) as client:
+        client.delete_problem(name)
+    print(f"{name} deleted")

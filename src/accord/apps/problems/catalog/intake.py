@@ -1,0 +1,355 @@
+"""Validate a problem document and pack its test data into one blob.
+
+Problems accept the same short forms as tasks: partial limits, and names in place of objects.
+"""
+
+from __future__ import annotations
+
+import io
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import IO, Any, cast
+
+import msgspec
+
+from accord.apps.problems.catalog.group_tree import order_groups
+from accord.apps.problems.catalog.model import (
+    Group,
+    GroupSummary,
+    Problem,
+    ProblemSettings,
+    ProblemVersion,
+)
+from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
+from accord.core.grading.function_tests import PYTHON_COMMAND, PYTHON_PROTOCOL
+from accord.core.grading.groups import GroupRules, TestGroup, full_scores
+from accord.core.lifecycle.admission import (
+    check_caps,
+    check_image,
+    check_paths,
+    check_runnable,
+    check_task,
+)
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, Limits, override_limits
+from accord.core.model.result import Content, inline_content
+from accord.core.model.serialization import check_constraints
+from accord.core.model.spec import (
+    MAX_CASES,
+    MAX_INLINE_CASES,
+    Case,
+    CustomChecker,
+    Environment,
+    Source,
+    Spec,
+    Step,
+    Submission,
+)
+from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
+from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
+from accord.gateway.api.intake.task import (
+    convert_document,
+    expand_runnable,
+    expand_short_form,
+    fill_case_limits,
+    fill_redundancy_defaults,
+)
+from accord.gateway.http.auth import Services
+from accord.gateway.http.fairness import yield_to_others
+
+MAX_INLINE_BYTES = 64 << 10
+"""The limit for the statement, and for all samples together, inside the version document."""
+_MAX_IN_MEMORY_BYTES = 8 << 20
+_CHUNK_BYTES = 1 << 20
+_MAX_NAMED_SAMPLES = 200
+"""Every submission stores their names."""
+_MAX_LISTED_TESTS = 8
+_PLACEHOLDER_COMMAND = ("true",)
+"""Stands in for the submission's command during validation."""
+
+replace = msgspec.structs.replace
+Document = dict[str, Any]
+
+
+class ProblemIntake:
+    """Builds problem versions from request documents, on behalf of the problem's owner."""
+
+    def __init__(self, services: Services, blobs: PendingBlobs, owner: UserName) -> None:
+        self._services = services
+        self._settings = services.settings
+        self._blobs = blobs
+        self._owner = owner
+
+    def build_version(self, name: ProblemName, body: object) -> ProblemVersion:
+        """Return the version that a request body describes, and upload its blobs. Raises Invalid or
+        NotFound.
+        """
+        if not isinstance(body, dict):
+            raise Invalid('A problem is a JSON object. Send one, such as {"groups": […]}.')
+        document = {name: value for name, value in body.items() if value is not None}
+        store_content = ContentLoader(self._blobs, self._settings.sandbox).load
+        problem = convert_document(self._expand_short_forms(document), Problem, store_content)
+        policy = document.get("redundancy")
+        submission = Submission(execute=_placeholder_step(problem), redundancy=problem.redundancy)
+        problem = replace(
+            problem,
+            redundancy=fill_redundancy_defaults(
+                submission, policy if isinstance(policy, dict) else {}
+            ),
+        )
+        self._validate(problem)
+        return self._pack(name, problem)
+
+    def _expand_short_forms(self, document: Document) -> Document:
+        """Expand short forms. Values of the wrong type are left for the conversion to reject."""
+        caps, expanded = self._settings.caps, dict(document)
+        task: Document = {
+            name: expanded[name] for name in ("check", "expected", "redundancy") if name in expanded
+        }
+        if isinstance(kind := task.get("expected"), str):
+            task["expected"] = {"type": kind}
+        placeholder_step = {"command": _PLACEHOLDER_COMMAND, "limits": expanded.get("limits", {})}
+        if isinstance(expanded.get("interactor"), dict):
+            task["interactor"] = expanded["interactor"]
+        expanded_task = expand_short_form({**task, "execute": placeholder_step}, caps)
+        expanded |= {name: expanded_task[name] for name in task}
+        limits = expanded["limits"] = expanded_task["execute"]["limits"]
+        if isinstance(language_limits := expanded.get("language_limits"), dict) and isinstance(
+            limits, dict
+        ):
+            expanded["language_limits"] = {
+                language: override_limits(limits, overrides, caps)
+                if isinstance(overrides, dict)
+                else overrides
+                for language, overrides in language_limits.items()
+            }
+        if isinstance(grader := expanded.get("grader"), dict):
+            expanded["grader"] = expand_runnable(grader, caps, "grader.")
+        if isinstance(groups := expanded.get("groups"), list):
+            _check_case_count(groups)
+            expanded["groups"] = [
+                _expand_group(group, expanded_task["execute"], caps) for group in groups
+            ]
+        return expanded
+
+    # -- checks --------------------------------------------------------------------------
+
+    def _validate(self, problem: Problem) -> None:
+        """Apply the checks that the problem's submissions will face. Raises Invalid, naming the field."""
+        caps = self._settings.caps
+        check_constraints(problem)
+        check_paths(problem.files, "files")
+        check_paths(problem.pictures, "pictures")
+        check_paths(problem.attachments, "attachments")
+        for language, limits in problem.language_limits.items():
+            check_caps(limits, caps, f"language_limits.{language}.")
+        _check_included_code(problem)
+        if problem.grader:
+            check_runnable(problem.grader, caps, "grader.")
+        has_checker = problem.interactor is not None or isinstance(problem.expected, CustomChecker)
+        for number, group in enumerate(problem.groups):
+            _check_group(
+                group,
+                f"groups.{number}",
+                needs_expected=not has_checker and problem.expected.text is None,
+            )
+            for start in range(0, len(group.cases), MAX_INLINE_CASES):
+                yield_to_others()
+                spec = Spec(
+                    execute=_placeholder_step(problem),
+                    cases=group.cases[start : start + MAX_INLINE_CASES],
+                    outputs=(problem.expected.file,) if problem.expected.file else (),
+                    check=problem.check,
+                    expected=None if problem.interactor else problem.expected,
+                    requires=replace(problem.requires, language_version=""),
+                    redundancy=problem.redundancy,
+                )
+                check_task(
+                    NewTask(user=self._owner, spec=_with_function_tests(spec, problem)), caps
+                )
+
+    # -- packing -------------------------------------------------------------------------
+
+    def _pack(self, name: ProblemName, problem: Problem) -> ProblemVersion:
+        groups = order_groups(problem.groups, has_grader=problem.grader is not None)
+        tests = TestSet(
+            salt=self._services.ids.random_string().encode(),
+            cases=tuple(case for group in groups for case in group.cases),
+            groups=tuple(map(_to_test_group, groups)),
+            check=problem.check,
+            expected=problem.expected,
+            interactor=problem.interactor,
+            files=problem.files,
+            include=problem.include,
+            grader=problem.grader,
+        )
+        samples = [case for group in groups if group.sample for case in group.cases]
+        statement = problem.statement and self._inline_if_small(problem.statement, MAX_INLINE_BYTES)
+        with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY_BYTES) as file:
+            for chunk in encode_pack(tests, self._read_chunks):
+                file.write(chunk)
+                yield_to_others()
+            file.seek(0)
+            pack = self._blobs.enqueue(cast("IO[bytes]", file))
+            self._blobs.send_contents([pack, *([statement] if statement else [])])
+        return ProblemVersion(
+            **{name: getattr(problem, name) for name in ProblemSettings.__struct_fields__},
+            name=name,
+            number=0,
+            owner=self._owner,
+            environment=self._resolve_environment(problem),
+            created=0.0,
+            statement=statement,
+            public_files=self._store_public_files(problem),
+            samples=tuple(self._inline_samples(samples)),
+            groups=_summarize_groups(tests),
+            driver_languages=tuple(name for name, code in problem.include.items() if code.main),
+            unisolated_tests=_describe_unisolated_tests(tests.cases),
+            case_pack=replace(
+                make_pack_ref(tests, pack),
+                samples=len(samples),
+                sample_points=_list_sample_points(groups),
+                exam=problem.exam,
+            ),
+        )
+
+    def _resolve_environment(self, problem: Problem) -> Environment | None:
+        if not problem.environment:
+            return None
+        environment = self._blobs.environment(problem.environment)
+        step = _placeholder_step(problem)
+        check_image(Spec(execute=step, environment=environment, requires=problem.requires))
+        return environment
+
+    def _store_public_files(self, problem: Problem) -> dict[str, Content]:
+        """Upload the pictures and attachments as blobs, because every submission reads the version."""
+        files = {
+            f"{kind}/{name}": self._blobs.enqueue(io.BytesIO(file.inline)) if file.inline else file
+            for kind in ("pictures", "attachments")
+            for name, file in getattr(problem, kind).items()
+        }
+        self._blobs.send_contents(files.values())
+        return files
+
+    def _read_chunks(self, source: Content) -> Iterator[bytes]:
+        """Yield the bytes of content from this request or from an earlier upload."""
+        if pending := self._blobs.read_unsent(source):
+            yield pending
+            return
+        offset = 0
+        while chunk := self._services.judicator.read_blob(source.digest, offset, _CHUNK_BYTES):
+            offset += len(chunk)
+            yield chunk
+
+    def _inline_if_small(self, source: Content, max_bytes: int) -> Content:
+        """Return the content with its bytes inlined, if it has at most ``max_bytes``."""
+        if source.inline is not None or source.size > max_bytes:
+            return source
+        return inline_content(b"".join(self._read_chunks(source)))
+
+    def _inline_samples(self, samples: list[Case]) -> Iterator[Case]:
+        """Yield the samples that fit in the version document, with their content inlined."""
+        budget = MAX_INLINE_BYTES
+        for case in samples:
+            streams = [
+                stream and self._inline_if_small(stream, MAX_INLINE_STREAM_BYTES)
+                for stream in (case.stdin, case.expected)
+            ]
+            size = sum(stream.size for stream in streams if stream)
+            if size <= budget and all(
+                stream is None or stream.inline is not None for stream in streams
+            ):
+                budget -= size
+                yield replace(case, stdin=streams[0], expected=streams[1], test=None, unisolated="")
+
+
+def _describe_unisolated_tests(cases: Sequence[Case]) -> tuple[str, ...]:
+    names = defaultdict(list)
+    for number, case in enumerate(cases, 1):
+        if case.unisolated:
+            names[case.unisolated].append(case.name or str(number))
+    sentences = [
+        f"Not isolated: {', '.join(group[:_MAX_LISTED_TESTS])}"
+        f"{f' and {more} more' if (more := len(group[_MAX_LISTED_TESTS:])) else ''}. {reason}"
+        for reason, group in list(names.items())[:_MAX_LISTED_TESTS]
+    ]
+    count = sum(map(len, names.values()))
+    summary = (
+        f"{count} of {len(cases)} tests run in the student's process, and can be read and cheated."
+    )
+    return (summary, *sentences) if names else ()
+
+
+def _placeholder_step(problem: Problem) -> Step:
+    return Step(command=_PLACEHOLDER_COMMAND, limits=problem.limits or DEFAULT_EXECUTE_LIMITS)
+
+
+def _with_function_tests(spec: Spec, problem: Problem) -> Spec:
+    """Add the problem's function tests, if it has any, and an empty program of the kind that they need."""
+    if problem.interactor is None or problem.interactor.protocol != PYTHON_PROTOCOL:
+        return spec
+    return replace(
+        spec,
+        language="python",
+        source=Source(files={PRESETS["python"].file: inline_content(b"pass")}),
+        execute=replace(spec.execute, command=PYTHON_COMMAND),
+        interactor=problem.interactor,
+    )
+
+
+def _check_case_count(groups: list[Any]) -> None:
+    """Reject too many test cases before spending time on each one."""
+    case_lists = (group.get("cases") for group in groups if isinstance(group, dict))
+    if sum(len(cases) for cases in case_lists if isinstance(cases, list)) > MAX_CASES:
+        raise Invalid(f"A problem has at most {MAX_CASES} tests. Send fewer.", field="groups")
+
+
+def _expand_group(group: Any, execute: Mapping[str, Any], caps: Limits) -> Any:
+    if not isinstance(group, dict) or not isinstance(cases := group.get("cases"), list):
+        return group
+    return {**group, "cases": [fill_case_limits(case, execute, caps) for case in cases]}
+
+
+def _check_group(group: Group, field: str, *, needs_expected: bool) -> None:
+    for number, case in enumerate(group.cases):
+        if needs_expected and case.expected is None:
+            raise Invalid(
+                f"The test {case.name or number + 1} has no answer, so any output would pass. Add its "
+                "expected output, or use a checker.",
+                field=f"{field}.cases.{number}.expected",
+            )
+
+
+def _check_included_code(problem: Problem) -> None:
+    for language, code in problem.include.items():
+        field = f"include.{language[:100]}"
+        if language not in PRESETS:
+            raise Invalid(f"{field}: use one of the languages {', '.join(PRESETS)}.", field=field)
+        check_paths({**problem.files, **code.files}, f"{field}.files")
+        if code.main and code.main not in code.files:
+            raise Invalid(f"{field}.main must be one of its files.", field=f"{field}.main")
+
+
+def _list_sample_points(groups: Sequence[Group]) -> tuple[tuple[str, float], ...]:
+    samples = [group for group in groups if group.sample]
+    if any(group != Group(name=group.name, sample=True, cases=group.cases) for group in samples):
+        return ()  # the group's rules decide the points
+    cases = [case for group in samples for case in group.cases][:_MAX_NAMED_SAMPLES]
+    return tuple((case.name, case.points) for case in cases)
+
+
+def _to_test_group(group: Group) -> TestGroup:
+    rules = {name: getattr(group, name) for name in GroupRules.__struct_fields__}
+    return TestGroup(**rules, number=len(group.cases))
+
+
+def _summarize_groups(tests: TestSet) -> tuple[GroupSummary, ...]:
+    return tuple(
+        GroupSummary(
+            name=g.name, parent=g.parent, sample=g.sample, points=points, case_count=g.number
+        )
+        for g, points in zip(tests.groups, full_scores(tests.groups, tests.cases)[1], strict=True)
+    )

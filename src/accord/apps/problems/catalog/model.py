@@ -1,0 +1,384 @@
+"""The data model of problems, and the rules for visibility.
+
+A teacher writes a ``Problem``. It is stored as a ``ProblemVersion``: a small document, plus an immutable
+case pack blob (``core.grading.case_pack``). A submission is a task that references the pack, so it stays
+pinned to the version that judged it. The task document contains no test data, and
+``core.grading.redaction`` decides how much of the result is shown.
+
+A ``ProblemEntry`` points to the active version. Rejudging creates new tasks and keeps the old ones, so
+reactivating an earlier version restores its scores.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Annotated
+
+import msgspec
+
+from accord.apps.problems.courses.model import Course, co_teaches_problem
+from accord.apps.problems.scoring.deadlines import (
+    LateDays,
+    Moment,
+    Percent,
+    Schedule,
+    merge_schedules,
+    schedule_of,
+)
+from accord.core.grading.groups import MAX_GROUPS, GroupRules
+from accord.core.grading.included_code import IncludedCode
+from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
+from accord.core.model.languages import PRESETS
+from accord.core.model.limits import Limits
+from accord.core.model.result import Content
+from accord.core.model.serialization import constraint
+from accord.core.model.spec import (
+    Case,
+    CasePackRef,
+    Environment,
+    ExpectedLines,
+    ExpectedOutput,
+    FormatCheck,
+    Interactor,
+    Labels,
+    Name,
+    Redundancy,
+    Requirements,
+    Runnable,
+    Source,
+    Spec,
+)
+
+MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
+"""Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
+
+replace = msgspec.structs.replace
+
+Command = str | tuple[str, ...]
+
+
+class Group(GroupRules, frozen=True, kw_only=True):
+    """Test cases and subgroups, its *parts*, that are scored together."""
+
+    cases: tuple[Case, ...] = ()
+    """Its own test cases. They are judged before its subgroups."""
+
+
+class Audience(msgspec.Struct, frozen=True, kw_only=True):
+    """The users who may see a problem and submit to it."""
+
+    everyone: bool = False
+    """Everyone who can sign in."""
+    users: Annotated[tuple[UserName, ...], constraint(maxItems=1_000)] = ()
+    """Users by name."""
+    courses: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
+    """The members of these courses."""
+
+
+class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a problem that submitters may see."""
+
+    title: Annotated[str, constraint(maxLength=200)] = ""
+    """The title. By default the name."""
+    languages: Annotated[tuple[str, ...], constraint(maxItems=64)] = ()
+    """The languages that are allowed. By default all."""
+    limits: Limits = Limits()
+    """The resource limits per test case. A test case may override them."""
+    language_limits: Annotated[Mapping[str, Limits], constraint(maxProperties=64)] = {}
+    """Per-language overrides of the limits."""
+    max_source_bytes: Annotated[int | None, constraint(minimum=1, maximum=1 << 40)] = None
+    """The maximum total size of a submission's files. By default only the server's limit applies."""
+    commands: Annotated[Mapping[str, Command], constraint(maxProperties=64)] = {}
+    """The command that runs a submission, by language. It may start a driver from the problem's files."""
+    show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
+    """What submitters see: the score, also each test case's verdict, or also the first difference."""
+    opens: Moment = None
+    """When submitters can first see the problem, in seconds since the epoch. By default immediately."""
+    closes: Moment = None
+    """The submission deadline, in seconds since the epoch. By default there is none."""
+    late_days: LateDays = 0.0
+    """For how many days after the deadline late submissions are accepted."""
+    late_penalty: Percent = 0.0
+    """The percentage of its points that a late submission loses for each day that has begun."""
+    audience: Audience = Audience()
+    """The users who may see the problem. By default only those who may change it."""
+    max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
+    """The maximum number of submissions per user. By default unlimited."""
+    scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
+    """The submission whose score counts."""
+    exam: bool = False
+    """Run nothing else on a machine while it runs this problem's hidden test cases, whoever submitted it.
+    This keeps students from leaking them to each other, and costs throughput. An exam runs only
+    on executors with cgroups, unless ``requires.isolation`` is set.
+    """
+    stop_at_failure: bool = False
+    """Skip the remaining test cases after the first failure."""
+    requires: Requirements = Requirements()
+    """The requirements that an executor must meet."""
+    redundancy: Redundancy = Redundancy()
+    """The number of replicas, and how their results are compared."""
+
+
+class Problem(ProblemSettings, frozen=True, kw_only=True):
+    """A problem as its teacher writes it."""
+
+    statement: Content | None = None
+    """The problem statement, as Markdown with TeX formulas between dollar signs."""
+    pictures: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """The statement's pictures, by the name under which it refers to them."""
+    attachments: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Files that submitters can download, by name."""
+    groups: Annotated[tuple[Group, ...], constraint(minItems=1, maxItems=MAX_GROUPS)]
+    """The test case groups, with at most 10,000 test cases in total."""
+    check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
+    """The format checks that each output must pass."""
+    expected: ExpectedOutput = ExpectedLines()
+    """How an output is compared with the expected output, or a custom checker."""
+    interactor: Interactor | None = None
+    """A program that communicates with the submission through pipes and decides the verdict."""
+    files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Files placed in the submission's working directory, by relative path."""
+    environment: str = ""
+    """The name of one of your environments, in which submissions are compiled and run. They can read it."""
+    include: Annotated[Mapping[str, IncludedCode], constraint(maxProperties=64)] = {}
+    """Code that is compiled and run with each submission, by language."""
+    grader: Runnable | None = None
+    """A Kattis grader: a program that decides the verdict and score of the groups with ``grader_args``."""
+
+
+class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
+    """A program submitted to a problem. The problem supplies all other task fields."""
+
+    source: Source
+    """A string, files by path, or a zip archive."""
+    language: str
+    """Its language."""
+    name: Name = ""
+    """A display name."""
+    labels: Labels = {}
+    """Labels to search by."""
+
+
+class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """A group without its test cases."""
+
+    name: str = ""
+    parent: str = ""
+    sample: bool = False
+    points: float
+    """The group's total."""
+    case_count: int
+    """The number of its own test cases."""
+
+
+class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
+    """An immutable, stored version of a problem."""
+
+    name: ProblemName
+    """Unique."""
+    number: int
+    """The version number, starting at 1."""
+    owner: UserName
+    created: float
+    """Seconds since the epoch."""
+    statement: Content | None = None
+    public_files: Mapping[str, Content] = {}
+    """By ``pictures/NAME`` and ``attachments/NAME``."""
+    samples: tuple[Case, ...] = ()
+    """The sample test cases that are small enough to display."""
+    groups: tuple[GroupSummary, ...]
+    driver_languages: tuple[str, ...] = ()
+    """The languages whose included code has a driver."""
+    unisolated_tests: tuple[str, ...] = ()
+    """Sentences that name the function tests that run in the program's process, with the reason."""
+    case_pack: CasePackRef
+    """The case pack. Its digest is never revealed to submitters."""
+    environment: Environment | None = None
+
+
+# -- index entries ---------------------------------------------------------------------------
+
+
+class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """The index entry of a problem: a pointer to the active version, and the fields that listings need."""
+
+    name: ProblemName
+    owner: UserName
+    title: str = ""
+    version: int
+    """The active version, or 0 if the problem was deleted."""
+    latest_version: int
+    """The highest version number so far. Numbers are never reused."""
+    case_count: int = 0
+    """The number of test cases."""
+    points: float = 0.0
+    opens: float | None = None
+    closes: float | None = None
+    late_days: float = 0.0
+    late_penalty: float = 0.0
+    version_schedule: Schedule = Schedule()
+    """The four fields above as the active version has them. A teacher may have changed them since."""
+    audience: Audience = Audience()
+    max_attempts: int | None = None
+    scoring_submission: str = "best"
+    blobs: tuple[Digest, ...] = ()
+    """The blobs that any version references. They are retained until the problem is deleted."""
+    size: int = 0
+    """The total size of its version documents, in bytes."""
+
+
+class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """Filters and pagination for listing problems."""
+
+    user: UserName | None = None
+    """Only those that this user may see. None: all."""
+    names: tuple[ProblemName, ...] = ()
+    """Only these, in this order and on one page."""
+    search: str = ""
+    """A case-insensitive substring of the name or title."""
+    limit: int = 50
+    cursor: str = ""
+    """The name after which the page begins."""
+
+
+class ProblemPage(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of problems, sorted by name. Audiences and blobs are omitted because they may be large."""
+
+    items: tuple[ProblemEntry, ...] = ()
+    next: str | None = None
+    """The cursor of the next page, None on the last."""
+
+
+def build_entry(
+    version: ProblemVersion, previous: ProblemEntry | None, size: int = 0
+) -> ProblemEntry:
+    """Return the entry that makes ``version`` active.
+
+    ``previous`` is the entry being replaced. ``size`` is the size in bytes of a newly stored version.
+    """
+    case_pack = version.case_pack
+    contents = (
+        version.statement,
+        *version.public_files.values(),
+        case_pack.pack,
+        *(version.environment.contents if version.environment else ()),
+        *(c for t in version.samples for c in (t.stdin, t.expected)),
+    )
+    blobs = {content.digest for content in contents if content and content.inline is None}
+    schedule = version_schedule = schedule_of(version)
+    if previous:
+        schedule = merge_schedules(schedule_of(previous), previous.version_schedule, schedule)
+    return ProblemEntry(
+        name=version.name,
+        owner=version.owner,
+        title=version.title,
+        version=version.number,
+        latest_version=max(version.number, previous.latest_version if previous else 0),
+        case_count=case_pack.case_count,
+        points=case_pack.points,
+        **msgspec.structs.asdict(schedule),
+        version_schedule=version_schedule,
+        audience=version.audience,
+        max_attempts=version.max_attempts,
+        scoring_submission=version.scoring_submission,
+        blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
+        size=size + (previous.size if previous else 0),
+    )
+
+
+def summarize_entry(entry: ProblemEntry) -> ProblemEntry:
+    """Return an entry without the parts that may be large."""
+    return replace(entry, audience=Audience(), blobs=())
+
+
+def courses_with(entry: ProblemEntry | ProblemVersion, courses: Iterable[Course]) -> list[Course]:
+    """Return the courses that give access to a problem. One of their teachers must own it."""
+    return [
+        course
+        for course in courses
+        if course.is_taught_by(entry.owner)
+        and (course.name in entry.audience.courses or entry.name in course.problems)
+    ]
+
+
+def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) -> bool:
+    """Return whether a user who belongs to ``courses`` is the problem's owner or co-teacher."""
+    return user == entry.owner or co_teaches_problem(courses, user, entry.name, entry.owner)
+
+
+def is_visible(
+    entry: ProblemEntry,
+    user: UserName | None,
+    courses: Collection[Course],
+    now: float,
+    may_list: Callable[[UserName, UserName], bool],
+) -> bool:
+    """Return whether a user who belongs to ``courses`` may see the problem. ``user=None`` sees all
+    problems.
+    """
+    if not entry.version:
+        return False
+    if user is None or teaches(entry, user, courses):
+        return True
+    return (entry.opens or 0) <= now and access_end(entry, user, courses, now, may_list) is not None
+
+
+def access_end(
+    entry: ProblemEntry,
+    user: UserName,
+    courses: Collection[Course],
+    now: float,
+    may_list: Callable[[UserName, UserName], bool],
+) -> float | None:
+    """Return until when the audience and ``courses`` let a user submit, or None if they give no access.
+
+    That is infinity unless all access comes from contests, which give none before their start. The
+    audience's list of users gives access only if ``may_list(owner, user)``.
+    """
+    audience = entry.audience
+    if audience.everyone or (user in audience.users and may_list(entry.owner, user)):
+        return math.inf
+    return max(
+        (
+            course.contest.ends if course.contest else math.inf
+            for course in courses_with(entry, courses)
+            if course.has_started(now)
+        ),
+        default=None,
+    )
+
+
+def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
+    """Return a submission's spec with the command, limits and test cases of this problem version."""
+    language = spec.language or ""
+    default_command = PRESETS[language].run if language in PRESETS else spec.execute.command
+    step = replace(
+        spec.execute,
+        command=version.commands.get(language, default_command),
+        limits=version.language_limits.get(language, version.limits),
+    )
+    source_name = spec.case_pack.source_name if spec.case_pack else ""
+    requested_version = spec.requires.language_version
+    if version.environment and language == "python":
+        requested_version = version.environment.host_python
+    return replace(
+        spec,
+        execute=step,
+        requires=replace(version.requires, language_version=requested_version)
+        if requested_version
+        else version.requires,
+        redundancy=version.redundancy,
+        stop_at_failure=version.stop_at_failure,
+        case_pack=replace(version.case_pack, source_name=source_name),
+        environment=version.environment,
+    )
+
+
+class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one page of a rejudge."""
+
+    batch: BatchId | None = None
+    """The batch of the new tasks, or None if there was nothing to rejudge."""
+    next: TaskId | None = None
+    """The cursor for the next call, or None after the last page."""

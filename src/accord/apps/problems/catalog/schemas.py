@@ -1,0 +1,160 @@
+"""The requests and responses of the HTTP API for problems."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import BaseModel, Field
+
+from accord.apps.problems.catalog.model import GroupSummary, ProblemEntry, ProblemVersion
+from accord.gateway.api.responses import ApiDocument, OptionalTime, Time
+from accord.gateway.http.parsing import QueryModel
+
+
+class ProblemPath(BaseModel):
+    """The path parameters that identify a problem."""
+
+    problem: str = Field(description="Its name.")
+
+
+class ProblemFilePath(ProblemPath):
+    """A picture or an attachment of a problem."""
+
+    name: str = Field(description="pictures/NAME or attachments/NAME")
+
+
+class SampleOut(BaseModel):
+    """A sample test case."""
+
+    name: str
+    stdin: str | None
+    expected: str | None
+
+
+class GroupOut(ApiDocument):
+    """Test cases that are scored together."""
+
+    SOURCES = (GroupSummary,)
+
+    name: str
+    parent: str = Field(
+        description="The name of the group that contains it; empty if there is none."
+    )
+    sample: bool = Field(description="Whether submitters can see these test cases.")
+    points: float = Field(description="The group's total.")
+    case_count: int = Field(description="The number of its own test cases.")
+
+
+class ProblemOut(ApiDocument):
+    """A problem as the caller may see it."""
+
+    SOURCES = (ProblemVersion,)
+    COMPUTED = frozenset(
+        {
+            "title",
+            "version",
+            "statement",
+            "warnings",
+            "attachments",
+            "samples",
+            "max_score",
+            "limits",
+            "language_limits",
+            "audience",
+            "environment",
+            "links",
+        }
+    )
+
+    name: str
+    title: str
+    owner: str
+    version: int
+    created: Time
+    statement: str = Field(description="Markdown.")
+    warnings: list[str] = Field(
+        description="For its teachers: a risk to its hidden test cases, and what the website cannot show "
+        "of the statement."
+    )
+    attachments: dict[str, str] = Field(description="The URL path of each attachment, by name.")
+    samples: list[SampleOut]
+    groups: list[GroupOut]
+    max_score: float
+    languages: list[str] = Field(description="The allowed languages. Empty allows all.")
+    environment: str | None = Field(
+        description="The name of the environment that submissions run in."
+    )
+    limits: dict[str, Any] = Field(description="The resource limits per test case.")
+    language_limits: dict[str, dict[str, Any]] = Field(
+        description="Overrides of the limits, by language."
+    )
+    show: str = Field(
+        description="What submitters see: score (only the score), tests (also each test case's verdict) or "
+        "differences (also the first difference)."
+    )
+    opens: OptionalTime = Field(
+        description="When submitters can first see the problem; null if immediately."
+    )
+    closes: OptionalTime = Field(
+        description="The submission deadline, for a student their own; null if there is none."
+    )
+    late_days: float = Field(description="For how many days late submissions are accepted.")
+    late_penalty: float = Field(description="The percentage of points lost per day of lateness.")
+    max_attempts: int | None = Field(
+        description="The maximum number of submissions per user; null if unlimited."
+    )
+    scoring_submission: str = Field(description="The submission whose score counts: best or last.")
+    exam: bool = Field(description="Whether hidden test cases run apart from all other programs.")
+    audience: dict[str, Any] | None = Field(
+        description="The users who may see the problem; null for submitters."
+    )
+    links: dict[str, str] = Field(description="The URL paths of related resources.")
+
+
+class EntryOut(ApiDocument):
+    """A problem summary in a listing."""
+
+    SOURCES = (ProblemEntry,)
+    COMPUTED = frozenset({"title", "max_score"})
+
+    name: str
+    title: str
+    owner: str
+    version: int
+    max_score: float
+    case_count: int
+    opens: OptionalTime = Field(
+        description="When submitters can first see the problem; null if immediately."
+    )
+    closes: OptionalTime = Field(description="The submission deadline; null if there is none.")
+
+
+class ProblemsOut(BaseModel):
+    """One page of problems, by name."""
+
+    items: list[EntryOut]
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
+
+
+class ProblemsQuery(QueryModel):
+    """The filters of a list of problems."""
+
+    search: str = Field(default="", max_length=200, description="A substring of the name or title.")
+    limit: int = Field(default=50, ge=1, le=1000)
+    cursor: str = Field(default="", description="The previous page's 'next' value.")
+
+
+class ReadQuery(QueryModel):
+    """The query parameters for reading a problem."""
+
+    version: int = Field(
+        default=0,
+        ge=0,
+        description="By default the active version. Others are only for its teachers.",
+    )
+
+
+class ActivateVersionIn(BaseModel):
+    """The version to activate."""
+
+    version: int = Field(ge=1)

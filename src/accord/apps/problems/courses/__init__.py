@@ -1,0 +1,1 @@
+"""Courses and contests: their teachers, students and tokens."""

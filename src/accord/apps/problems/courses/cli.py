@@ -1,0 +1,267 @@
+"""``accord course``: manage courses, their members' tokens, and their scores."""
+
+from __future__ import annotations
+
+import csv
+import io
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Annotated
+
+from typer import Argument, Option, Typer
+
+from accord.apps.problems.cli_options import format_time, parse_time
+from accord.apps.problems.courses.roster import (
+    decode_roster,
+    escape_formulas,
+    extract_user_names,
+    parse_roster,
+)
+from accord.cli.connection import connect, print_progress
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
+from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
+
+app = Typer(help="Courses and contests: students, their problems and scores.", no_args_is_help=True)
+
+CourseName = Annotated[str, Argument(metavar="NAME", help="The name of the course.")]
+
+
+@app.command()
+def add(
+    name: CourseName,
+    users: Annotated[
+        list[str] | None, Argument(metavar="[USER]...", help="Students to add, by user name.")
+    ] = None,
+    from_: Annotated[
+        Path | None,
+        Option("--from", help="A class list as CSV, from Moodle, Canvas or a spreadsheet."),
+    ] = None,
+    title: Annotated[str | None, Option(help="The title of the course.")] = None,
+    problem: Annotated[
+        list[str] | None,
+        Option(help="A problem of the course. Repeat it for several, in their order."),
+    ] = None,
+    teacher: Annotated[
+        list[str] | None, Option(help="Another teacher to invite. Can be repeated.")
+    ] = None,
+    reissue: Annotated[
+        bool, Option("--reissue", help="Issue new tokens and revoke the old ones.")
+    ] = False,
+    output: Annotated[
+        Path | None, Option("--output", "-o", help="Write the tokens to this file instead.")
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Add members to a course, creating it if needed.
+
+    Prints the new tokens as CSV with the columns user, token and link. Tokens cannot be shown again. Users
+    who already have a token do not get another.
+
+    Examples:
+      accord course add algorithms --from class.csv -o tokens.csv
+
+      accord course add algorithms --problem two-sum --problem sorting
+    """
+    if output and output.exists():
+        raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
+    rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
+    if from_:
+        rows += parse_roster(decode_roster(from_.read_bytes()))
+    students = extract_user_names(rows)
+    fields = {"title": title, "problems": problem, "teachers": teacher}
+    with connect(url, token) as client:
+        client.update_course(
+            name, **{key: value for key, value in fields.items() if value is not None}
+        )
+        added = (
+            client.add_students(name, students, reissue_tokens=reissue, rows=rows)
+            if students
+            else ()
+        )
+    for person in added:
+        if person["user"] != person["listed_as"]:
+            print_progress(
+                f"Another teacher's course has the name {person['listed_as']}, so your student is "
+                f"{person['user']}"
+            )
+    if teacher:
+        print_progress(f"New teachers must accept: accord course accept {name}")
+    issued = {person["listed_as"]: person for person in added if person["token"]}
+    token_rows: list[dict[str, str | None]] = [
+        {
+            **{escape_formulas(column): escape_formulas(cell) for column, cell in row.items()},
+            **{k: v for k, v in issued[user].items() if k != "listed_as"},
+        }
+        for row, user in zip(rows, students, strict=True)
+        if user in issued
+    ]
+    if token_rows:
+        _write_tokens(token_rows, output)
+    print_progress(f"{name}: {len(students)} students added, {len(token_rows)} new tokens")
+
+
+def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
+    """Print the roster rows with their tokens as CSV, or write them to a new file with mode 0600."""
+    text = io.StringIO()
+    writer = csv.DictWriter(
+        text, {column: None for row in rows for column in row}, lineterminator="\n", restval=""
+    )
+    writer.writeheader()
+    writer.writerows(rows)
+    if output is None:
+        print(text.getvalue(), end="")
+        return
+    with os.fdopen(
+        os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
+    ) as file:
+        file.write(text.getvalue())
+
+
+@app.command()
+def accept(name: CourseName, url: Url = None, token: Token = None) -> None:
+    """Accept an invitation to teach a course. Its teachers will see all of the problems that you add."""
+    with connect(url, token) as client:
+        client.accept_course(name)
+    print(f"You teach {name}")
+
+
+@app.command()
+def contest(
+    name: CourseName,
+    starts: Annotated[
+        str | None, Option(metavar="TIME", help="Such as '2026-12-24 18:00', in local time.")
+    ] = None,
+    ends: Annotated[str | None, Option(metavar="TIME", help="When submissions end.")] = None,
+    ranking: Annotated[
+        str | None, Option(metavar="icpc|points", help="How to rank. Default: icpc.")
+    ] = None,
+    penalty: Annotated[
+        int | None,
+        Option(
+            parser=parse_whole_minutes,
+            metavar="MINUTES",
+            help="The ICPC cost of a rejection. Default: 20.",
+        ),
+    ] = None,
+    freeze: Annotated[
+        int | None,
+        Option(
+            parser=parse_whole_minutes,
+            metavar="MINUTES",
+            help="Hide the verdicts of the last minutes. 0 reveals them.",
+        ),
+    ] = None,
+    remove: Annotated[bool, Option("--remove", help="Make it an ordinary course again.")] = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Make a course a contest, or show or change its rules. The course is created if needed.
+
+    Example: accord course contest finals --starts '2026-12-24 10:00' --ends '2026-12-24 15:00' --freeze 60
+    """
+    changes = without_none(
+        starts=starts and parse_time(starts),
+        ends=ends and parse_time(ends),
+        ranking=ranking,
+        penalty_minutes=penalty,
+        freeze_minutes=freeze,
+    )
+    if remove and changes:
+        raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
+    with connect(url, token) as client:
+        current = next((c["contest"] for c in client.courses() if c["name"] == name), None) or {}
+        if not current and (remove or not (starts and ends)):
+            raise CliError(f"{name} is no contest. Give --starts and --ends.", EXIT_USAGE)
+        if changes or remove:
+            rules = None if remove else current | changes
+            current = client.update_course(name, contest=rules)["contest"]
+    if current:
+        times = {field: format_time(current[field]) for field in ("starts", "ends")}
+        print_fields((current | times).items())
+    else:
+        print(f"{name} is no longer a contest")
+
+
+@app.command()
+def export(
+    name: CourseName,
+    output: Annotated[
+        Path | None, Option("--output", "-o", help="The new file. Default: NAME.zip.")
+    ] = None,
+    problem: Annotated[str, Option(help="Only the submissions to this problem.")] = "",
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Download all submissions of the course's students as one zip archive."""
+    output = output or Path(f"{name}.zip")
+    if output.exists():
+        raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
+    with connect(url, token) as client, ExitStack() as on_failure:
+        with output.open("xb") as file:
+            on_failure.callback(output.unlink)
+            client.export_submissions(name, file, problem)
+        on_failure.pop_all()
+    print(output)
+
+
+@app.command(name="list")
+def list_courses(json: Json = False, url: Url = None, token: Token = None) -> None:
+    """List your courses."""
+    with connect(url, token) as client:
+        courses = client.courses()
+    rows = [
+        (
+            course["name"],
+            course["title"],
+            len(course["students"] or ()),
+            " ".join(course["problems"]),
+        )
+        for course in courses
+    ]
+    print_json_or_table(courses, ("name", "title", "students", "problems"), rows, json=json)
+
+
+@app.command()
+def scores(
+    name: CourseName,
+    problem: Annotated[
+        str, Option(help="Show the tests of this problem, instead of all problems.")
+    ] = "",
+    as_csv: Annotated[bool, Option("--csv", help="Print CSV, for spreadsheets.")] = False,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Show the scores or a contest's ranking: users by problem, or by test case of one problem.
+
+    The CSV also has the class list's columns, submission times, manual points and comments.
+
+    Example: accord course scores algorithms --csv > scores.csv
+    """
+    with connect(url, token) as client:
+        if json:
+            print_json(client.course_scores(name, problem))
+            return
+        table = client.course_scores_csv(name, problem)
+    if as_csv:
+        print(table, end="")
+        return
+    header, *rows = csv.reader(io.StringIO(table))
+    # Problem names have no spaces, but the headings of their details do.
+    shown = [i for i in range(header.index("user"), len(header)) if " " not in header[i]]
+    print_table([header[i] for i in shown], [[row[i] for i in shown] for row in rows])
+
+
+@app.command()
+def delete(name: CourseName, url: Url = None, token: Token = None) -> None:
+    """Delete a course. Its members' submissions are kept.
+
+    The tokens that it issued are revoked.
+    """
+    with connect(url, token) as client:
+        client.delete_course(name)
+    print(f"{name} deleted")

@@ -1,0 +1,377 @@
+"""The judicator's RPC handler for courses and their members' tokens.
+
+Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long as
+its user belongs to that course. A user's *creator* is the owner of the course that issued their first token;
+no other teacher's course ever issues one for them. The creator can sign in as that user, so other teachers'
+lists give the user nothing, and the name stands for a separate user there (``resolve_names``).
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+import msgspec
+
+from accord.apps.problems.courses.model import (
+    Course,
+    CourseChange,
+    Courses,
+    Enrollment,
+    accept_invitation,
+    apply_course_change,
+)
+from accord.apps.problems.courses.roster import MAX_ROSTER_BYTES, Roster, merge_rosters
+from accord.apps.problems.interface import CourseCalls
+from accord.core.model import ids
+from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.serialization import Decoder, encode
+from accord.core.model.units import format_size
+from accord.core.model.user import (
+    AUDIT_USER,
+    DEFAULT_QUOTA_DIVISOR,
+    LOCAL_USER,
+    Role,
+    Token,
+    User,
+    hash_token,
+)
+from accord.judicator.state.versioned import update_value
+from accord.ports.clock import IdGenerator
+from accord.ports.store import Store
+
+COURSE_PREFIX = "course/"
+ROSTER_PREFIX = "course-roster/"
+CREATOR_PREFIX, USER_COUNT_PREFIX = "course-user/", "course-user-count/"
+"""By user: their creator. By teacher: the number of users that they created."""
+MAX_COURSES = 1000
+MAX_TOTAL_BYTES = 6 << 20
+"""All courses together must fit in one RPC response."""
+TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
+
+_course_reader, _read_roster = Decoder(Course), Decoder(Roster)
+_read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
+"""Cached, since every token check and problem listing reads the courses, and they rarely change."""
+
+
+class CourseHandler(CourseCalls):
+    """Implements ``CourseCalls`` on the key-value store."""
+
+    def __init__(
+        self,
+        store: Store,
+        ids: IdGenerator,
+        max_users_per_teacher: int,
+        charge: Callable[[UserName, int], None],
+    ) -> None:
+        """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it."""
+        self._charge = charge
+        self._max_users_per_teacher = max_users_per_teacher
+        self._store = store
+        self._ids = ids
+        self._independent_users: set[UserName] = set()
+        """A cache for ``_is_independent``, which never becomes false again."""
+
+    def list_courses(self, user: str) -> Courses:
+        courses = (
+            _read_course(record.value)
+            for record in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+        )
+        return Courses(
+            items=tuple(
+                course
+                for course in courses
+                if not user
+                or course.is_taught_by(UserName(user))
+                or (user in course.students and self.may_list(course.owner, UserName(user)))
+            )
+        )
+
+    def may_list(self, owner: UserName, user: UserName) -> bool:
+        """Return whether a teacher's lists give the user rights: no other teacher can sign in as them."""
+        return self._creator_of(user) in (None, owner) or self._is_independent(user)
+
+    def _is_independent(self, user: UserName) -> bool:
+        """Return whether an administrator gave the user a token, which revoked those of courses."""
+        if user not in self._independent_users:
+            self._independent_users.update(t.user for t in self._store.tokens() if not t.course)
+        return user in self._independent_users
+
+    def resolve_names(
+        self, owner: UserName, names: Iterable[UserName], field: str
+    ) -> dict[UserName, UserName]:
+        """Return the user that each name in a teacher's list stands for.
+
+        That is ``NAME@OWNER`` if another teacher created ``NAME``. Raises Invalid if that is unusable too.
+        """
+        users = {name: name for name in names}
+        foreign = [name for name in users if self._creator_of(name) not in (None, owner)]
+        independent = {t.user for t in self._store.tokens() if not t.course} if foreign else set()
+        for name in foreign:
+            qualified = UserName(f"{name}@{owner}")
+            creator = self._creator_of(qualified)
+            if name in independent and creator != owner:
+                continue
+            is_taken = creator != owner and (creator is not None or qualified in independent)
+            if is_taken or len(qualified) > ids.MAX_NAME_CHARS:
+                raise Invalid(
+                    f"The user name {name} belongs to another teacher's course, and {qualified} is not "
+                    "available. Choose another name.",
+                    field=field,
+                )
+            users[name] = qualified
+        return users
+
+    def check_token(self, token: Token) -> Token | None:
+        """Return None for a course's token whose user is not in that course. Other tokens are unchanged."""
+        if not token.course:
+            return token
+        stored = self._store.get_value(COURSE_PREFIX + token.course)
+        return token if stored and token.user in _read_course(stored).students else None
+
+    def change_course(self, name: str, user: str, change: CourseChange) -> Course:
+
+        def apply(course: Course) -> Course:
+            if change.accepts_invitation:
+                course = accept_invitation(course, UserName(user))
+            if change.students is None:
+                return apply_course_change(course, change)
+            added = {*change.students} - {*course.students}
+            users = self.resolve_names(course.owner, added, "students")
+            students = tuple(users.get(student, student) for student in change.students)
+            return apply_course_change(course, msgspec.structs.replace(change, students=students))
+
+        course = self._update(name, UserName(user), apply)
+        if change.students is not None:
+            self._update_roster(course, Roster())
+        return course
+
+    def _update(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
+        key = COURSE_PREFIX + ids.validate_name(name)
+
+        def apply(stored: bytes | None) -> tuple[bytes, Course]:
+            current = (
+                _read_course(stored)
+                if stored
+                else Course(name=name, owner=user, created=self._store.now())
+            )
+            course = change(current)
+            document = encode(course)
+            if len(document) > len(stored or b""):
+                self._check_quota(key, course.owner, len(document))
+            # Also for those who join, so that no token of an earlier membership comes back to life.
+            self._revoke_tokens(name, {*current.students} ^ {*course.students})
+            return document, course
+
+        return update_value(self._store, key, apply, subject="course")
+
+    def _check_quota(self, key: str, owner: UserName, size: int) -> None:
+        """Raise Invalid if a course of ``size`` bytes exceeds the total quota, or its owner's quarter of
+        it.
+        """
+        others = [
+            k.value
+            for k in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+            if k.name != key
+        ]
+        owned = [document for document in others if _read_course(document).owner == owner]
+        for holder, documents, divisor in (
+            (owner, owned, DEFAULT_QUOTA_DIVISOR),
+            ("The server", others, 1),
+        ):
+            if (
+                len(documents) >= MAX_COURSES // divisor
+                or size + sum(map(len, documents)) > MAX_TOTAL_BYTES // divisor
+            ):
+                raise Invalid(
+                    f"{holder} can have {MAX_COURSES // divisor} courses, with "
+                    f"{format_size(MAX_TOTAL_BYTES // divisor)} of names "
+                    "in them. Delete a course first.",
+                    field="name",
+                )
+
+    def check_audience(self, owner: UserName, names: Collection[str]) -> None:
+        """Raise Invalid if one of the named courses exists and the problem's owner does not teach it."""
+        for course in self.list_courses("").items if names else ():
+            if course.name in names and not course.is_taught_by(owner):
+                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
+
+    def add_problem(self, problem: ProblemName, owner: UserName, names: Collection[str]) -> None:
+        """Append a problem to each named course that lacks it, creating courses as needed."""
+
+        def append(course: Course) -> Course:
+            if not course.is_taught_by(owner):  # another teacher has just created it
+                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
+            return apply_course_change(course, CourseChange(problems=(*course.problems, problem)))
+
+        for name in names:
+            self._update(name, owner, append)
+
+    def delete_course(self, name: str) -> None:
+
+        def delete(stored: bytes | None) -> tuple[None, None]:
+            if stored is None:
+                raise NotFound(f"There is no course {name}.", name=name)
+            self._revoke_tokens(name, {*_read_course(stored).students})
+            return None, None
+
+        update_value(self._store, ROSTER_PREFIX + name, lambda _: (None, None), subject="course")
+        update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
+
+    # -- students ----------------------------------------------------------------------------
+
+    def roster(self, name: str) -> Roster:
+        stored = self._store.get_value(ROSTER_PREFIX + name)
+        return _read_roster(stored) if stored else Roster()
+
+    def _update_roster(self, course: Course, new: Roster) -> None:
+        """Add the rows of a class list, and drop those of users who have left the course."""
+
+        def merge(stored: bytes | None) -> tuple[bytes | None, None]:
+            roster = merge_rosters(
+                _read_roster(stored) if stored else Roster(), new, course.students
+            )
+            return encode(roster) if roster.rows else None, None
+
+        update_value(self._store, ROSTER_PREFIX + course.name, merge, subject="course")
+
+    def _check_roster(self, name: str, owner: UserName, new: Roster) -> None:
+        """Raise Invalid or StorageFull unless these rows can be added."""
+        old = self.roster(name)
+        size = len(encode(merge_rosters(old, new, {*old.rows, *new.rows})))
+        if size > MAX_ROSTER_BYTES:
+            raise Invalid(
+                f"The class lists of a course can have {format_size(MAX_ROSTER_BYTES)}. Remove columns.",
+                field="students",
+            )
+        self._charge(owner, max(0, size - len(encode(old))))
+
+    def roster_bytes(self) -> Counter[UserName]:
+        """Return the total size of class lists in bytes, by the owner of the course."""
+        usage: Counter[UserName] = Counter()
+        for course in self.list_courses("").items:
+            usage[course.owner] += len(self._store.get_value(ROSTER_PREFIX + course.name) or b"")
+        return usage
+
+    def enroll(
+        self,
+        name: str,
+        user: str,
+        students: Sequence[UserName],
+        reissue: bool,  # noqa: FBT001  # Thrift is positional
+        roster: Roster,
+    ) -> Enrollment:
+        names = [UserName(ids.validate_name(student, "students")) for student in students]
+        stored = self._store.get_value(COURSE_PREFIX + ids.validate_name(name))
+        owner = _read_course(stored).owner if stored else UserName(user)
+        users = self.resolve_names(owner, names, "students")
+        members = tuple(dict.fromkeys(users.values()))
+        existing = {LOCAL_USER, AUDIT_USER, *(known.name for known in self._store.users())}
+        creators = {member: self._creator_of(member) for member in members}
+        new_users = [m for m in members if m not in existing and creators[m] is None]
+        managed = {member for member in members if creators[member] == owner} - {
+            token.user for token in self._store.tokens() if not token.course
+        }
+        if stored and user in _read_course(stored).teachers:
+            managed -= self._students_of_others(UserName(user))
+        if reissue and (foreign := {*members} - managed - {*new_users}):
+            raise Invalid(
+                f"You cannot replace the token of {min(foreign)}, who does not belong only to your "
+                "courses. Ask the course's owner or an administrator for a new one.",
+                field="students",
+            )
+
+        def add_members(course: Course) -> Course:
+            if course.owner != owner:
+                raise NameTaken(f"The course {name} belongs to another user. Choose another name.")
+            return apply_course_change(course, CourseChange(students=(*course.students, *members)))
+
+        rows = {users[listed]: row for listed, row in roster.rows.items() if listed in users}
+        roster = Roster(columns=roster.columns, rows=rows)
+        self._check_roster(name, owner, roster)
+        self._count_users(owner, len(new_users))
+        try:
+            course = self._update(name, UserName(user), add_members)
+        except AccordError:
+            self._count_users(owner, -len(new_users))
+            raise
+        self._update_roster(course, roster)
+        for member in new_users:  # of two teachers who create a user at once, only one gets a token
+            creator = self._store.put_if_absent(CREATOR_PREFIX + member, owner.encode()).decode()
+            if creator == owner:
+                managed.add(member)
+        return Enrollment(
+            course=course,
+            tokens=self._issue_tokens(name, [m for m in members if m in managed], reissue=reissue),
+            expires=self._store.now() + TOKEN_TTL_SECONDS,
+            renamed={listed: member for listed, member in users.items() if listed != member},
+        )
+
+    def _students_of_others(self, teacher: UserName) -> set[UserName]:
+        """Return the users who attend, or ever had a token of, a course that the teacher does not teach."""
+        courses = self.list_courses("").items
+        taught = {course.name for course in courses if course.is_taught_by(teacher)}
+        return {
+            *(token.user for token in self._store.tokens() if token.course not in taught),
+            *(user for course in courses if course.name not in taught for user in course.students),
+        }
+
+    def _creator_of(self, user: UserName) -> UserName | None:
+        stored = self._store.get_value(CREATOR_PREFIX + user)
+        return UserName(stored.decode()) if stored else None
+
+    def _count_users(self, owner: UserName, count: int) -> None:
+        """Add to the number of users that a teacher has created. Raises Invalid above the quota."""
+
+        def add(stored: bytes | None) -> tuple[bytes, None]:
+            total = int(stored or 0) + count
+            if count > 0 and total > self._max_users_per_teacher:
+                raise Invalid(
+                    f"The courses of {owner} can create {self._max_users_per_teacher:,} users, and this "
+                    f"would make {total:,}. Ask an administrator to raise judicator.max_users_per_teacher.",
+                    field="students",
+                )
+            return str(total).encode(), None
+
+        if count:
+            update_value(self._store, USER_COUNT_PREFIX + owner, add, subject="course")
+
+    def _issue_tokens(
+        self, course: str, users: Sequence[UserName], *, reissue: bool
+    ) -> dict[UserName, str]:
+        """Issue a token to each user who has none that works, or with ``reissue`` replace everyone's."""
+        if reissue:
+            self._revoke_tokens(None, {*users})
+        now, wanted = self._store.now(), {*users}
+        equipped = {
+            token.user
+            for token in self._store.tokens()
+            if token.user in wanted and token.is_valid(now) and self.check_token(token)
+        }
+        return {user: self._issue_token(user, course) for user in users if user not in equipped}
+
+    def _revoke_tokens(self, course: str | None, users: Collection[UserName]) -> None:
+        """Revoke the tokens that a course (None: any course) issued to these users."""
+        for token in self._store.tokens() if users else ():
+            is_match = token.user in users and token.course and course in (None, token.course)
+            if is_match and token.revoked is None:
+                revoked = msgspec.structs.replace(token, revoked=self._store.now())
+                self._store.put_token(revoked, User(name=token.user))
+
+    def _issue_token(self, user: UserName, course: str) -> str:
+        token_id, secret = self._ids.new_token()
+        now = self._store.now()
+        token = Token(
+            id=token_id,
+            user=user,
+            role=Role.SUBMITTER,
+            hash=hash_token(secret),
+            created=now,
+            expires=now + TOKEN_TTL_SECONDS,
+            note=f"course {course}",
+            course=course,
+        )
+        self._store.put_token(token, User(name=user, created=now))
+        return secret

@@ -1,0 +1,187 @@
+"""Class lists: read the exports of Moodle, Canvas and spreadsheets, and derive a user name for each row."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import itertools
+import re
+import unicodedata
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+
+from accord.apps.problems.courses.model import MAX_MEMBERS, check_table_size
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import UserName, validate_name
+
+MAX_ROSTER_BYTES = 3 << 20
+
+_LOGIN_COLUMNS = ("user", "login", "username", "sisloginid", "loginid")
+_EMAIL_COLUMNS = ("email", "emailaddress", "mail")
+_NAME_COLUMNS = (
+    ("name",),
+    ("fullname",),
+    ("student",),
+    ("firstname", "lastname"),
+    ("firstname", "surname"),
+)
+"""Headings in order of preference, in lower case and without spaces or punctuation."""
+_HEADINGS = frozenset(itertools.chain(_LOGIN_COLUMNS, _EMAIL_COLUMNS, *_NAME_COLUMNS))
+_CANVAS_PSEUDO_STUDENTS = frozenset({"", "Points Possible", "Student, Test", "Test Student"})
+"""Canvas adds rows for the posting policy, the maximum points and the teacher's "student view"."""
+_SPELLINGS = str.maketrans(
+    {"ø": "o", "æ": "ae", "œ": "oe", "ł": "l", "đ": "d", "ð": "d", "þ": "th", "\u0131": "i"}
+    | {"'": "", "\u2019": "", ",": " ", "+": "-"}
+)
+"""Letters that Unicode does not decompose, and punctuation that user names cannot have."""
+_FORMULA_START_PATTERN = re.compile(
+    r"""(?:^|(?<=[;\t\r\n]))(?=[ "]{0,20}(?:[=@]|[+-](?![\d .e+-]{0,40}$)))"""
+)
+"""Matches where a spreadsheet would begin a formula. Signed numbers are harmless. In many countries it
+splits cells at semicolons, and then does not see the quotes around a line break.
+"""
+
+
+class Roster(msgspec.Struct, frozen=True, kw_only=True):
+    """The columns of a course's class lists, kept for the export of scores."""
+
+    columns: tuple[str, ...] = ()
+    rows: Mapping[UserName, tuple[str, ...]] = {}
+    """Each has one cell per column."""
+
+
+def build_roster(rows: Mapping[UserName, Mapping[str, str]]) -> Roster:
+    """Return a roster with the columns of all rows. Raises Invalid if it is too large."""
+    columns = tuple(dict.fromkeys(column for row in rows.values() for column in row))
+    check_table_size(len(rows), len(columns))
+    return Roster(
+        columns=columns,
+        rows={user: tuple(row.get(column, "") for column in columns) for user, row in rows.items()},
+    )
+
+
+def merge_rosters(old: Roster, new: Roster, students: Iterable[UserName]) -> Roster:
+    """Return the rows of ``students``, with the cells of ``new`` replacing those of ``old``."""
+    return build_roster(
+        {
+            user: _cells_of(old, user) | _cells_of(new, user)
+            for user in students
+            if user in old.rows or user in new.rows
+        }
+    )
+
+
+def _cells_of(roster: Roster, user: UserName) -> dict[str, str]:
+    return dict(zip(roster.columns, roster.rows.get(user, ()), strict=False))
+
+
+def decode_roster(data: bytes) -> str:
+    """Decode a file in one of the encodings that spreadsheets write: UTF-8, UTF-16 or Windows-1252."""
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return data.decode("utf-16", "replace")
+    if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        raise Invalid("The class list is a spreadsheet file. Export it as CSV.", field="students")
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        return data.decode("cp1252", "replace")
+
+
+def parse_roster(text: str) -> list[dict[str, str]]:
+    r"""Parse CSV with a header row. A list with one name per line needs none.
+
+    Raises Invalid if the table is malformed or too large.
+
+    >>> parse_roster("Name;Points\nAda;3")
+    [{'Name': 'Ada', 'Points': '3'}]
+    >>> parse_roster("ada\nbob")
+    [{'user': 'ada'}, {'user': 'bob'}]
+    """
+    text = text.removeprefix("\ufeff").lstrip("\r\n")
+    delimiter = max(",;\t", key=text.partition("\n")[0].count)
+    lines = csv.reader(io.StringIO(text, newline=None), delimiter=delimiter)
+    filled = ([cell.strip() for cell in line] for line in lines if "".join(line).strip())
+    try:
+        rows = list(itertools.islice(filled, MAX_MEMBERS + 2))
+    except csv.Error as error:
+        raise Invalid(f"The class list is not valid CSV: {error}.", field="students") from error
+    if not rows:
+        return []
+    header = rows[0]
+    check_table_size(len(rows) - 1, len(header))
+    if len(header) == 1 and _simplify(header[0]) not in _HEADINGS:
+        return [{"user": row[0]} for row in rows]
+    if any(map(_is_email, header)):
+        raise Invalid(
+            "The class list has no header row. Add one, such as: name,email", field="students"
+        )
+    people = [
+        dict(itertools.zip_longest(header, row[: len(header)], fillvalue="")) for row in rows[1:]
+    ]
+    if header[:2] == ["Student", "ID"]:
+        return [row for row in people if row["Student"] not in _CANVAS_PSEUDO_STUDENTS]
+    return [row for row in people if row.get("LastName") != "Points Possible"]
+
+
+def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
+    """Return a user name for each row. Raises Invalid for an unusable or duplicate name.
+
+    It is the first that the row has of: a login, an e-mail address, a name, the first column.
+
+    >>> extract_user_names([{"Name": "Zoë Müller", "Points": "3"}])
+    ['zoe.muller']
+    >>> extract_user_names([{"Vorname": "Zoë", "E-Mail-Adresse": "Zoe@uni.example"}])
+    ['zoe@uni.example']
+    """
+    row_by_user: dict[UserName, int] = {}
+    for number, row in enumerate(rows, 1):
+        user = _normalize_user_name(next(filter(None, _name_candidates(row)), ""), number)
+        if user in row_by_user:
+            raise Invalid(
+                f"Students {row_by_user[user]} and {number} would both be the user {user}. Add a "
+                "column 'user' with a different name for each."
+            )
+        row_by_user[user] = number
+    return list(row_by_user)
+
+
+def _name_candidates(row: Mapping[str, str]) -> Iterator[str]:
+    cells = {_simplify(column): cell for column, cell in row.items()}
+    yield from (cells.get(column, "") for column in (*_LOGIN_COLUMNS, *_EMAIL_COLUMNS))
+    yield from filter(_is_email, row.values())  # Moodle translates its headings
+    for columns in _NAME_COLUMNS:
+        if all(column in cells for column in columns):
+            yield " ".join(cells[column] for column in columns).strip()
+    yield next(iter(row.values()), "")
+
+
+def _simplify(heading: str) -> str:
+    return re.sub(r"[\W_]", "", heading.casefold())
+
+
+def _is_email(text: str) -> bool:
+    local, _, domain = text.partition("@")
+    return bool(local) and "." in domain and " " not in text
+
+
+def _normalize_user_name(text: str, number: int) -> UserName:
+    decomposed = unicodedata.normalize("NFKD", text.casefold().translate(_SPELLINGS))
+    normalized = ".".join("".join(c for c in decomposed if not unicodedata.combining(c)).split())
+    try:
+        return UserName(validate_name(normalized))
+    except Invalid as error:
+        raise Invalid(
+            f"Person {number} is listed as {text[:100]!r}, which makes no user name. Add a column 'user' "
+            "with letters, digits or . _ @ -"
+        ) from error
+
+
+def escape_formulas(cell: str) -> str:
+    """Return a CSV cell in which a spreadsheet finds no formula. Students may have chosen their names.
+
+    >>> [escape_formulas(cell) for cell in ("=A1", "a;@b", "-1.5")]
+    ["'=A1", "a;'@b", '-1.5']
+    """
+    return _FORMULA_START_PATTERN.sub("'", cell)

@@ -1,0 +1,1 @@
+"""Deadlines, adjustments, scores, scoreboards and exports."""

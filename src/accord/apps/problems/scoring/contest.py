@@ -1,0 +1,162 @@
+"""Rank the participants of a contest, by the ICPC rules or by points.
+
+The ICPC rules are those of the Contest Control System specification ("Scoring"): most problems solved, then
+least penalty time, then the earliest last solution. Times are rounded down to minutes, and a program that
+does not compile costs nothing.
+"""
+
+from __future__ import annotations
+
+import math
+import string
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+
+from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.problems.courses.model import Contest
+from accord.apps.problems.scoring.deadlines import Adjustments
+from accord.apps.problems.scoring.model import (
+    UNCOUNTED_STATUSES,
+    group_submissions,
+    score_submissions,
+)
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
+from accord.core.model.ids import TaskId, UserName
+from accord.ports.store import ProblemAttempt
+
+_POINTS_DIGITS = 6
+"""Totals are rounded, so that the order of addition cannot break a tie."""
+
+
+class ContestCell(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One participant's result in one problem."""
+
+    attempts: int
+    """The judged submissions. Under the ICPC rules, only those up to the first accepted one."""
+    pending: int
+    """The submissions that are being judged, or whose verdict the freeze hides."""
+    score: float | None = None
+    """The points, or under the ICPC rules 1 if the problem is solved. None: no result."""
+    submitted: float | None = None
+    """When the submission that counts was made, in seconds since the epoch."""
+    task: TaskId | None = None
+    """The submission that counts, or else the latest. None for participants."""
+
+
+class ContestRow(msgspec.Struct, frozen=True, array_like=True):
+    """One participant's row."""
+
+    rank: int
+    """Starts at 1. Participants who tie have the same rank."""
+    user: UserName
+    score: float
+    """The total points, or the number of problems solved."""
+    penalty: int
+    """Minutes. 0 in a ranking by points."""
+    cells: tuple[ContestCell | None, ...]
+    """One for each problem. None: nothing was submitted."""
+
+
+class ContestBoard(msgspec.Struct, frozen=True, kw_only=True):
+    """A contest's scoreboard, best first."""
+
+    contest: Contest
+    frozen: bool
+    """Whether verdicts are withheld from this view."""
+    problems: tuple[ProblemEntry, ...]
+    rows: tuple[ContestRow, ...]
+
+
+def contest_minute(contest: Contest, time: float) -> int:
+    """Return the whole minutes since the start."""
+    return int((time - contest.starts) // 60)
+
+
+def compute_cells(
+    contest: Contest,
+    entry: ProblemEntry,
+    attempts: Iterable[ProblemAttempt],
+    adjustments: Adjustments,
+    *,
+    jury: bool,
+) -> dict[UserName, ContestCell]:
+    """Return each user's result in one problem. Only the ``jury`` sees through the freeze."""
+    hidden_from = math.inf if jury else contest.freezes
+    submissions_by_user = group_submissions(attempts, entry.version)
+    cells = {}
+    for user in submissions_by_user.keys() | adjustments.items.keys():
+        end = max(contest.ends, adjustments.extension_of(user) or 0)
+        submissions = [
+            submission
+            for submission in submissions_by_user.get(user, ())
+            if contest.starts <= submission.add_time < end
+            and submission.status not in UNCOUNTED_STATUSES
+        ]
+        judged = [
+            s for s in submissions if s.add_time < hidden_from and s.status not in OPEN_STATUSES
+        ]
+        if contest.ranking == "icpc":
+            cell = _icpc_cell(entry, submissions, judged)
+        else:
+            score = score_submissions(user, judged, entry, adjustments)
+            pending = len(submissions) - len(judged)
+            cell = (
+                ContestCell(len(judged), pending, score.score, score.submitted, score.task)
+                if score
+                else ContestCell(0, pending)
+            )
+        if submissions or cell.score is not None:
+            cells[user] = cell if jury else msgspec.structs.replace(cell, task=None)
+    return cells
+
+
+def _icpc_cell(
+    entry: ProblemEntry, submissions: Sequence[ProblemAttempt], judged: Sequence[ProblemAttempt]
+) -> ContestCell:
+    tries = [submission for submission in judged if submission.status != Status.COMPILE_FAILED]
+    for number, submission in enumerate(tries, 1):
+        if _is_solution(submission, entry):
+            return ContestCell(number, 0, 1, submission.add_time, submission.task)
+    latest = submissions[-1].task if submissions else None
+    return ContestCell(len(tries), len(submissions) - len(judged), task=latest)
+
+
+def _is_solution(submission: ProblemAttempt, entry: ProblemEntry) -> bool:
+    """Return whether it was accepted with all points. Only the active version's maximum is known."""
+    is_partial = round((submission.points or 0) - entry.points, _POINTS_DIGITS) < 0
+    is_current = submission.version == entry.version
+    return submission.status == Status.SUCCESS and not (is_partial and is_current)
+
+
+def rank_participants(
+    contest: Contest, users: Iterable[UserName], columns: Sequence[Mapping[UserName, ContestCell]]
+) -> tuple[ContestRow, ...]:
+    """Return the rows, best first. ``columns`` has the cells of each problem."""
+    results = []
+    for user in users:
+        cells = tuple([column.get(user) for column in columns])
+        score, penalty, last_minute = 0.0, 0, 0
+        for cell in cells:
+            if cell and cell.score:
+                score += cell.score
+                if contest.ranking == "icpc":
+                    minute = contest_minute(contest, cell.submitted or 0)
+                    penalty += minute + (cell.attempts - 1) * contest.penalty_minutes
+                    last_minute = max(last_minute, minute)
+        results.append(((-round(score, _POINTS_DIGITS), penalty, last_minute), user, cells))
+    rank_by_result: dict[tuple[float, int, int], int] = {}
+    return tuple(
+        ContestRow(rank_by_result.setdefault(result, place), user, 0 - result[0], result[1], cells)
+        for place, (result, user, cells) in enumerate(sorted(results), 1)
+    )
+
+
+def problem_label(index: int) -> str:
+    """Return the letters of the problem at an index.
+
+    >>> problem_label(0), problem_label(25), problem_label(26)
+    ('A', 'Z', 'AA')
+    """
+    quotient, remainder = divmod(index, len(string.ascii_uppercase))
+    return (problem_label(quotient - 1) if quotient else "") + string.ascii_uppercase[remainder]

@@ -1,0 +1,221 @@
+"""Files for a teacher to download: scores as CSV, and submissions as a zip archive."""
+
+from __future__ import annotations
+
+import csv
+import datetime
+import io
+import re
+import zipfile
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+from accord.apps.problems.courses.roster import Roster, escape_formulas
+from accord.apps.problems.scoring.contest import ContestBoard
+from accord.apps.problems.scoring.deadlines import Adjustment, Adjustments
+from accord.apps.problems.scoring.model import ExportedSubmission, Score
+from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts
+from accord.core.grading.cases import format_points
+from accord.core.model.errors import NotFound
+from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.core.model.result import Content, Verdict
+from accord.core.model.spec import Source
+
+_UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
+"""Windows has more separators, and drops dots and spaces from the end of a name: ".. " is the parent."""
+_DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment")
+_SUBMISSION_COLUMNS = (
+    *("directory", "problem", "user", "submitted", "status", "points", "days late"),
+    *("counts", "task", "note"),
+)
+
+Row = Sequence[object]
+
+# -- scores ----------------------------------------------------------------------------------
+
+
+def scores_csv(
+    board: Scoreboard, roster: Roster, adjustments: Mapping[ProblemName, Adjustments]
+) -> str:
+    """Return the scores, followed by the details of each problem. A cell is empty if there is no verdict."""
+    names = [problem.name for problem in board.problems]
+    header = [*names, "total", *(f"{n} {column}" for n in names for column in _DETAIL_COLUMNS)]
+    rows = {
+        row.user: [
+            *(_format_number(score.score if score else None) for score in row.scores),
+            format_points(row.total),
+            *(
+                cell
+                for name, score in zip(names, row.scores, strict=True)
+                for cell in _details(score, adjustments[name].items.get(row.user))
+            ),
+        ]
+        for row in board.rows
+    }
+    return _with_roster(roster, header, rows)
+
+
+def _details(score: Score | None, adjustment: Adjustment | None) -> Row:
+    return (
+        _format_time(score.submitted if score else None),
+        score.days_late if score and score.task else "",
+        _format_number(adjustment.points if adjustment else None),
+        adjustment.comment if adjustment else "",
+    )
+
+
+def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
+    """Return one problem's per-case verdicts: 1 for a passed test case, otherwise 0."""
+    case_count, rows = board.problems[0].case_count, {}
+    for row in board.rows:
+        (score,) = row.scores
+        case_verdicts = verdicts.items.get(score.task, ()) if score and score.task else ()
+        rows[row.user] = [
+            *(int(verdict is Verdict.OK) for verdict in case_verdicts),
+            *[""] * (case_count - len(case_verdicts)),
+            *((_format_number(score.score), _format_time(score.submitted)) if score else ("", "")),
+        ]
+    return _with_roster(roster, [*range(1, case_count + 1), "score", "submitted"], rows)
+
+
+def contest_csv(board: ContestBoard, roster: Roster) -> str:
+    """Return a contest's ranking."""
+    is_icpc = board.contest.ranking == "icpc"
+    header = [
+        "rank",
+        *(("solved", "penalty") if is_icpc else ("total",)),
+        *(p.name + suffix for p in board.problems for suffix in ("", " attempts", " submitted")),
+    ]
+    rows = {
+        row.user: [
+            row.rank,
+            format_points(row.score),
+            *([row.penalty] if is_icpc else []),
+            *(
+                value
+                for cell in row.cells
+                for value in (
+                    (_format_number(cell.score), cell.attempts, _format_time(cell.submitted))
+                    if cell
+                    else ("", "", "")
+                )
+            ),
+        ]
+        for row in board.rows
+    }
+    return _with_roster(roster, header, rows)
+
+
+def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> str:
+    """Return CSV in which each row begins with the class list's columns and the user name."""
+    kept = [index for index, column in enumerate(roster.columns) if column != "user"]
+    blank = ("",) * len(roster.columns)
+    lines = (
+        (*(roster.rows.get(user, blank)[index] for index in kept), user, *row)
+        for user, row in rows.items()
+    )
+    return _to_csv([(*(roster.columns[index] for index in kept), "user", *header), *lines])
+
+
+def _to_csv(lines: Iterable[Row]) -> str:
+    """Return CSV that a spreadsheet shows as it is."""
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows(
+        [escape_formulas(c) if isinstance(c, str) else c for c in line] for line in lines
+    )
+    return text.getvalue()
+
+
+def _format_number(number: float | None) -> str:
+    return "" if number is None else format_points(number)
+
+
+def _format_time(time: float | None) -> str:
+    return "" if time is None else f"{_to_utc(time):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _to_utc(time: float) -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(time, datetime.UTC)
+
+
+# -- submissions -----------------------------------------------------------------------------
+
+
+class _Pipe(io.RawIOBase):
+    """Collects what ``zipfile`` writes. It cannot seek, so the archive is written front to back."""
+
+    def __init__(self) -> None:
+        self._chunks: list[bytes] = []
+
+    def write(self, data: object) -> int:
+        self._chunks.append(chunk := bytes(data))  # type: ignore[call-overload]  # any buffer
+        return len(chunk)
+
+    def drain(self) -> bytes:
+        chunks, self._chunks = self._chunks, []
+        return b"".join(chunks)
+
+
+def zip_submissions(
+    submissions: Iterable[tuple[ProblemName, ExportedSubmission, bool]],
+    get_source: Callable[[TaskId], Source | None],
+    read: Callable[[Content], Iterator[bytes]],
+) -> Iterator[bytes]:
+    """Yield a zip archive with a directory ``PROBLEM/USER/NUMBER`` per submission, and ``submissions.csv``.
+
+    Each submission comes with whether it counts. ``get_source`` and ``read`` may raise NotFound: the table
+    then says that files were deleted. A student's own zip archive is included unopened.
+    """
+    pipe, numbers = _Pipe(), dict[tuple[str, str], int]()
+    table: list[Row] = [_SUBMISSION_COLUMNS]
+    with zipfile.ZipFile(pipe, "w") as archive:
+        for problem, submission, counts in submissions:
+            task, user, submitted = submission.task, submission.user, submission.submitted
+            number = numbers[problem, user] = numbers.get((problem, user), 0) + 1
+            directory, note = f"{problem}/{user}/{number}", ""
+            try:
+                for name, content in _source_files(get_source(task)).items():
+                    chunks = read(content)
+                    first = next(chunks, b"")  # a deleted file must fail before its entry exists
+                    entry = _make_entry(f"{directory}/{name}", submitted, content.size)
+                    with archive.open(entry, "w") as target:
+                        target.write(first)
+                        for chunk in chunks:
+                            target.write(chunk)
+                            yield pipe.drain()
+            except NotFound:
+                note = "files were deleted"
+            result = (submission.status, _format_number(submission.points), submission.days_late)
+            table.append(
+                (
+                    directory,
+                    problem,
+                    user,
+                    _format_time(submitted),
+                    *result,
+                    int(counts),
+                    task,
+                    note,
+                )
+            )
+            yield pipe.drain()
+        archive.writestr(_make_entry("submissions.csv", 0, 0), _to_csv(table))
+    yield pipe.drain()
+
+
+def _source_files(source: Source | None) -> dict[str, Content]:
+    """Return the files under names that stay in their directory when Windows unpacks them."""
+    if source is None:
+        return {}
+    files = {_UNSAFE_NAME_PATTERN.sub("_", name): content for name, content in source.files.items()}
+    name = "source.zip"
+    while name in files:
+        name = f"_{name}"
+    return files | ({name: source.zip} if source.zip else {})
+
+
+def _make_entry(name: str, time: float, size: int) -> zipfile.ZipInfo:
+    earliest = (1980, 1, 1, 0, 0, 0)  # in the zip format
+    entry = zipfile.ZipInfo(name, max(earliest, _to_utc(time).timetuple()[:6]))
+    entry.compress_type, entry.external_attr = zipfile.ZIP_DEFLATED, 0o644 << 16
+    entry.file_size = size
+    return entry

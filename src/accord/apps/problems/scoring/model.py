@@ -1,0 +1,268 @@
+"""Which submission counts, and what it is worth after the late penalty and manual points.
+
+Rejudging creates new tasks and keeps the old ones. So a *submission* is a chain of tasks: it has the time
+of the first, and the result of the one that fits the active version.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter
+
+import msgspec
+
+from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.problems.scoring.deadlines import (
+    Adjustments,
+    apply_late_penalty,
+    compute_deadline,
+    count_days_late,
+    schedule_of,
+)
+from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.ports.store import ProblemAttempt
+
+
+class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One user's effective score for one problem."""
+
+    user: UserName
+    problem: ProblemName
+    score: float | None = None
+    """Includes the late penalty and the manual points. None if there is no verdict and no manual points."""
+    task: TaskId | None = None
+    """The submission that counts. None if there are only manual points."""
+    version: int | None = None
+    """The version that judged it."""
+    submitted: float | None = None
+    """When it was submitted, in seconds since the epoch."""
+    days_late: int = 0
+    """The days that had begun between the user's deadline and that time."""
+    manual_points: float | None = None
+    attempts: int = 1
+    """The number of submissions. Rejudging does not increase it."""
+    versions: Mapping[int, float] = {}
+    """The points under each problem version, without penalty or manual points, if requested."""
+
+
+class ScoreList(msgspec.Struct, frozen=True, kw_only=True):
+    """Scores sorted by user, then in the order of the queried problems."""
+
+    items: tuple[Score, ...] = ()
+
+
+class ExportedSubmission(msgspec.Struct, frozen=True, array_like=True):
+    """A submission in an export."""
+
+    task: TaskId
+    user: UserName
+    submitted: float
+    status: str
+    points: float | None
+    """Before the late penalty."""
+    days_late: int
+
+
+class SubmissionList(msgspec.Struct, frozen=True, kw_only=True):
+    """The submissions to a problem. Those of one user are together, oldest first."""
+
+    items: tuple[ExportedSubmission, ...] = ()
+
+
+UNCOUNTED_STATUSES = frozenset({"failed", "cancelled"})
+"""Submissions with these statuses were not judged, so they use an attempt only if they have points."""
+_ABANDONED = "abandoned"
+"""Replaces the status of a submission that uses an attempt without having a verdict."""
+
+
+def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt]:
+    return sorted(
+        attempt._replace(status=_ABANDONED, points=None)
+        if attempt.status in UNCOUNTED_STATUSES and attempt.points is not None
+        else attempt
+        for attempt in attempts
+    )
+
+
+def used_attempts(attempts: Iterable[ProblemAttempt]) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
+    """Return the submissions that use an attempt, by their first task, and the first task of each retry."""
+    roots: dict[TaskId, TaskId] = {}
+    statuses = [(_original_task(a, roots), a.status) for a in _ordered_attempts(attempts)]
+    return {root for root, status in statuses if status not in UNCOUNTED_STATUSES}, roots
+
+
+def compute_scores(
+    attempts: Sequence[ProblemAttempt],
+    entry: ProblemEntry,
+    adjustments: Adjustments = Adjustments(),
+    *,
+    versions: bool = False,
+) -> list[Score]:
+    """Return the score of each user who has a submission to the problem or manual points in it."""
+    by_user = group_submissions(attempts, entry.version)
+    by_version = _scores_by_version(attempts, entry) if versions else {}
+    scores = (
+        score_submissions(user, by_user.get(user, ()), entry, adjustments)
+        for user in by_user.keys() | adjustments.items.keys()
+    )
+    return [
+        msgspec.structs.replace(score, versions=by_version[score.user])
+        if score.user in by_version
+        else score
+        for score in scores
+        if score
+    ]
+
+
+def score_submissions(
+    user: UserName,
+    submissions: Sequence[ProblemAttempt],
+    entry: ProblemEntry,
+    adjustments: Adjustments,
+) -> Score | None:
+    """Return a user's score from their submissions, oldest first. None if there is nothing to score.
+
+    The best submission is the one that is worth most after its late penalty.
+    """
+    adjustment = adjustments.items.get(user)
+    manual = adjustment.points if adjustment else None
+    if not submissions:
+        manual_only = Score(
+            user=user, problem=entry.name, score=manual, attempts=0, manual_points=manual
+        )
+        return None if manual is None else manual_only
+    due = _due_time(entry, adjustments, user)
+    judged = [attempt for attempt in submissions if attempt.status not in UNCOUNTED_STATUSES]
+    candidates = [
+        attempt._replace(
+            points=apply_late_penalty(
+                attempt.points, count_days_late(attempt.add_time, due), entry.late_penalty
+            )
+        )
+        if attempt.points and attempt.add_time > due
+        else attempt
+        for attempt in judged[: entry.max_attempts] or submissions
+    ]
+    counted = _counted_submission(candidates, entry)
+    return Score(
+        user=user,
+        problem=entry.name,
+        score=counted.points if manual is None else (counted.points or 0.0) + manual,
+        task=counted.task,
+        version=counted.version,
+        submitted=counted.add_time,
+        days_late=count_days_late(counted.add_time, due),
+        manual_points=manual,
+        attempts=len(judged),
+    )
+
+
+def _due_time(entry: ProblemEntry, adjustments: Adjustments, user: UserName) -> float:
+    return compute_deadline(schedule_of(entry), adjustments.extension_of(user)).due
+
+
+def list_submissions(
+    by_user: Mapping[UserName, Sequence[ProblemAttempt]],
+    entry: ProblemEntry,
+    adjustments: Adjustments,
+) -> SubmissionList:
+    """Return the result of ``group_submissions`` for an export."""
+    due_by_user = {user: _due_time(entry, adjustments, user) for user in by_user}
+    return SubmissionList(
+        items=tuple(
+            ExportedSubmission(
+                s.task, user, s.add_time, s.status, s.points, count_days_late(s.add_time, due)
+            )
+            for user, due in due_by_user.items()
+            for s in by_user[user]
+        )
+    )
+
+
+def group_submissions(
+    attempts: Iterable[ProblemAttempt], active_version: int
+) -> dict[UserName, list[ProblemAttempt]]:
+    """Return each user's submissions, oldest first.
+
+    If the active version has not judged a submission, the nearest earlier version counts, or failing that
+    the nearest later one.
+    """
+    roots: dict[TaskId, TaskId] = {}
+    by_user: defaultdict[UserName, dict[TaskId, ProblemAttempt]] = defaultdict(dict)
+    for attempt in _ordered_attempts(attempts):
+        root, by_root = _original_task(attempt, roots), by_user[attempt.user]
+        previous = by_root.get(root)
+        if previous is None:
+            by_root[root] = attempt
+        elif _rank(previous, active_version) < _rank(attempt, active_version):
+            by_root[root] = attempt._replace(add_time=previous.add_time)
+    return {user: sorted(by_root.values(), key=_by_time) for user, by_root in by_user.items()}
+
+
+def _original_task(attempt: ProblemAttempt, roots: dict[TaskId, TaskId]) -> TaskId:
+    """Return the first task of the attempt's retry chain. Call in task order: ``roots`` records the
+    chains.
+    """
+    if attempt.retry_of is None:
+        return attempt.task
+    root = roots[attempt.task] = roots.get(attempt.retry_of, attempt.retry_of)
+    return root
+
+
+def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
+    """Return a sort key among the tasks of one submission. The task with the highest key counts."""
+    not_newer = attempt.version <= active_version
+    closeness = attempt.version if not_newer else -attempt.version
+    return (
+        attempt.points is not None,
+        attempt.status not in UNCOUNTED_STATUSES,
+        not_newer,
+        closeness,
+        attempt.task,
+    )
+
+
+_by_points, _by_time = attrgetter("points"), attrgetter("add_time")
+
+
+def _counted_submission(
+    submissions: Sequence[ProblemAttempt], entry: ProblemEntry
+) -> ProblemAttempt:
+    judged = [attempt for attempt in submissions if attempt.points is not None]
+    if entry.scoring_submission == "last" or not judged:
+        return (judged or submissions)[-1]
+    return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
+
+
+def _scores_by_version(
+    attempts: Iterable[ProblemAttempt], entry: ProblemEntry
+) -> dict[UserName, dict[int, float]]:
+    attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
+    for attempt in _ordered_attempts(attempts):
+        if attempt.points is not None:
+            attempts_by_version[attempt.version].append(attempt)
+    scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
+    for version, judged in sorted(attempts_by_version.items()):
+        for user, submissions in group_submissions(judged, version).items():
+            scores[user][version] = (
+                _counted_submission(submissions[: entry.max_attempts], entry).points or 0.0
+            )
+    return scores
+
+
+def select_for_rejudge(attempts: Iterable[ProblemAttempt], version: int) -> list[TaskId]:
+    """Return the oldest surviving task of each submission that ``version`` has not judged or queued, in
+    order. Cancelled submissions are left out.
+    """
+    roots: dict[TaskId, TaskId] = {}
+    first_tasks: dict[TaskId, TaskId] = {}
+    covered, wanted = set(), set()
+    for attempt in sorted(attempts):
+        root = _original_task(attempt, roots)
+        first_tasks.setdefault(root, attempt.task)
+        if attempt.status != "cancelled":
+            wanted.add(root)
+        if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
+            covered.add(root)
+    return [task for root, task in first_tasks.items() if root in wanted and root not in covered]

@@ -1,0 +1,160 @@
+"""The web pages for scores: a course's table, and a contest's scoreboard.
+
+Table rows are rendered here, because a template is many times slower for a large course.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flask import Blueprint, current_app, redirect, render_template, request, url_for
+from markupsafe import Markup
+from werkzeug.wrappers import Response
+
+from accord.apps.problems.client import problem_client
+from accord.apps.problems.courses.model import Contest, Course
+from accord.apps.problems.courses.services import (
+    caller_teaches_course,
+    get_editable_course,
+    get_visible_course,
+    visible_courses,
+)
+from accord.apps.problems.scoring.contest import (
+    ContestBoard,
+    ContestCell,
+    contest_minute,
+    problem_label,
+)
+from accord.apps.problems.scoring.deadlines import Adjustments
+from accord.apps.problems.scoring.model import Score
+from accord.apps.problems.scoring.scoreboard import Standing, Verdicts
+from accord.apps.problems.scoring.services import (
+    build_scoreboard,
+    fetch_contest_board,
+    fetch_verdicts,
+)
+from accord.core.grading.cases import format_points
+from accord.gateway.http.auth import TtlCache, current_caller, current_services
+
+PARTICIPANT_CACHE_SECONDS = 3.0
+"""All participants of a contest poll the same scoreboard, so they share one rendering."""
+
+blueprint = Blueprint("scores", __name__, url_prefix="/courses")
+
+
+@blueprint.get("/scores")
+def index() -> str | Response:
+    """Redirect to the scoreboard of the caller's only course, or show a list to choose from."""
+    courses = visible_courses()
+    if len(courses) == 1:
+        return redirect(url_for(".show", name=courses[0].name), 302)
+    return render_template("courses.html", courses=courses, error=None, name="", scores=True)
+
+
+@blueprint.get("/<name>/scores")
+def show(name: str) -> str:
+    """Show users by problem, or by test case of one problem."""
+    problem = request.args.get("problem", "")
+    course = get_editable_course(name) if problem else get_visible_course(name)
+    if course.contest and not problem:
+        return _render_contest(course)
+    board = build_scoreboard(course, problem)
+    return render_template(
+        "scores.html",
+        course=course,
+        board=board,
+        cells=_render_score_cells,
+        tests=(fetch_verdicts(board) if problem else Verdicts()).items,
+        adjustments=(problem_client().adjustments(problem, "") if problem else Adjustments()).items,
+        problem=board.problems[0] if problem else None,
+        teaches=caller_teaches_course(course),
+    )
+
+
+def _render_score_cells(row: Standing) -> Markup:
+    cells = (_render_score_cell(score) if score else "<td></td>" for score in row.scores)
+    return Markup("".join(cells))  # noqa: S704  # only ids and numbers
+
+
+def _render_score_cell(score: Score) -> str:
+    text = "…" if score.score is None else format_points(score.score)
+    if score.task:
+        text = f'<a href="{request.script_root}/tasks/{score.task}">{text}</a>'
+    return f'<td class="text-end">{"<small>late</small> " if score.days_late else ""}{text}</td>'
+
+
+# -- contests --------------------------------------------------------------------------------
+
+
+def _render_contest(course: Course) -> str:
+    teaches, user = caller_teaches_course(course), current_caller().user
+    key = f"{course.name} {hash(course)}"  # a change of the course shows at once
+    board, rows = _load_board(key) if teaches else _participant_cache()(key)
+    own_row = f'<tr data-user="{user}"'
+    return render_template(
+        "contest.html",
+        course=course,
+        board=board,
+        rows=Markup(rows.replace(own_row, f'{own_row} class="table-active"')),  # noqa: S704  # only names and numbers
+        label=problem_label,
+        teaches=teaches,
+        now=current_services().clock.now(),
+    )
+
+
+def _participant_cache() -> TtlCache[tuple[ContestBoard, str]]:
+    """Return the participants' view by contest. Only a participant's request may use it."""
+    cache: TtlCache[tuple[ContestBoard, str]] = current_app.extensions.setdefault(
+        __name__, TtlCache(_load_board, current_services().clock, PARTICIPANT_CACHE_SECONDS)
+    )
+    return cache
+
+
+def _load_board(key: str) -> tuple[ContestBoard, str]:
+    """Return a scoreboard as the caller may see it, and its rows as HTML."""
+    board = fetch_contest_board(get_visible_course(key.split()[0]))
+    contest, columns = board.contest, zip(*(row.cells for row in board.rows), strict=True)
+    is_icpc = contest.ranking == "icpc"
+    targets = [*map(_first_solution, columns)] if is_icpc else [p.points for p in board.problems]
+    render = _render_icpc_cell if is_icpc else _render_points_cell
+    return board, "".join(
+        f'<tr data-user="{row.user}"><td>{row.rank}</td><th scope="row">{row.user}</th>'
+        f"<td><b>{format_points(row.score)}</b></td>{f'<td>{row.penalty}</td>' if is_icpc else ''}"
+        + "".join(
+            [
+                render(contest, cell, target) if cell else "<td></td>"
+                for cell, target in zip(row.cells, targets, strict=True)
+            ]
+        )
+        + "</tr>"
+        for row in board.rows
+    )
+
+
+def _first_solution(column: Sequence[ContestCell | None]) -> float:
+    return min((cell.submitted for cell in column if cell and cell.submitted), default=0.0)
+
+
+def _render_icpc_cell(contest: Contest, cell: ContestCell, first_solution: float) -> str:
+    if cell.submitted:
+        style = "first" if cell.submitted == first_solution else "solved"
+        return _render_cell(cell, style, str(contest_minute(contest, cell.submitted)))
+    if cell.pending:
+        return _render_cell(cell, "pending", "?")
+    return _render_cell(cell, "rejected", "✗") if cell.attempts else "<td></td>"
+
+
+def _render_points_cell(_: Contest, cell: ContestCell, max_score: float) -> str:
+    score = cell.score or 0.0
+    style = "solved" if score >= max_score else "partial" if score > 0 else "rejected"
+    text = "?" if cell.score is None else format_points(score)
+    return _render_cell(cell, "pending" if cell.pending and score < max_score else style, text)
+
+
+def _render_cell(cell: ContestCell, style: str, text: str) -> str:
+    tries = f"{cell.attempts} + {cell.pending}" if cell.pending else cell.attempts
+    if cell.task:
+        text = f'<a href="{request.script_root}/tasks/{cell.task}">{text}</a>'
+    return (
+        f'<td class="{style}">{text}<small>{tries} {"try" if tries == 1 else "tries"}</small></td>'
+    )

@@ -1,0 +1,54 @@
+"""Score tables of a course: users by problem, or users by test case of one problem."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+
+from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.problems.scoring.model import Score
+from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.core.model.result import Verdict
+
+
+class Standing(msgspec.Struct, frozen=True, kw_only=True):
+    """One user's row of the scoreboard."""
+
+    user: UserName
+    total: float
+    scores: tuple[Score | None, ...]
+    """One for each problem. None: nothing was submitted."""
+
+
+class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
+    """The scores of a course as one user may see them."""
+
+    problems: list[ProblemEntry]
+    rows: list[Standing]
+
+
+class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
+    """The per-case verdicts of submissions, by task."""
+
+    items: Mapping[TaskId, tuple[Verdict | None, ...]] = {}
+    """None for a test case that was skipped."""
+
+
+def standings(
+    students: Iterable[UserName], problems: Sequence[ProblemEntry], scores: Iterable[Score]
+) -> list[Standing]:
+    """Return the table, in the order of ``students``."""
+    scores_by_user: defaultdict[UserName, dict[ProblemName, Score]] = defaultdict(dict)
+    totals: defaultdict[UserName, float] = defaultdict(float)
+    for score in scores:
+        user = score.user
+        scores_by_user[user][score.problem] = score
+        totals[user] += score.score or 0.0
+    names = [problem.name for problem in problems]
+    rows = []
+    for user in students:
+        user_scores, total = scores_by_user.get(user, {}), totals.get(user, 0.0)
+        rows.append(Standing(user=user, total=total, scores=tuple(map(user_scores.get, names))))
+    return rows

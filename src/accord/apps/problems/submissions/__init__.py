@@ -1,0 +1,1 @@
+"""Submitting programs to a problem, and judging them again."""

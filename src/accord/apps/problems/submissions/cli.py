@@ -1,0 +1,81 @@
+"""The ``accord problem`` commands that submit and rejudge."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+from typer import Argument, Exit
+
+from accord.apps.problems.cli_options import ProblemName
+from accord.cli.connection import connect
+from accord.cli.errors import EXIT_FAILURE
+from accord.cli.options import Json, Language, Token, Url, UserFilter, Wait
+from accord.cli.output import print_json, print_table
+from accord.cli.user.run import exit_code_of, format_score, program_fields
+from accord.cli.user.tasks import print_cases, wait_for_task
+from accord.client import Client, Task
+
+
+def submit(
+    name: ProblemName,
+    files: Annotated[
+        list[Path],
+        Argument(metavar="FILE…", help="A program: a source file, a directory or a .zip."),
+    ],
+    language: Language = None,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Submit programs to a problem, wait, and show their scores.
+
+    Each file is a program. The exit code is that of accord run, or 1 if one of several programs failed.
+
+    Example: accord problem submit two-sum main.py
+    """
+    with connect(url, token) as client:
+        submitted = [_submit_file(client, name, path, language) for path in files]
+        done = [wait_for_task(client, task.id) for task in submitted]
+    if json:
+        print_json([task.raw for task in done])
+    elif len(done) == 1:
+        print(" ".join(filter(None, (done[0].id, done[0].status, format_score(done[0])))))
+        print_cases(done[0])
+    else:
+        rows = [(t.name, t.id, t.status, format_score(t)) for t in done]
+        print_table(("program", "task", "status", "score"), rows, shrink_column="program")
+    codes = [exit_code_of(task) for task in done]
+    raise Exit(codes[0] if len(codes) == 1 else EXIT_FAILURE if any(codes) else 0)
+
+
+def _submit_file(client: Client, problem: str, path: Path, language: str | None) -> Task:
+    fields = program_fields(str(path), language, None, None)
+    source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
+    if "source" in source_fields and fields["name"]:  # included code may import it by this name
+        source_fields["source"] = {fields["name"]: fields["source"]}
+    return client.submit_to(
+        problem, language=fields["language"], name=fields["name"], **source_fields
+    )
+
+
+def rejudge(
+    name: ProblemName,
+    user: UserFilter = None,
+    wait: Wait = False,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Rejudge submissions with the active version.
+
+    Earlier scores are kept: accord problem scores shows both.
+    """
+    with connect(url, token) as client:
+        batch = client.rejudge(name, user)
+        if wait:
+            batch = client.wait_batch(batch.id)
+    if json:
+        print_json(batch.raw)
+    else:
+        print(f"{batch.id} {batch.status}, submissions: {batch.total}")

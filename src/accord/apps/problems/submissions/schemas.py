@@ -1,0 +1,21 @@
+"""The requests of the HTTP API for submissions."""
+
+from __future__ import annotations
+
+from pydantic import BaseModel, Field
+
+from accord.gateway.http.parsing import QueryModel
+
+
+class SubmissionsQuery(QueryModel):
+    """The filters of a list of submissions."""
+
+    user: str | None = Field(default=None, description="Only for teachers of the problem.")
+    limit: int = Field(default=50, ge=1, le=1000)
+    cursor: str | None = Field(default=None, description="The previous page's 'next' value.")
+
+
+class RejudgeIn(BaseModel):
+    """Selects the submissions to rejudge."""
+
+    user: str | None = Field(default=None, description="By default all users.")

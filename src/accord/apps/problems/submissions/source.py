@@ -1,0 +1,57 @@
+"""The source of a submission: its file name, which included code may need, and its size."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from accord.apps.problems.catalog.model import ProblemVersion
+from accord.core.grading.included_code import FILE_NAME_PATTERN
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import get_preset
+from accord.core.model.spec import Source, Spec, contents_in
+from accord.gateway.api.intake.contents import FilePart, is_content
+
+
+def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dict[str, Any], str]:
+    """Return a submission in a form that is valid as a task, and the name of its file if it has just one.
+
+    A single file is stored under the language's usual name. The executor gives it its own name back if the
+    problem has included code. Raises Invalid for an unknown language; other errors are left to the parser.
+    """
+    source, language = document.get("source"), document.get("language")
+    if not isinstance(language, str):
+        return document, ""
+    preset = get_preset(language.partition("@")[0])
+    name = source.name if isinstance(source, FilePart) else ""
+    if isinstance(source, dict) and not is_content(source):
+        files = source.get("files", {})
+        if isinstance(files, dict) and len(files) == 1 and source.keys() == {"files"}:
+            ((name, content),) = files.items()
+            source = {"files": {preset.file: content}}
+        elif isinstance(files, dict) and preset.name in version.driver_languages:
+            # The driver takes the place of the main file, which a task must have.
+            source = (
+                source if preset.compile_all else {**source, "files": {preset.file: "", **files}}
+            )
+    is_usable = name.endswith(preset.suffixes) and re.fullmatch(FILE_NAME_PATTERN, name)
+    return {**document, "source": source}, name if is_usable else ""
+
+
+def restore_source_name(spec: Spec) -> Source | None:
+    """Return a submission's source, with a single file under the name that it was submitted with."""
+    name = spec.case_pack.source_name if spec.case_pack else ""
+    if not (name and spec.source and len(spec.source.files) == 1):
+        return spec.source
+    (content,) = spec.source.files.values()
+    return Source(files={name: content})
+
+
+def check_source_size(spec: Spec, version: ProblemVersion) -> None:
+    """Raise Invalid if the submission exceeds the problem's limit. A zip archive counts as compressed."""
+    size = sum(content.size for _, content in contents_in(spec.source))
+    if version.max_source_bytes is not None and size > version.max_source_bytes:
+        raise Invalid(
+            f"The program has {size} bytes, but this problem allows {version.max_source_bytes}. Shorten it.",
+            field="source",
+        )

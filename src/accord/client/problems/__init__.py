@@ -1,1 +1,0 @@
-"""The SDK's side of problems and courses, including the package formats."""

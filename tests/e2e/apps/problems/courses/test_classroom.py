@@ -1,0 +1,297 @@
+"""A course end to end: the teacher uses the CLI, and students use a browser over HTTPS."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import re
+import shlex
+import ssl
+import stat
+import subprocess
+import sys
+import zipfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from accord.apps.problems.cli_options import format_time
+from accord.cli.admin.launcher import find_free_ports
+from tests.support.browser import TIMEOUT_MILLISECONDS
+from tests.support.command_line import accord
+from tests.support.paths import ROOT
+from tests.support.running_server import RunningServer, clean_env
+
+pytestmark = pytest.mark.timeout(600)
+
+PROBLEM = {
+    "title": "Sum",
+    "statement": "Print the **sum**. <script>document.title = 'harmed'</script>",
+    "groups": [
+        {"sample": True, "points": 0, "cases": [{"stdin": "1 2\n", "expected": "3\n"}]},
+        {"points": 40, "cases": [{"stdin": "3 4\n", "expected": "7\n"}]},
+        {"points": 60, "cases": [{"stdin": "-5 -6\n", "expected": "-11\n"}]},
+    ],
+}
+CORRECT_SOLUTION = "print(sum(map(int, input().split())))"
+PARTIAL_SOLUTION = "print(sum(map(abs, map(int, input().split()))))"
+INFRASTRUCTURE_TERMS_PATTERN = re.compile("executor|judicator|replica", re.IGNORECASE)
+
+
+class School:
+    """A server with HTTPS, and the teacher's CLI."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        data = directory / "data"
+        data.mkdir()
+        token = self.accord(
+            *("token", "create", "--user", "tina", "--role", "teacher", "--data", str(data)), env={}
+        )
+        self.platform = RunningServer(data, ["--gateway-tokens", "--tls"])
+        self.platform.start()
+        self.teacher = {"ACCORD_URL": self.platform.url, "ACCORD_TOKEN": token.strip()}
+        self.site = self.platform.url.replace("http://", "https://")
+
+    def accord(self, *argv: str, env: Mapping[str, str] | None = None) -> str:
+        """Run a CLI command and return its stdout."""
+        variables = self.teacher if env is None else env
+        result = accord(None, *argv, stdin=b"", cwd=self.directory, **variables)
+        assert result.returncode == 0, result.stderr
+        return result.stdout.decode()
+
+    def put(self, name: str, document: Mapping[str, Any]) -> None:
+        """Store a problem."""
+        headers = {"Authorization": f"Bearer {self.teacher['ACCORD_TOKEN']}"}
+        url = f"{self.platform.url}/api/v1/problems/{name}"
+        assert httpx.put(url, json=document, headers=headers).status_code == 201
+
+
+@pytest.fixture(scope="module")
+def school(tmp_path_factory: pytest.TempPathFactory) -> Iterator[School]:
+    instance = School(tmp_path_factory.mktemp("school"))
+    yield instance
+    instance.platform.stop()
+
+
+def sign_in(browser: Browser, link: str, zone: str = "UTC") -> Page:
+    """Open a sign-in link, ignoring the site's self-signed certificate."""
+    context = browser.new_context(
+        ignore_https_errors=True, base_url=link.split("/sign-in")[0], timezone_id=zone
+    )
+    context.set_default_timeout(TIMEOUT_MILLISECONDS)
+    page = context.new_page()
+    page.goto(link)
+    page.get_by_role("button", name="Sign in").click()
+    page.wait_for_url("**/problems")
+    return page
+
+
+def submit(page: Page, source: str, result: str) -> None:
+    """Submit a program on the problem's page and wait for its result."""
+    page.locator("form[data-ready]").wait_for()
+    page.get_by_label("Program", exact=True).fill(source)
+    page.get_by_role("button", name="Submit", exact=True).click()
+    newest = page.get_by_role("table", name="Submissions").get_by_role("row").nth(1)
+    expect(newest).to_contain_text(result)
+
+
+def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
+    (school.directory / "class.csv").write_text(
+        "Name;E-Mail\nAda L.;ada@uni.example\n=Bob();bob@uni.example\n"
+    )
+    school.accord("course", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
+    school.put("sum", {**PROBLEM, "audience": {"courses": ["algo"]}})
+    rows = list(csv.DictReader(io.StringIO((school.directory / "tokens.csv").read_text())))
+    assert [row["Name"] for row in rows] == ["Ada L.", "'=Bob()"]
+    assert school.accord("course", "add", "algo", "--from", "class.csv") == ""
+
+    student = sign_in(browser, rows[0]["link"])
+    student.get_by_role("link", name="Sum").click()
+    expect(student.locator("strong", has_text="sum")).to_be_visible()
+    assert student.title() == "Sum · Accord"
+    submit(student, PARTIAL_SOLUTION, "40")
+    submit(student, CORRECT_SOLUTION, "100")
+    expect(student.locator("#score")).to_have_text("100 of 100 points")
+    student.get_by_role("table", name="Submissions").get_by_role("link").first.click()
+    student.wait_for_url("**/tasks/*")
+    for path in (student.url, "/problems/sum", "/executors"):
+        student.goto(path)
+        text = student.locator("body").inner_text()
+        assert not INFRASTRUCTURE_TERMS_PATTERN.search(text), (path, text)
+    student.goto("/courses/algo/scores")
+    expect(student.locator("#scores")).not_to_contain_text("bob")
+
+    teacher = sign_in(browser, f"{school.site}/sign-in#{school.teacher['ACCORD_TOKEN']}")
+    teacher.get_by_role("link", name="Scores").click()
+    row = teacher.get_by_role("row").filter(has_text="bob@uni.example")
+    expect(row).to_contain_text("0")
+    other = sign_in(browser, rows[1]["link"])
+    other.goto("/problems/sum")
+    submit(other, PARTIAL_SOLUTION, "40")
+    expect(row).to_contain_text("40")  # without a page reload
+    for opened in (student, teacher, other):
+        opened.context.close()
+
+    school.accord(
+        "problem", "deadline", "sum", "2020-01-01 12:00", "--late-days", "9", "--late-penalty", "50"
+    )
+    school.accord("problem", "extend", "sum", "ada@uni.example", "2999-01-01 12:00")
+    school.accord(
+        "problem", "grade", "sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
+    )
+    table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
+    assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
+        ("Ada L.", "100", ""),
+        ("'=Bob()", "5", "Neat."),
+    ]
+    tests = school.accord("course", "scores", "algo", "--problem", "sum").splitlines()
+    assert tests[-1].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]
+    school.accord("course", "export", "algo")
+    with zipfile.ZipFile(school.directory / "algo.zip") as archive:
+        assert archive.read("sum/ada@uni.example/2/main.py").decode() == CORRECT_SOLUTION
+    school.accord(
+        "course", "contest", "algo", "--starts", "2020-01-01 12:00", "--ends", "2999-01-01 12:00"
+    )
+    school.accord("course", "contest", "algo", "--ranking", "points")
+    ranking = school.accord("course", "scores", "algo").splitlines()
+    assert ranking[-2].split() == ["ada@uni.example", "1", "100", "100"]
+
+
+def zip_files(files: Mapping[str, str]) -> bytes:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for name, text in files.items():
+            entry = zipfile.ZipInfo(name)
+            if text.startswith("->"):
+                entry.external_attr = (stat.S_IFLNK | 0o777) << 16
+            archive.writestr(entry, text.removeprefix("->"))
+    return buffer.getvalue()
+
+
+def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browser: Browser) -> None:
+    token = school.teacher["ACCORD_TOKEN"]
+    teacher = sign_in(browser, f"{school.site}/sign-in#{token}", "Asia/Tokyo")
+    teacher.goto("/courses")
+    teacher.get_by_label("Name").fill("finals")
+    teacher.get_by_role("button", name="Create").click()
+    teacher.get_by_label("Starts").fill("2020-01-01T12:00")
+    teacher.get_by_label("Ends").fill("2999-01-01T12:00")
+    expect(teacher.get_by_label("Ends")).to_have_accessible_description("Time zone: Asia/Tokyo")
+    teacher.get_by_role("button", name="Make this a contest").click()
+    teacher.get_by_label("Or a class list").set_input_files(
+        {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
+    )
+    teacher.get_by_role("button", name="Add", exact=True).click()
+    link = teacher.get_by_label("New tokens").inner_text().split(",")[-1].strip()
+
+    good = {
+        "statement.md": "# Add\nPrint $a + b$. ![Plus](plus.svg)",
+        "plus.svg": '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>',
+        "secret/1.in": "1 2\n",
+        "secret/1.ans": "3\n",
+        "submissions/accepted/a.py": CORRECT_SOLUTION,
+    }
+    packages = {
+        "add": good,
+        "wrong": good | {"secret/1.ans": "4\n"},
+        "link": good | {"secret/1.in": "->/etc/passwd"},
+    }
+    teacher.get_by_role("link", name="Upload problems").click()
+    files: list[Any] = [
+        {"name": f"{name}.zip", "mimeType": "application/zip", "buffer": zip_files(package)}
+        for name, package in packages.items()
+    ]
+    teacher.get_by_label("Packages").set_input_files(files)
+    teacher.get_by_role("button", name="Upload and verify").click(no_wait_after=True)
+    teacher.locator("#finished").wait_for(timeout=5 * TIMEOUT_MILLISECONDS)
+    text = teacher.locator("main").inner_text()
+    assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
+    assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
+
+    assert f"{format_time('2999-01-01T03:00Z')}\n" in school.accord("course", "contest", "finals")
+
+    team = sign_in(browser, link, "America/Bogota")
+    expect(team.locator("main time").first).to_have_text(re.compile("31 Dec 2998.* 22:00 GMT-5"))
+    team.get_by_role("link", name="Add").click()
+    expect(team.locator(".statement math")).to_be_visible()
+    picture = team.get_by_role("img", name="Plus")
+    assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 9
+    submit(team, CORRECT_SOLUTION, "success")
+    team.goto("/problems")
+    team.get_by_role("link", name="Scoreboard").click()
+    expect(team.get_by_role("row").filter(has_text="red")).to_contain_text("1 try")
+    for opened in (team, teacher):
+        opened.context.close()
+    school.accord("course", "delete", "finals")
+
+
+def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: School) -> None:
+    assert json.loads(school.accord("course", "list", "--json")) is not None
+    with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
+        httpx.get(f"{school.site}/api/v1/health")
+    trusted = ssl.create_default_context(cafile=school.platform.data / "website.pem")
+    assert httpx.get(f"{school.site}/api/v1/health", verify=trusted).json()["status"] == "ok"
+
+
+GUIDE = ROOT / "docs" / "howto" / "teaching" / "grading.md"
+
+
+EXPECTED_FAILURES = [
+    "accord problem push sum --course algorithms",
+    "accord problem submit sum grace.py",
+]
+"""Commands that fail on purpose: the guide starts with a wrong expected output, and Grace's program is
+wrong.
+"""
+
+
+@pytest.mark.timeout(400)
+def test_homework_guide_works_as_written(tmp_path: Path) -> None:
+    guides = (GUIDE, GUIDE.with_name("running-a-course.md"), GUIDE.with_name("contests.md"))
+    text = "".join(guide.read_text(encoding="utf-8") for guide in guides)
+    blocks = re.findall(r"```sh\n(.*?)```", text, flags=re.DOTALL)
+    setup, up = blocks[0].strip().rsplit("\n", 1)
+    data = tmp_path / "data"
+    path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
+    data.mkdir()
+    env = clean_env(ACCORD_DATA=str(data), PATH=path)
+    directory = tmp_path / "home"
+    directory.mkdir()
+    subprocess.run(["bash", "-ec", setup], cwd=directory, env=env, check=True)
+    ports = zip(("judicator", "executor"), find_free_ports(2), strict=True)
+    options = [f"--{service}-metrics-port={port}" for service, port in ports]
+    server = RunningServer(data, [*shlex.split(up)[2:], *options])
+    try:
+        server.start()
+        script = "\n".join(["trap 'echo \"failed: $BASH_COMMAND\"' ERR", *blocks[1:]])
+        result = subprocess.run(
+            ["bash", "-c", script],
+            cwd=directory,
+            env={**env, "ACCORD_URL": server.url},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+    finally:
+        server.stop()
+    output = result.stdout
+    assert (
+        re.findall(r"^failed: .*(accord (?:problem|course) .*)", output, flags=re.MULTILINE)
+        == EXPECTED_FAILURES
+    ), output
+    assert "expected -1, got -2." in " ".join(output.split())
+    assert "wrong_answer 1 of 2 points" in output
+    scores = list(csv.DictReader((directory / "scores.csv").read_text().splitlines()))
+    assert {row["user"]: row["sum"] for row in scores} == {
+        "grace@uni.example": "1",
+        "alan@uni.example": "",
+    }
+    corrected = re.search(r"^grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE)
+    assert corrected, output
