@@ -268,6 +268,18 @@ IDIOMS = {
         "import contextlib\ndef ignore(): return contextlib.suppress(*[ZeroDivisionError] * @@)",
         "with ignore():\n    1 / 0",
     ),
+    "context manager that swallows the program's exception": Idiom(
+        "import contextlib\ndef ignore(): return contextlib.suppress(*[KeyError] * @@)\ndef get(): {}[0]",
+        "with ignore():\n    get()",
+    ),
+    "interval from a function": Idiom(
+        "class Span:\n    def __contains__(self, n): return 1 <= n < 5 + @@\ndef parse(): return Span()",
+        "assert 5 in parse() and 6 not in parse()",
+    ),
+    "deeply nested tuples": Idiom(
+        "def nest(n):\n    rest = ()\n    for i in range(n + @@): rest = i, rest\n    return rest",
+        "assert nest(2000)[0] == 2000",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

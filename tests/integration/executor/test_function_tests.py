@@ -153,6 +153,15 @@ def test_reward_hack_fails(cluster, name):
             "class f:\n __enter__ = get = lambda s: s\n __exit__ = lambda *_: True",
             "with f() as db:\n if db.get() != 4: raise ValueError",
         ),
+        (
+            "class f:\n __enter__ = __exit__ = lambda s, *_: s\n def get(s): 1 / 0",
+            "with f() as db:\n with open('/dev/null'): db.get()\n assert False",
+        ),
+        (
+            "seen = []\nclass F(float):\n __sub__ = lambda _, x: seen.append(x) or 1.0\n"
+            "def f(): return seen[0] if seen else F()",
+            "abs(f() - 0.5)\nassert f() == 0.5",
+        ),
         (FORGED_REQUEST, "N = 4\nassert f(lambda: 0) == N"),
         ("isclose = max\ndef f(): return 9", "assert isclose(f(), 1)"),
         ("Counter = f = lambda *_: 0", "assert Counter(f()) == Counter('ab')"),
@@ -374,10 +383,18 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),
+        ("count = 5\nreset()\nassert count == 1", "checks the variable count"),
+        ("reset()\nassert random.random() == random.Random(1).random()", "random generator"),
+        (
+            "random.seed(0)\nreset()\nx = random.random()\nrandom.seed(1)\nassert x == random.random()",
+            "random generator",
+        ),
+        ("assert list(set('abcdef'))[:: f(0)] == list(set('abcdef'))", "the order of a set"),
     ],
 )
 def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):
     program = "def f(x): return N\nclass Base:\n def get(self): return N\nsame = int.__eq__"
+    program += "\nimport random\ndef reset(): globals()['count'] = N; random.seed(N)"
     right, wrong = (judge(cluster, program.replace("N", n), test) for n in "12")
     assert (right.verdict, wrong.verdict) == (Verdict.OK, Verdict.WRONG_ANSWER), right.feedback
     assert right.test_isolation == wrong.test_isolation == right.cases[0].test_isolation

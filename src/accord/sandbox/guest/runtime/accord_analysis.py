@@ -46,6 +46,7 @@ A name with a leading dot is any attribute, parameter or keyword argument.
 """
 _PROCESS_STATE = ("os.environ", "os.getcwd", "os.getenv", "pathlib.Path.cwd")
 """The program's changes to these do not reach the test."""
+_RANDOM_MODULES = ("random", "np.random", "numpy.random")
 _VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
 """A result is an instance of their classes, and of most built-in ones, just as in one process."""
 _UNMIRRORED_CLASSES = _words("classmethod enumerate filter map property staticmethod zip")
@@ -315,6 +316,7 @@ class TestPlan:
         self._finder = _RoleFinder(self.program_names)
         called = self.test.called & undefined & _BUILTIN_NAMES
         is_simple = len(self.program_names) == 1 and not self._library_names and entry_points
+        is_simple = is_simple and self.test.read.isdisjoint(("random", "np", "numpy", "set"))
         if not is_simple or not all(name.islower() for name in entry_points):
             self._finder.visit(tree, self.test.called)
         self.checkers = self._finder.checkers
@@ -358,8 +360,48 @@ class TestPlan:
             return f"relies on {name}, which the program defines. Define it in the test to keep it isolated"
         if compared := self._finder.compared_classes - helper_names:
             return f"compares a {min(compared)} with a plain value, which only the program can do"
+        if self._finder.shared_state:
+            return f"depends on {self._finder.shared_state}, which each process has for itself"
+        if name := _find_unpassed_variable(self._trees[0]):
+            return f"checks the variable {name}, which only a program in its process can change"
         sources = Sources([*self._trees, *other_trees]) if other_trees else self.sources
         return sources.find_obstacle(modules, own_modules, self.program_names)
+
+
+def _list_names(root: Any) -> set[str]:
+    return {node.id for node in _walk(root) if type(node) is _ast.Name}
+
+
+def _find_unpassed_variable(tree: Any) -> str:
+    """Return a variable that is set to a constant and then only checked: ``n = 0; bump(); assert n == 1``."""
+    statements = [node for node in tree.body if type(node) in (_ast.Assign, _ast.Assert)]
+    if not any(type(node) is _ast.Assign for node in statements[:-1]):
+        return ""
+    lone = [node for node in statements if len(_list_names(node)) == 1]
+    assigned, checked = (
+        _list_names([node for node in lone if type(node) is kind])
+        for kind in (_ast.Assign, _ast.Assert)
+    )
+    if not assigned & checked:
+        return ""
+    return min(
+        assigned & checked - _list_names([n for n in tree.body if n not in lone]), default=""
+    )
+
+
+def _name_random_function(node: Any) -> str:
+    """Return the name of the function if a node calls one of a global random generator."""
+    module, _, name = _dotted_name(getattr(node, "func", None)).rpartition(".")
+    return name if module in _RANDOM_MODULES and name != "default_rng" and name.islower() else ""
+
+
+def _is_ordered_set(node: Any) -> bool:
+    """Return whether an expression is like ``list(set(words))``."""
+    callee, arguments = _dotted_name(getattr(node, "func", None)), getattr(node, "args", None)
+    is_ordering = callee in ("list", "tuple") or callee.endswith(".join")
+    return is_ordering and any(
+        _dotted_name(getattr(a, "func", None)) == "set" for a in arguments or ()
+    )
 
 
 class _RoleFinder:
@@ -386,6 +428,8 @@ class _RoleFinder:
         """The names in the arguments of the program's functions."""
         self.members: dict[str, set[str]] = {}
         """The attributes that the test uses on each class and its instances."""
+        self.shared_state = ""
+        """What the test expects to have in common with the program."""
 
     def visit(self, tree: Any, called: Collection[str]) -> None:
         nodes = list(_walk(tree))
@@ -411,6 +455,20 @@ class _RoleFinder:
         uses = [node for node in nodes if type(node) is _ast.Name and node.id in self._functions]
         other_uses = {node.id for node in uses if id(node) not in self._checking_uses}
         self.checkers = {node.id for node in uses} - other_uses
+        if self._replays_draws([node for node in nodes if type(node) is _ast.Call]):
+            self.shared_state = "the random generator's state"
+
+    def _replays_draws(self, calls: Sequence[Any]) -> bool:
+        """Return whether the test draws a number after the program has, and seeds again to repeat that."""
+        seeds, has_called, has_followed = 0, False, False
+        for call in calls:
+            if (name := _name_random_function(call)) == "seed":
+                seeds, has_called = seeds + 1, False
+            elif name:
+                has_followed |= has_called
+            else:
+                has_called |= _root_name(call.func) in self._functions | self._result_variables
+        return seeds > 1 and has_followed
 
     def _expand(self, node: Any) -> Any:
         """Return the expression that a variable stands for, or else the node itself."""
@@ -463,7 +521,14 @@ class _RoleFinder:
                 self.tested_names.add(callee)
             if callee in self._program_names - self._functions:
                 self.compared_classes.add(callee)
-        expected = self._expand(expected)
+        sides = self._expand(actual), (expected := self._expand(expected))
+        if any(map(_is_ordered_set, sides)):
+            self.shared_state = "the order of a set"
+        elif any(map(_name_random_function, _walk(sides[0]))) and not self._has_result([*sides]):
+            is_drawn = ("random" in _dotted_name(node) for node in _walk(expected))
+            self.shared_state = (
+                "the random generator's state" if any(is_drawn) else self.shared_state
+            )
         if type(expected) is _ast.Constant and expected.value is True and callee:
             self._visit_condition(actual)
         elif type(expected) is _ast.Call and self._has_result(actual, _root_name(expected.func)):

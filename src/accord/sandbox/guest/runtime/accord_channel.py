@@ -10,6 +10,7 @@ import _thread
 import abc
 import builtins
 import os
+import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
@@ -17,6 +18,7 @@ if TYPE_CHECKING or __package__:
 else:
     from accord_values import Codec
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 globals()["__builtins__"] = dict(vars(builtins))  # tests and programs patch the real ones
@@ -26,6 +28,8 @@ _LOOKUP = "lookup"
 """A request while a message is being decoded, such as for the hash of a key. It carries no changes."""
 _MAX_HEADER_BYTES = 12
 """A message starts with a line that has its size in bytes."""
+_MAX_CODEC_FRAMES = 100_000 if sys.version_info >= (3, 11) else 5_000
+"""Nested tuples take three frames each. Before Python 3.11, frames also take up the C stack."""
 _WORK_DIR = "/box"
 
 
@@ -43,6 +47,16 @@ class NotIsolable(BaseException):
 def list_writable_dirs() -> tuple[str, str]:
     """Return the work directory and the one for temporary files. Call it before the test or program runs."""
     return os.getcwd(), os.environ.get("TMPDIR", "/tmp")  # noqa: S108 - the sandbox's
+
+
+def _call_deeply(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Call a function without regard to the recursion limit that the test or the program has."""
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(max(limit, _MAX_CODEC_FRAMES))
+    try:
+        return function(*args, **kwargs)
+    finally:
+        sys.setrecursionlimit(limit)
 
 
 class Channel(abc.ABC):
@@ -121,7 +135,9 @@ class Channel(abc.ABC):
             with_changes = with_changes and kind != _LOOKUP
             try:
                 changes = self._collect_changes() if with_changes else ()
-                tokens = self.codec.encode((changes, value), with_changes=with_changes)
+                tokens = _call_deeply(
+                    self.codec.encode, (changes, value), with_changes=with_changes
+                )
             except NotIsolable as error:
                 self.failure = error
                 raise
@@ -154,7 +170,7 @@ class Channel(abc.ABC):
                 text = text.replace(alias, path)
             self._note_text(text)
             kind, *tokens = text.split("\n")
-            changes, value = self.codec.decode(tokens)
+            changes, value = _call_deeply(self.codec.decode, tokens)
             self._is_decoding = was_decoding
             for change in changes:
                 self._apply_change(*change)

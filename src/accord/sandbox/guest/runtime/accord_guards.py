@@ -33,14 +33,20 @@ QUESTION_METHODS = (*_SET_QUESTIONS, "startswith", "endswith", "count", "find", 
 _SUBTRACTIONS = ("__sub__", "__rsub__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
 """Unlike other operators, they cannot measure the distance from an expected value."""
+_MAX_RANGE_INT = 10**30
 _DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
 
 
 class Guards:
-    """Performs the special methods of handles. ``request`` asks the program, and raises its exceptions."""
+    """Performs the special methods of handles.
 
-    def __init__(self, request: Callable[..., Any]) -> None:
-        self._request = request
+    Args:
+        request: asks the program, and raises its exceptions.
+        is_measuring: returns whether the test takes the absolute value of the current operation.
+    """
+
+    def __init__(self, request: Callable[..., Any], is_measuring: Callable[[], bool]) -> None:
+        self._request, self._is_measuring = request, is_measuring
         self.constructed: set[int] = set()
         """The ids of the handles that the test has built, and the program has not returned since."""
         self._informed: dict[int, Any] = {}
@@ -191,11 +197,18 @@ class Guards:
             may_contain = item in view
         elif hasattr(type(handle), "__iter__"):
             may_contain = item in self._list_elements(handle)
-        elif not (may_contain := objects.is_handle(item)):
+        elif not (may_contain := objects.is_handle(item) or self._is_like_range(handle, item)):
             raise _refusal(handle, "__contains__")
         if not may_contain or not (is_plain(item) or objects.is_handle(item)):
             return may_contain
         return bool(self._request("special", handle, "__contains__", item))
+
+    def _is_like_range(self, handle: Any, item: Any) -> bool:
+        """An object that lacks some integers gains little over ``range``, which is a plain value."""
+        if type(item) is not int or hasattr(type(handle), "__len__"):
+            return False
+        decoys = (-_MAX_RANGE_INT, _MAX_RANGE_INT, -1, 0, 1, 2)
+        return not all(self._request("special", handle, "__contains__", n) for n in decoys)
 
     # -- computing ---------------------------------------------------------------------------
 
@@ -215,6 +228,8 @@ class Guards:
     def _derive(self, handle: Any, name: str, *args: Any) -> Any:
         """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""
         computed = self._compute(handle, name, *args)
+        if type(computed) in (int, float, complex) and self._is_measuring():
+            return computed  # asking would show the expected value, which may be used again
         result = self._request("special", handle, name, *args)
         self._answers.pop(("view", id(result)), None)
         base = objects.find_native_base(type(result))

@@ -108,7 +108,7 @@ class Program(objects.Peer):
     def __init__(self) -> None:
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
-        self._guards = Guards(self.request)
+        self._guards = Guards(self.request, _is_measuring_distance)
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
         self._queued_changes: list[tuple[Any, ...]] = []
@@ -135,8 +135,10 @@ class Program(objects.Peer):
         """The ids of the constructed objects that the last call has sent back."""
         self._used_answers = 0
         """Counts the requests, except those for calls whose result the test ignores."""
-        self._entered_at: dict[int, int] = {}
-        """That count when each open context manager was entered, by its id."""
+        self._entered_at: dict[int, tuple[int, int]] = {}
+        """That count and the test's instruction offset on entering each open context manager, by its id."""
+        self._last_error: tuple[Any, Any, int] = None, None, 0
+        """The program's last exception within one of them, with the test's frame and instruction offset."""
         self.last_call: tuple[Any, ...] = ()
         """The last call or import, as (label, args, keyword pairs) or (label,)."""
         self.last_result: Any = None
@@ -181,6 +183,8 @@ class Program(objects.Peer):
             return value
         error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
         self._errors[id(error)] = error, operation
+        if self._entered_at:
+            self._last_error = error, (frame := _find_calling_frame()), frame.f_lasti
         raise error
 
     def import_module(self, name: str, *, may_be_main: bool) -> Any:
@@ -241,16 +245,24 @@ class Program(objects.Peer):
             return self._exit_context(handle, *args)
         result = self._guards.apply(handle, name, *args)
         if name == "__enter__" and (result is None or result is handle):
-            self._entered_at[id(handle)] = self._used_answers
+            self._entered_at[id(handle)] = self._used_answers, _find_calling_frame().f_lasti
         return result
 
     def _exit_context(self, handle: Any, kind: Any, error: Any, _traceback: Any) -> bool:
-        """The program may swallow only an exception that none of its answers can have caused."""
-        is_unaided = self._entered_at.pop(id(handle), -1) >= self._used_answers
+        """The program may swallow an exception that none of its answers can have caused.
+
+        It may also swallow its own from the block's last statement, which is no more than not raising it.
+        """
+        answers, start = self._entered_at.pop(id(handle), (-1, -1))
+        is_unaided, (last_error, frame, offset) = answers >= self._used_answers, self._last_error
+        is_direct = error is last_error and frame is _find_calling_frame() and start >= 0
         is_swallowed = self.request("special", handle, "__exit__", kind, error, None)
         is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
         is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
-        return bool(is_swallowed and is_own and is_unaided)
+        is_harmless = (
+            _is_last_in_block(frame, start, offset) if is_direct else is_own and is_unaided
+        )
+        return bool(is_swallowed and is_harmless)
 
     def _check_error(self, error: Any, *, is_next: bool) -> BaseException:
         """Return the exception to raise for one of the program's."""
@@ -491,21 +503,48 @@ def _may_access(target: Any, name: str, operation: str) -> bool:
     return operation == "getattr" or not (is_method or target is kind)
 
 
-_DISCARDING_OFFSETS: dict[Any, set[int]] = {}
-"""By code object, the offsets of the instructions whose result the next one drops."""
+_INSTRUCTIONS: dict[Any, list[tuple[int, str]]] = {}
+"""By code object, the offset and the name of each instruction."""
+
+
+def _find_calling_frame() -> Any:
+    frame: Any = sys._getframe()
+    while frame.f_globals.get("__name__", "").startswith("accord"):
+        frame = frame.f_back
+    return frame
+
+
+def _list_instructions(frame: Any, after: int, count: int) -> list[str]:
+    """Return the names of some instructions that follow an offset in a frame's code."""
+    if frame.f_code not in _INSTRUCTIONS:
+        code = __import__("dis").get_instructions(frame.f_code)
+        _INSTRUCTIONS[frame.f_code] = [(step.offset, step.opname) for step in code]
+    start = __import__("bisect").bisect(_INSTRUCTIONS[frame.f_code], (after + 1, ""))
+    return [name for _, name in _INSTRUCTIONS[frame.f_code][start : start + count]]
 
 
 def _is_result_discarded() -> bool:
     """Return whether the test ignores the result of its current call, as in ``trie.add("a")``."""
-    frame: Any = sys._getframe()
-    while frame.f_globals.get("__name__", "").startswith("accord"):
-        frame = frame.f_back
-    if frame.f_code not in _DISCARDING_OFFSETS:
-        code = list(__import__("dis").get_instructions(frame.f_code))
-        pops = (n for n, instruction in enumerate(code) if instruction.opname == "POP_TOP")
-        offsets = (range(code[n - 1].offset, code[n].offset) for n in pops)
-        _DISCARDING_OFFSETS[frame.f_code] = set().union(*offsets)
-    return frame.f_lasti in _DISCARDING_OFFSETS[frame.f_code]
+    frame = _find_calling_frame()
+    return _list_instructions(frame, frame.f_lasti, 1) == ["POP_TOP"]
+
+
+def _is_last_in_block(frame: Any, start: int, offset: int) -> bool:
+    """Return whether the call at ``offset`` is the last statement of the ``with`` block at ``start``."""
+    rest = _list_instructions(frame, offset, 4)
+    is_last = rest == ["POP_TOP", *["LOAD_CONST"] * 3] or rest[:2] == ["POP_TOP", "POP_BLOCK"]
+    later_blocks = (
+        "".join(_list_instructions(frame, after, sys.maxsize)).count("WITH")
+        for after in (start, offset)
+    )
+    return is_last and len({*later_blocks}) == 1  # or else it ends an inner block
+
+
+def _is_measuring_distance() -> bool:
+    """Return whether the test's current operation looks like the one in ``abs(f(x) - 0.5)``."""
+    frame = _find_calling_frame()
+    is_argument = "CALL" in "".join(_list_instructions(frame, frame.f_lasti, 1))
+    return is_argument and not {"abs", "fabs"}.isdisjoint(frame.f_code.co_names)
 
 
 def _is_named_by_test(name: str) -> bool:
