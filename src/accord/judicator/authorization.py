@@ -208,9 +208,9 @@ class _ExecutorGuard(ExecutorCalls):
         self._check_readable(digest)
         return self._inner.read_blob(digest, offset, size)
 
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
+    def blob_size(self, digest: Digest) -> int | None:
         self._check_readable(digest)
-        return self._inner.blob_size(digest, user)
+        return self._inner.blob_size(digest)
 
     def _check_readable(self, digest: Digest) -> None:
         if not self._access.can_read_blob(self._name, digest):

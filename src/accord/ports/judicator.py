@@ -355,6 +355,13 @@ class UploadCalls(Protocol):
         """Return the bytes received so far for an unfinished upload; 0 if it is unknown."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def blob_size_for(self, digest: Digest, user: str) -> int | None:
+        """Return the size in bytes, or None if the blob does not exist or the user has no access.
+
+        If the user has access, the blob is retained for ``blob_grace`` from now.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         """Grant a user access to a blob. Return its size in bytes, or None if it does not exist."""
 

@@ -615,8 +615,10 @@ service Judicator {
   /** Read up to `size` bytes (at most 1 MiB). Empty at the end of the blob. */
   binary read_blob(1: string digest, 2: i64 offset, 3: i64 size) throws (1: Fault fault)
 
-  /** The size of a blob that `user` may reference; "": of any blob. */
-  MaybeSize blob_size(1: string digest, 2: string user) throws (1: Fault fault)
+  MaybeSize blob_size(1: string digest) throws (1: Fault fault)
+
+  /** The size of a blob that `user` may reference. */
+  MaybeSize blob_size_for(1: string digest, 2: string user) throws (1: Fault fault)
 }
 
 /** A response with timing information. */

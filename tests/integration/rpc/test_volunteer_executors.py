@@ -232,7 +232,7 @@ def test_executor_upload_is_not_attributed_to_a_user(lab: Lab) -> None:
     client.write_blob("1", 0, b"x" * 9999)
     digest, _ = client.commit_blob("1", "alice")
     assert lab.judicator.blob_size(digest) == 9999
-    assert lab.judicator.blob_size(digest, "alice") is None
+    assert lab.judicator.blob_size_for(digest, "alice") is None
 
 
 def test_volunteer_executor_count_and_info_size_are_limited(
@@ -255,17 +255,17 @@ def test_volunteer_result_may_reference_only_its_own_uploads(lab: Lab) -> None:
     lab.add_public_task(user=UserName("eve"))
     guessing, honest = lab.connect_executor("eve-1", "eve"), lab.connect_executor("bob-1", "bob")
     guessing.finish(*guessing.take(), end=end)
-    assert lab.judicator.blob_size(inline_content(data).digest, "eve") is None
+    assert lab.judicator.blob_size_for(inline_content(data).digest, "eve") is None
     lab.clients[-1].write_blob("1", 0, data)
     digest, size = lab.clients[-1].commit_blob("1")
     honest.finish(*honest.take(), end=end)
-    assert lab.judicator.blob_size(digest, "eve") is None, "it is not confirmed yet"
+    assert lab.judicator.blob_size_for(digest, "eve") is None, "it is not confirmed yet"
     witness = lab.connect_executor("ada-1", "ada")
     lab.clients[-1].write_blob("1", 0, data)
     lab.clients[-1].commit_blob("1")
     lab.pass_time(2)  # the backoff after the failure
     witness.finish(*witness.take(), end=end)
-    assert lab.judicator.blob_size(digest, "eve") == size
+    assert lab.judicator.blob_size_for(digest, "eve") == size
 
 
 def test_volunteer_uploads_cannot_exhaust_upload_slots(

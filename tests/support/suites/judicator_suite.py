@@ -1469,10 +1469,11 @@ class _Blobs:
     def test_blob_is_visible_only_to_users_with_access(self, judicator: Judicator) -> None:
         judicator.write_blob("u", 0, b"one")
         digest, _ = judicator.commit_blob("u", "ann")
-        assert judicator.blob_size(digest, "ann") == 3
-        assert judicator.blob_size(digest, "bob") is None
+        assert judicator.blob_size_for(digest, "ann") == 3
+        assert judicator.blob_size_for(digest, "bob") is None
+        assert judicator.blob_size_for(digest, "") is None
         assert judicator.allow_blob(digest, "bob") == 3
-        assert judicator.blob_size(digest, "bob") == 3
+        assert judicator.blob_size_for(digest, "bob") == 3
         assert judicator.allow_blob(Digest("0" * 64), "bob") is None
 
     def test_task_may_reference_only_its_users_blobs(self, judicator: Judicator) -> None:
@@ -1570,20 +1571,21 @@ class _Courses:
             "Algorithms",
             ("two-sum",),
         )
-        assert ProblemStub(judicator.channel).list_courses("").items == (changed,)
+        assert ProblemStub(judicator.channel).list_all_courses().items == (changed,)
         assert (
             ProblemStub(judicator.channel).list_courses(ANN)
             == ProblemStub(judicator.channel).list_courses(TINA)
-            == ProblemStub(judicator.channel).list_courses("")
+            == ProblemStub(judicator.channel).list_all_courses()
         )
         assert not ProblemStub(judicator.channel).list_courses(BOB).items
+        assert not ProblemStub(judicator.channel).list_courses("").items
         for name, students in (("a/b", (ANN,)), ("algo", (UserName("a b"),))):
             with pytest.raises(Invalid):
                 ProblemStub(judicator.channel).change_course(
                     name, TINA, CourseChange(students=students)
                 )
         ProblemStub(judicator.channel).delete_course("algo")
-        assert not ProblemStub(judicator.channel).list_courses("").items
+        assert not ProblemStub(judicator.channel).list_all_courses().items
         with pytest.raises(NotFound):
             ProblemStub(judicator.channel).delete_course("algo")
 
@@ -1737,15 +1739,15 @@ class _Problems:
         first = ProblemStub(judicator.channel).put_problem(make_version(judicator, title="One"))
         assert (first.number, first.case_pack.problem, first.case_pack.version) == (1, "sum", 1)
         second = ProblemStub(judicator.channel).put_problem(make_version(judicator, title="Two"))
-        assert ProblemStub(judicator.channel).get_problem("sum", 0, "") == second
-        assert ProblemStub(judicator.channel).get_problem("sum", 1, "") == first
+        assert ProblemStub(judicator.channel).get_any_problem("sum", 0) == second
+        assert ProblemStub(judicator.channel).get_any_problem("sum", 1) == first
         assert ProblemStub(judicator.channel).activate_version("sum", 1).version == 1
-        assert ProblemStub(judicator.channel).get_problem("sum", 0, "") == first
+        assert ProblemStub(judicator.channel).get_any_problem("sum", 0) == first
         assert ProblemStub(judicator.channel).put_problem(make_version(judicator)).number == 3
         for call in (
-            lambda: ProblemStub(judicator.channel).get_problem("sum", 9, ""),
+            lambda: ProblemStub(judicator.channel).get_any_problem("sum", 9),
             lambda: ProblemStub(judicator.channel).activate_version("sum", 9),
-            lambda: ProblemStub(judicator.channel).get_problem("none", 0, ""),
+            lambda: ProblemStub(judicator.channel).get_any_problem("none", 0),
             lambda: ProblemStub(judicator.channel).delete_problem("none"),
         ):
             with pytest.raises(NotFound):
@@ -1775,27 +1777,28 @@ class _Problems:
         (task,) = judicator.add([make_submission(version)])
         ProblemStub(judicator.channel).delete_problem("sum")
         with pytest.raises(NotFound):
-            ProblemStub(judicator.channel).get_problem("sum", 0, "")
+            ProblemStub(judicator.channel).get_any_problem("sum", 0)
         with pytest.raises(NotFound):
-            ProblemStub(judicator.channel).get_problem("sum", 1, "")
-        assert ProblemStub(judicator.channel).list_problems(ProblemQuery()).items == ()
+            ProblemStub(judicator.channel).get_any_problem("sum", 1)
+        assert ProblemStub(judicator.channel).list_all_problems(ProblemQuery()).items == ()
         assert judicator.get(task.id).task == task
 
     def test_visible_problems_are_listed_by_name(self, judicator: Judicator) -> None:
         for name in ("c", "a", "b"):
             hidden = {"audience": Audience(users=(SAM,))} if name == "b" else {}
             ProblemStub(judicator.channel).put_problem(make_version(judicator, name, **hidden))
-        page = ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=2))
+        page = ProblemStub(judicator.channel).list_all_problems(ProblemQuery(limit=2))
         assert ([problem.name for problem in page.items], page.next) == (["a", "b"], "b")
-        rest = ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=2, cursor="b"))
+        rest = ProblemStub(judicator.channel).list_all_problems(ProblemQuery(limit=2, cursor="b"))
         assert ([problem.name for problem in rest.items], rest.next) == (["c"], None)
-        for user, visible in ((SAM, ["a", "b", "c"]), (UserName("eve"), ["a", "c"])):
-            listing = ProblemStub(judicator.channel).list_problems(ProblemQuery(user=user))
+        for user, visible in ((SAM, ["a", "b", "c"]), ("eve", ["a", "c"]), ("", ["a", "c"])):
+            listing = ProblemStub(judicator.channel).list_problems(ProblemQuery(), user)
             assert [problem.name for problem in listing.items] == visible
-        with pytest.raises(NotFound):
-            ProblemStub(judicator.channel).get_problem("b", 0, "eve")
+        for stranger in ("eve", ""):
+            with pytest.raises(NotFound):
+                ProblemStub(judicator.channel).get_problem("b", 0, stranger)
         with pytest.raises(Invalid):
-            ProblemStub(judicator.channel).list_problems(ProblemQuery(limit=0))
+            ProblemStub(judicator.channel).list_all_problems(ProblemQuery(limit=0))
 
     def test_submissions_are_scored_and_rejudged_once(self, judicator: Judicator) -> None:
         version = ProblemStub(judicator.channel).put_problem(make_version(judicator))

@@ -322,9 +322,16 @@ class Examples:
         assert msgpack.decode(self.client.get_problem(name, 0, "ann"))["name"] == name
         assert self.fault(self.client.get_problem, name, 0, "bob").code == "not_found"
 
+    def get_any_problem(self) -> None:
+        assert msgpack.decode(self.client.get_any_problem(self.make_problem(), 0))["number"] == 1
+
     def list_problems(self) -> None:
+        query = msgpack.encode({"search": self.make_problem()})
+        assert msgpack.decode(self.client.list_problems(query, "ann"))["items"]
+
+    def list_all_problems(self) -> None:
         name = self.make_problem()
-        page = msgpack.decode(self.client.list_problems(msgpack.encode({"search": name})))
+        page = msgpack.decode(self.client.list_all_problems(msgpack.encode({"search": name})))
         assert [item["name"] for item in page["items"]] == [name]
 
     def activate_version(self) -> None:
@@ -333,7 +340,7 @@ class Examples:
     def delete_problem(self) -> None:
         name = self.make_problem()
         self.client.delete_problem(name)
-        assert self.fault(self.client.get_problem, name, 0, "").code == "not_found"
+        assert self.fault(self.client.get_any_problem, name, 0).code == "not_found"
 
     def scores(self) -> None:
         query = msgpack.encode({"problems": [self.make_problem()]})
@@ -354,6 +361,10 @@ class Examples:
     def list_courses(self) -> None:
         self.enroll()
         assert msgpack.decode(self.client.list_courses("ann"))["items"]
+
+    def list_all_courses(self) -> None:
+        self.enroll()
+        assert msgpack.decode(self.client.list_all_courses())["items"]
 
     def change_course(self) -> None:
         change = msgpack.encode({"title": "Algorithms"})
@@ -377,6 +388,10 @@ class Examples:
         self.client.change_course("finals", "tina", change)
         assert msgpack.decode(self.client.contest_board("finals", "ann"))["rows"][0][1] == "ann"
 
+    def jury_board(self) -> None:
+        self.contest_board()
+        assert msgpack.decode(self.client.jury_board("finals"))["rows"][0][1] == "ann"
+
     def change_schedule(self) -> None:
         change = msgpack.encode({"fields": ["closes"], "values": {"closes": 5.0}})
         entry = msgpack.decode(self.client.change_schedule(self.make_problem(), change))
@@ -386,7 +401,10 @@ class Examples:
         assert not msgpack.decode(self.client.submissions(self.make_problem()))["items"]
 
     def adjustments(self) -> None:
-        assert not msgpack.decode(self.client.adjustments(self.make_problem(), ""))["items"]
+        assert not msgpack.decode(self.client.adjustments(self.make_problem(), "ann"))["items"]
+
+    def all_adjustments(self) -> None:
+        assert not msgpack.decode(self.client.all_adjustments(self.make_problem()))["items"]
 
     def adjust(self) -> None:
         change = msgpack.encode({"fields": ["points"], "values": {"points": None}})
@@ -581,8 +599,10 @@ class Examples:
         assert self.client.read_blob(blob.digest, 250, 100) == bytes(range(250, 256))
 
     def blob_size(self) -> None:
-        assert self.client.blob_size(self.make_blob(b"twelve bytes").digest, "").size == 12
-        assert self.client.blob_size("0" * 64, "ann").size is None
+        assert self.client.blob_size(self.make_blob(b"twelve bytes").digest).size == 12
+
+    def blob_size_for(self) -> None:
+        assert self.client.blob_size_for("0" * 64, "ann").size is None
 
     def upload_size(self) -> None:
         self.client.write_blob("unfinished", 0, b"abc")
@@ -591,7 +611,7 @@ class Examples:
     def allow_blob(self) -> None:
         digest = self.make_blob(b"twelve bytes").digest
         assert self.client.allow_blob(digest, "bob").size == 12
-        assert self.client.blob_size(digest, "bob").size == 12
+        assert self.client.blob_size_for(digest, "bob").size == 12
 
     def fault(self, call: Callable[..., Any], *arguments: Any) -> Any:
         """The declared error that it raises."""

@@ -49,8 +49,14 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
     def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
         return self._channel.call(ProblemCalls.get_problem, name, version, user)
 
-    def list_problems(self, query: ProblemQuery) -> ProblemPage:
-        return self._channel.call(ProblemCalls.list_problems, query)
+    def get_any_problem(self, name: str, version: int) -> ProblemVersion:
+        return self._channel.call(ProblemCalls.get_any_problem, name, version)
+
+    def list_problems(self, query: ProblemQuery, user: str) -> ProblemPage:
+        return self._channel.call(ProblemCalls.list_problems, query, user)
+
+    def list_all_problems(self, query: ProblemQuery) -> ProblemPage:
+        return self._channel.call(ProblemCalls.list_all_problems, query)
 
     def activate_version(self, name: str, version: int) -> ProblemEntry:
         return self._channel.call(ProblemCalls.activate_version, name, version)
@@ -70,8 +76,14 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
     def contest_board(self, name: str, user: str) -> ContestBoard:
         return self._channel.call(ScoreCalls.contest_board, name, user)
 
+    def jury_board(self, name: str) -> ContestBoard:
+        return self._channel.call(ScoreCalls.jury_board, name)
+
     def adjustments(self, name: str, user: str) -> Adjustments:
         return self._channel.call(ScoreCalls.adjustments, name, user)
+
+    def all_adjustments(self, name: str) -> Adjustments:
+        return self._channel.call(ScoreCalls.all_adjustments, name)
 
     def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
         return self._channel.call(ScoreCalls.adjust, name, user, change)
@@ -84,6 +96,9 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
 
     def list_courses(self, user: str) -> Courses:
         return self._channel.call(CourseCalls.list_courses, user)
+
+    def list_all_courses(self) -> Courses:
+        return self._channel.call(CourseCalls.list_all_courses)
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
         return self._channel.call(CourseCalls.change_course, name, user, change)

@@ -1,4 +1,8 @@
-"""The RPC interface of problems and courses; see ``ports.calls``."""
+"""The RPC interface of problems and courses; see ``ports.calls``.
+
+A call that shows what one user may see does so for every value of ``user``. To see everything takes a
+separate call.
+"""
 
 from __future__ import annotations
 
@@ -81,15 +85,23 @@ class ProblemCalls(Protocol):
         """Return a problem version (0: the active one). Raises NotFound if it is missing or hidden from
         ``user``.
 
-        An empty ``user`` skips the visibility check. The schedule is the current one, with the user's own
-        deadline.
+        The schedule is the current one, with the user's own deadline.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def list_problems(self, query: ProblemQuery) -> ProblemPage:
-        """Return a page of problems, sorted by name. Raises Invalid unless the limit is between 1 and
-        1000.
+    def get_any_problem(self, name: str, version: int) -> ProblemVersion:
+        """Like ``get_problem``, whoever may see it. For administrators."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_problems(self, query: ProblemQuery, user: str) -> ProblemPage:
+        """Return a page of the problems that ``user`` may see, sorted by name.
+
+        Raises Invalid unless the limit is between 1 and 1000.
         """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_all_problems(self, query: ProblemQuery) -> ProblemPage:
+        """Like ``list_problems``, whoever may see them."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def activate_version(self, name: str, version: int) -> ProblemEntry:
@@ -134,14 +146,22 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def contest_board(self, name: str, user: str) -> ContestBoard:
-        """Return a contest's scoreboard as a participant sees it, or for "" without the freeze.
+        """Return a contest's scoreboard as a participant sees it.
 
         Raises NotFound if the course is no contest, or the user is not in it.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def jury_board(self, name: str) -> ContestBoard:
+        """Return a contest's scoreboard without the freeze. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def adjustments(self, name: str, user: str) -> Adjustments:
-        """Return the extensions and manual points of ``user`` ("": all users) in a problem."""
+        """Return the extensions and manual points of ``user`` in a problem."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def all_adjustments(self, name: str) -> Adjustments:
+        """Return the extensions and manual points of all users in a problem."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
@@ -158,7 +178,11 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_courses(self, user: str) -> Courses:
-        """Return the courses that ``user`` attends or teaches ("": all courses), sorted by name."""
+        """Return the courses that ``user`` attends or teaches, sorted by name."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_all_courses(self) -> Courses:
+        """Return all courses, sorted by name."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:

@@ -8,11 +8,17 @@ service Problems {
   /** Stores a ProblemVersion document, and returns it with its number. */
   binary put_problem(1: binary version) throws (1: accord.Fault fault)
 
-  /** A ProblemVersion document. `version` 0: the active one. `user` "": no visibility check. */
+  /** A ProblemVersion document, if `user` may see it. `version` 0: the active one. */
   binary get_problem(1: string name, 2: i64 version, 3: string user) throws (1: accord.Fault fault)
 
-  /** A ProblemPage document for a ProblemQuery document. */
-  binary list_problems(1: binary query) throws (1: accord.Fault fault)
+  /** The same, whoever may see it. */
+  binary get_any_problem(1: string name, 2: i64 version) throws (1: accord.Fault fault)
+
+  /** A ProblemPage document for a ProblemQuery document, with what `user` may see. */
+  binary list_problems(1: binary query, 2: string user) throws (1: accord.Fault fault)
+
+  /** The same, whoever may see them. */
+  binary list_all_problems(1: binary query) throws (1: accord.Fault fault)
 
   /** A ProblemEntry document. */
   binary activate_version(1: string name, 2: i64 version) throws (1: accord.Fault fault)
@@ -28,11 +34,17 @@ service Problems {
   /** A SubmissionList document: all submissions to a problem. */
   binary submissions(1: string name) throws (1: accord.Fault fault)
 
-  /** A ContestBoard document, as a participant sees it. `user` "": without the freeze. */
+  /** A ContestBoard document, as a participant sees it. */
   binary contest_board(1: string name, 2: string user) throws (1: accord.Fault fault)
 
-  /** An Adjustments document: the extensions and manual points in a problem. `user` "": of all users. */
+  /** The same, without the freeze. */
+  binary jury_board(1: string name) throws (1: accord.Fault fault)
+
+  /** An Adjustments document: the extensions and manual points of a user in a problem. */
   binary adjustments(1: string name, 2: string user) throws (1: accord.Fault fault)
+
+  /** The same, of all users. */
+  binary all_adjustments(1: string name) throws (1: accord.Fault fault)
 
   /** Applies an AdjustmentChange document and returns the Adjustment document. */
   binary adjust(1: string name, 2: string user, 3: binary change) throws (1: accord.Fault fault)
@@ -43,8 +55,11 @@ service Problems {
   /** A RejudgeProgress document. `user` "": all users. `batch`, `after`: from the last response, or "". */
   binary rejudge(1: string name, 2: string user, 3: string batch, 4: string after) throws (1: accord.Fault fault)
 
-  /** A Courses document: the courses that a user attends or teaches, or all courses (""). */
+  /** A Courses document: the courses that a user attends or teaches. */
   binary list_courses(1: string user) throws (1: accord.Fault fault)
+
+  /** A Courses document with all courses. */
+  binary list_all_courses() throws (1: accord.Fault fault)
 
   /** Applies a CourseChange document and returns the Course document. `user` owns a new course. */
   binary change_course(1: string name, 2: string user, 3: binary change) throws (1: accord.Fault fault)

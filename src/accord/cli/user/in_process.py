@@ -324,10 +324,10 @@ class _MemoryBlobs:
         data = self._uploads.pop(upload, bytearray())
         self._blobs[Digest(hashlib.sha256(data).hexdigest())] = data
 
-    def blob_size(self, digest: Digest, _user: UserName) -> int | None:
+    def blob_size_for(self, digest: Digest, _user: UserName) -> int | None:
         return len(self._blobs[digest]) if digest in self._blobs else None
 
-    allow_blob = blob_size
+    allow_blob = blob_size_for
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         if digest not in self._blobs:

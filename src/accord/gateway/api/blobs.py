@@ -75,7 +75,11 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     HEAD returns its size, or the offset of an unfinished upload.
     """
     digest, caller, judicator = Digest(path.sha256), current_caller(), current_services().judicator
-    size = judicator.blob_size(digest, "" if caller.admin else caller.user)
+    size = (
+        judicator.blob_size(digest)
+        if caller.admin
+        else judicator.blob_size_for(digest, caller.user)
+    )
     if size is not None:
         read = partial(judicator.read_blob, digest)
         try:
@@ -186,7 +190,7 @@ class _BlobUpload:
         raise Unavailable
 
     def _stored_size(self) -> int | None:
-        return self._judicator.blob_size(self._digest, self._user)
+        return self._judicator.blob_size_for(self._digest, self._user)
 
 
 def _iter_chunks(read: Callable[[], bytes]) -> Iterator[bytes]:

@@ -449,6 +449,9 @@ class UploadSpool(UploadCalls, BlobCalls):
                 raise NotFound("There is no such upload. Start it again.")
             return self._committed[name]
 
+    def blob_size_for(self, digest: Digest, user: str) -> int | None:
+        return self._blobs.size_for(digest, UserName(user))
+
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         return self._blobs.allow(digest, UserName(user))
 
@@ -459,12 +462,8 @@ class UploadSpool(UploadCalls, BlobCalls):
             self._blobs.read(ids.parse_digest(digest), offset, min(size, MAX_CHUNK_BYTES))
         )
 
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        return (
-            self._blobs.size_for(digest, UserName(user))
-            if user
-            else self._blobs.size(ids.parse_digest(digest))
-        )
+    def blob_size(self, digest: Digest) -> int | None:
+        return self._blobs.size(ids.parse_digest(digest))
 
     def usage_by_user(self) -> Counter[UserName]:
         """Return the bytes of unfinished uploads by user. Other owners are left out."""

@@ -24,6 +24,7 @@ from accord.apps.problems.catalog.services import (
     entry_out,
     get_editable_problem,
     get_visible_problem,
+    list_visible_problems,
     problem_out,
     resolve_owner,
 )
@@ -74,10 +75,7 @@ def _request_body_schema(model: str) -> dict[str, Any]:
 @api.get("", responses={200: ProblemsOut}, operation_id="list_problems")
 def index(query: ProblemsQuery) -> Response:
     """List the problems that you may see, by name."""
-    who = current_caller()
-    who.require_role(Role.READER)
-    user = None if who.admin else who.user
-    page = problem_client().list_problems(ProblemQuery(user=user, **query.model_dump()))
+    page = list_visible_problems(ProblemQuery(**query.model_dump()))
     return json_response(
         ProblemsOut(items=[entry_out(entry) for entry in page.items], next=page.next)
     )

@@ -194,21 +194,28 @@ class ProblemHandler(ProblemCalls):
         raise AssertionError  # count has no end
 
     def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
-        entry = self._get_entry(name)
-        viewer, courses = self._viewer(user)
+        entry, viewer = self._get_entry(name), UserName(user)
+        courses = self._courses.list_courses(user).items
         if not is_visible(entry, viewer, courses, self._store.now(), self._courses.may_list):
             raise problem_not_found(name)
-        if viewer and version not in (0, entry.version) and not teaches(entry, viewer, courses):
+        if version not in (0, entry.version) and not teaches(entry, viewer, courses):
             raise NotFound(f"Only its teachers can see other versions of {name}.", name=name)
-        stored = self._get_version(name, version or entry.version)
-        schedule = schedule_of(self._personalize(entry, viewer, courses))
-        return replace(stored, **msgspec.structs.asdict(schedule))
+        return self._with_schedule(self._personalize(entry, viewer, courses), version)
+
+    def get_any_problem(self, name: str, version: int) -> ProblemVersion:
+        entry = _require_entry(name, self._store.get_value(ENTRY_PREFIX + name))
+        return self._with_schedule(entry, version)
+
+    def _with_schedule(self, entry: ProblemEntry, version: int) -> ProblemVersion:
+        """Return a version (0: the active one) with the schedule of ``entry``."""
+        stored = self._get_version(entry.name, version or entry.version)
+        return replace(stored, **msgspec.structs.asdict(schedule_of(entry)))
 
     def _personalize(
-        self, entry: ProblemEntry, user: UserName | None, courses: Sequence[Course]
+        self, entry: ProblemEntry, user: UserName, courses: Sequence[Course]
     ) -> ProblemEntry:
         """Return the entry with a student's own deadline."""
-        if user is None or teaches(entry, user, courses):
+        if teaches(entry, user, courses):
             return entry
         due, cutoff = find_deadline(self._store, self._courses, entry, user, courses)
         if math.isinf(due):
@@ -224,10 +231,6 @@ class ProblemHandler(ProblemCalls):
 
         return update_value(self._store, ENTRY_PREFIX + name, apply, subject="problem")
 
-    def _viewer(self, user: str) -> tuple[UserName | None, tuple[Course, ...]]:
-        """Return the viewing user (None: unrestricted) and the courses that they attend or teach."""
-        return (UserName(user), self._courses.list_courses(user).items) if user else (None, ())
-
     def _get_entry(self, name: str) -> ProblemEntry:
         entry = find_entry(self._store, name)
         if entry is None:
@@ -240,22 +243,25 @@ class ProblemHandler(ProblemCalls):
             raise NotFound(f"The problem {name} has no version {number}.", name=name)
         return _read_version(stored)
 
-    def list_problems(self, query: ProblemQuery) -> ProblemPage:
-        if not 1 <= query.limit <= PAGE_SIZE:
-            raise Invalid(f"limit must lie between 1 and {PAGE_SIZE}.", field="limit")
-        user, courses = self._viewer(query.user or "")
-        now, text = self._store.now(), query.search.casefold()
-        matching = (
-            entry
-            for search_text, entry in self._candidates(query)
-            if text in search_text and is_visible(entry, user, courses, now, self._courses.may_list)
+    def list_problems(self, query: ProblemQuery, user: str) -> ProblemPage:
+        viewer, courses = UserName(user), self._courses.list_courses(user).items
+        now, may_list = self._store.now(), self._courses.may_list
+        visible = (
+            self._personalize(entry, viewer, courses)
+            for entry in self._search(query)
+            if is_visible(entry, viewer, courses, now, may_list)
         )
-        entries = tuple(itertools.islice(matching, query.limit + 1))
-        items = tuple(
-            summarize_entry(self._personalize(entry, user, courses))
-            for entry in entries[: query.limit]
+        return _first_page(visible, query.limit)
+
+    def list_all_problems(self, query: ProblemQuery) -> ProblemPage:
+        return _first_page(self._search(query), query.limit)
+
+    def _search(self, query: ProblemQuery) -> Iterator[ProblemEntry]:
+        """Return the entries that match, without those of deleted problems."""
+        wanted = query.search.casefold()
+        return (
+            entry for text, entry in self._candidates(query) if entry.version and wanted in text
         )
-        return ProblemPage(items=items, next=items[-1].name if len(entries) > len(items) else None)
 
     def _candidates(self, query: ProblemQuery) -> Iterator[tuple[str, ProblemEntry]]:
         """Return the entries to filter, each with its search text."""
@@ -340,6 +346,13 @@ class ProblemHandler(ProblemCalls):
         name = f"{version.name}, version {version.number}"
         new = NewBatch(user=version.owner, source=BatchSource.STREAM, name=name)
         return self._batches.create_batch(new).id
+
+
+def _first_page(entries: Iterator[ProblemEntry], limit: int) -> ProblemPage:
+    if not 1 <= limit <= PAGE_SIZE:
+        raise Invalid(f"limit must lie between 1 and {PAGE_SIZE}.", field="limit")
+    items = tuple(map(summarize_entry, itertools.islice(entries, limit)))
+    return ProblemPage(items=items, next=items[-1].name if next(entries, None) else None)
 
 
 def _verdicts_by_index(cases: Sequence[CaseResult]) -> tuple[Verdict | None, ...]:

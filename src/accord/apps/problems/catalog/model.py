@@ -231,8 +231,6 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Filters and pagination for listing problems."""
 
-    user: UserName | None = None
-    """Only those that this user may see. None: all."""
     names: tuple[ProblemName, ...] = ()
     """Only these, in this order and on one page."""
     search: str = ""
@@ -309,17 +307,15 @@ def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) ->
 
 def is_visible(
     entry: ProblemEntry,
-    user: UserName | None,
+    user: UserName,
     courses: Collection[Course],
     now: float,
     may_list: Callable[[UserName, UserName], bool],
 ) -> bool:
-    """Return whether a user who belongs to ``courses`` may see the problem. ``user=None`` sees all
-    problems.
-    """
+    """Return whether a user who belongs to ``courses`` may see the problem."""
     if not entry.version:
         return False
-    if user is None or teaches(entry, user, courses):
+    if teaches(entry, user, courses):
         return True
     return (entry.opens or 0) <= now and access_end(entry, user, courses, now, may_list) is not None
 

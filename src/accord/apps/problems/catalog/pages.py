@@ -21,6 +21,7 @@ from accord.apps.problems.catalog.services import (
     get_editable_problem,
     get_taught_problem,
     get_visible_problem,
+    list_visible_problems,
     problem_out,
     render_problem_statement,
 )
@@ -32,14 +33,21 @@ from accord.apps.problems.scoring.contest import problem_label
 from accord.apps.problems.scoring.deadlines import DAY_SECONDS, Adjustment
 from accord.apps.problems.scoring.model import Score
 from accord.apps.problems.scoring.schemas import AdjustmentOut
-from accord.apps.problems.scoring.services import save_adjustment, save_schedule
-from accord.apps.problems.submissions.services import add_submission, start_rejudge
-from accord.core.lifecycle.status import TaskQuery, TaskSummary
+from accord.apps.problems.scoring.services import (
+    save_adjustment,
+    save_schedule,
+    visible_adjustments,
+)
+from accord.apps.problems.submissions.services import (
+    add_submission,
+    list_visible_submissions,
+    start_rejudge,
+)
+from accord.core.lifecycle.status import TaskSummary
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
-from accord.core.model.user import Role
 from accord.gateway.api.batches import get_batch
 from accord.gateway.api.cluster import languages_out
 from accord.gateway.api.responses import batch_out
@@ -74,13 +82,10 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 @blueprint.get("")
 def index() -> str:
     """Show the problems of the caller's courses, followed by all other visible problems."""
-    who = current_caller()
-    who.require_role(Role.READER)
-    user = None if who.admin else who.user
     search, cursor = request.args.get("search", "")[:200], request.args.get("cursor", "")
     sections = [] if search or cursor else [_course_section(entry) for entry in visible_courses()]
     listed = {problem.name for section in sections for problem in section.problems}
-    page = problem_client().list_problems(ProblemQuery(user=user, search=search, cursor=cursor))
+    page = list_visible_problems(ProblemQuery(search=search, cursor=cursor))
     others = [problem for problem in page.items if problem.name not in listed]
     if others or not sections:
         title = "Other problems" if sections else ""
@@ -100,13 +105,10 @@ def index() -> str:
 
 
 def _course_section(course: Course) -> Section:
-    who = current_caller()
     problems: Sequence[ProblemEntry] = ()
     if course.problems:
-        query = ProblemQuery(
-            names=course.problems, user=None if who.admin else who.user, limit=1000
-        )
-        problems = problem_client().list_problems(query).items
+        query = ProblemQuery(names=course.problems, limit=1000)
+        problems = list_visible_problems(query).items
     return Section(title=course.title or course.name, problems=problems, course=course)
 
 
@@ -196,7 +198,9 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
     teaches = caller_teaches_problem(version)
     student = UserName(request.args.get("user", "").strip()) if teaches else current_caller().user
     attempts = _recent_submissions(version, student)
-    adjustments = problem_client().adjustments(version.name, student).items
+    adjustments = visible_adjustments(version).items
+    if student:
+        adjustments = {user: item for user, item in adjustments.items() if user == student}
     cutoff = None if version.closes is None else version.closes + version.late_days * DAY_SECONDS
     own = problem_client().scores(
         ScoresQuery(problems=(version.name,), user=student or current_caller().user)
@@ -247,12 +251,8 @@ def _list_students(version: ProblemVersion) -> list[UserName]:
     return sorted({*members, *version.audience.users})
 
 
-def _recent_submissions(version: ProblemVersion, user: str | None) -> RecentSubmissions:
-    judicator = current_services().judicator
-    query = TaskQuery(
-        problem=version.name, user=UserName(user) if user else None, limit=MAX_LISTED_SUBMISSIONS
-    )
-    summaries = judicator.search(query).items
+def _recent_submissions(version: ProblemVersion, user: str) -> RecentSubmissions:
+    summaries = list_visible_submissions(version, user or None, MAX_LISTED_SUBMISSIONS).items
     show_verdicts = version.show != "score" or caller_teaches_problem(version)
     judged = [summary.id for summary in summaries if summary.status.done] if show_verdicts else []
     return RecentSubmissions(

@@ -9,6 +9,8 @@ import msgspec
 from accord.apps.problems.catalog.model import (
     MIN_CONFIDENTIAL_ISOLATION,
     ProblemEntry,
+    ProblemPage,
+    ProblemQuery,
     ProblemVersion,
 )
 from accord.apps.problems.catalog.schemas import EntryOut, ProblemOut, SampleOut
@@ -31,7 +33,16 @@ def get_visible_problem(name: str, version: int = 0) -> ProblemVersion:
     """Return a version of a problem that the caller may see. Raises NotFound."""
     who = current_caller()
     who.require_role(Role.READER)
-    return problem_client().get_problem(name, version, "" if who.admin else who.user)
+    if who.admin:
+        return problem_client().get_any_problem(name, version)
+    return problem_client().get_problem(name, version, who.user)
+
+
+def list_visible_problems(query: ProblemQuery) -> ProblemPage:
+    """Return a page of the problems that the caller may see."""
+    who, client = current_caller(), problem_client()
+    who.require_role(Role.READER)
+    return client.list_all_problems(query) if who.admin else client.list_problems(query, who.user)
 
 
 def caller_teaches_problem(version: ProblemVersion) -> bool:
@@ -148,7 +159,7 @@ def resolve_owner(name: str, who: Caller) -> UserName:
     if not who.admin:
         return who.user
     try:
-        return problem_client().get_problem(name, 0, "").owner
+        return problem_client().get_any_problem(name, 0).owner
     except NotFound:
         return who.user
 

@@ -75,19 +75,18 @@ class CourseHandler(CourseCalls):
         """A cache for ``_is_independent``, which never becomes false again."""
 
     def list_courses(self, user: str) -> Courses:
-        courses = (
-            _read_course(record.value)
-            for record in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
-        )
         return Courses(
             items=tuple(
                 course
-                for course in courses
-                if not user
-                or course.is_taught_by(UserName(user))
+                for course in self.list_all_courses().items
+                if course.is_taught_by(UserName(user))
                 or (user in course.students and self.may_list(course.owner, UserName(user)))
             )
         )
+
+    def list_all_courses(self) -> Courses:
+        records = self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+        return Courses(items=tuple(_read_course(record.value) for record in records))
 
     def may_list(self, owner: UserName, user: UserName) -> bool:
         """Return whether a teacher's lists give the user rights: no other teacher can sign in as them."""
@@ -194,7 +193,7 @@ class CourseHandler(CourseCalls):
 
     def check_audience(self, owner: UserName, names: Collection[str]) -> None:
         """Raise Invalid if one of the named courses exists and the problem's owner does not teach it."""
-        for course in self.list_courses("").items if names else ():
+        for course in self.list_all_courses().items if names else ():
             if course.name in names and not course.is_taught_by(owner):
                 raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
 
@@ -251,7 +250,7 @@ class CourseHandler(CourseCalls):
     def roster_bytes(self) -> Counter[UserName]:
         """Return the total size of class lists in bytes, by the owner of the course."""
         usage: Counter[UserName] = Counter()
-        for course in self.list_courses("").items:
+        for course in self.list_all_courses().items:
             usage[course.owner] += len(self._store.get_value(ROSTER_PREFIX + course.name) or b"")
         return usage
 
@@ -311,7 +310,7 @@ class CourseHandler(CourseCalls):
 
     def _students_of_others(self, teacher: UserName) -> set[UserName]:
         """Return the users who attend, or ever had a token of, a course that the teacher does not teach."""
-        courses = self.list_courses("").items
+        courses = self.list_all_courses().items
         taught = {course.name for course in courses if course.is_taught_by(teacher)}
         return {
             *(token.user for token in self._store.tokens() if token.course not in taught),

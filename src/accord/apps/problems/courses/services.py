@@ -26,7 +26,8 @@ def visible_courses() -> tuple[Course, ...]:
     """Return the courses that the caller is in or teaches; all for administrators."""
     who = current_caller()
     who.require_role(Role.READER)
-    return problem_client().list_courses("" if who.admin else who.user).items
+    client = problem_client()
+    return (client.list_all_courses() if who.admin else client.list_courses(who.user)).items
 
 
 def caller_teaches_course(course: Course) -> bool:
@@ -67,7 +68,7 @@ def course_out(course: Course) -> CourseOut:
 def list_invitations() -> dict[str, str]:
     """Return the owner of each course that the caller is invited to teach."""
     who = current_caller()
-    courses = problem_client().list_courses("").items if who.role.includes(Role.TEACHER) else ()
+    courses = problem_client().list_all_courses().items if who.role.includes(Role.TEACHER) else ()
     return {course.name: course.owner for course in courses if who.user in course.invited}
 
 
@@ -109,7 +110,7 @@ def _check_problems(
     Adding a problem reveals all its submissions to the course's teachers, so the owner must consent.
     """
     entries = (
-        problem_client().list_problems(ProblemQuery(names=tuple(names), limit=1000)).items
+        problem_client().list_all_problems(ProblemQuery(names=tuple(names), limit=1000)).items
         if names
         else ()
     )
@@ -133,7 +134,8 @@ def _find_editable_course(name: str) -> Course | None:
     """Return a course that the caller may change; None if the name is free. Raises Forbidden."""
     current_caller().require_role(Role.TEACHER)
     existing = next(
-        (course for course in problem_client().list_courses("").items if course.name == name), None
+        (course for course in problem_client().list_all_courses().items if course.name == name),
+        None,
     )
     if existing and not caller_teaches_course(existing):
         raise Forbidden(f"The course {name} belongs to another user. Choose another name.")

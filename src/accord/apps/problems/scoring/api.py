@@ -13,11 +13,9 @@ from flask_openapi3.models.tag import Tag
 from accord.apps.problems.catalog.model import ProblemEntry
 from accord.apps.problems.catalog.schemas import ProblemOut, ProblemPath
 from accord.apps.problems.catalog.services import (
-    caller_teaches_problem,
     get_visible_problem,
     problem_out,
 )
-from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.schemas import ContestOut, CoursePath
 from accord.apps.problems.courses.services import get_editable_course, get_visible_course
 from accord.apps.problems.scoring import exports
@@ -43,6 +41,7 @@ from accord.apps.problems.scoring.services import (
     list_course_problems,
     save_adjustment,
     save_schedule,
+    visible_adjustments,
     visible_scores,
 )
 from accord.apps.problems.submissions.source import restore_source_name
@@ -217,9 +216,7 @@ def patch_schedule(path: ProblemPath, query: NoQuery, body: ScheduleIn) -> Respo
 )
 def list_adjustments(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """List extensions, manual points and comments: your own, or everyone's if you teach the problem."""
-    version = get_visible_problem(path.problem)
-    user = "" if caller_teaches_problem(version) else current_caller().user
-    adjustments = sorted(problem_client().adjustments(version.name, user).items.items())
+    adjustments = sorted(visible_adjustments(get_visible_problem(path.problem)).items.items())
     items = [AdjustmentOut.from_sources(adjustment, user=name) for name, adjustment in adjustments]
     return json_response(AdjustmentsOut(items=items))
 

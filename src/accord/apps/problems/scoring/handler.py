@@ -22,7 +22,7 @@ from accord.apps.problems.catalog.handler import (
 )
 from accord.apps.problems.catalog.model import ProblemEntry, courses_with, summarize_entry
 from accord.apps.problems.courses.handler import CourseHandler
-from accord.apps.problems.courses.model import Contest
+from accord.apps.problems.courses.model import Contest, Courses
 from accord.apps.problems.interface import ScoreCalls
 from accord.apps.problems.scoring.contest import (
     ContestBoard,
@@ -98,8 +98,8 @@ class ScoreHandler(ScoreCalls):
     def _compute_scores(
         self, query: ScoresQuery, entry: ProblemEntry, adjustments: Adjustments
     ) -> list[Score]:
-        attempts, selected = self._store.attempts(query), _select(adjustments, query.user or "")
-        return compute_scores(attempts, entry, selected, versions=query.versions)
+        selected = adjustments if query.user is None else _select(adjustments, query.user)
+        return compute_scores(self._store.attempts(query), entry, selected, versions=query.versions)
 
     def submissions(self, name: str) -> SubmissionList:
         entry = self._get_entry(name)
@@ -108,10 +108,16 @@ class ScoreHandler(ScoreCalls):
         return list_submissions(by_user, entry, find_adjustments(self._store, name))
 
     def contest_board(self, name: str, user: str) -> ContestBoard:
-        course = next((c for c in self._courses.list_courses(user).items if c.name == name), None)
+        return self._build_board(name, self._courses.list_courses(user), jury=False)
+
+    def jury_board(self, name: str) -> ContestBoard:
+        return self._build_board(name, self._courses.list_all_courses(), jury=True)
+
+    def _build_board(self, name: str, courses: Courses, *, jury: bool) -> ContestBoard:
+        course = next((course for course in courses.items if course.name == name), None)
         if course is None or (contest := course.contest) is None:
             raise NotFound(f"There is no contest {name[:100]}, or you are not in it.")
-        now, jury = self._store.now(), not user
+        now = self._store.now()
         entries = [
             entry
             for problem in course.problems
@@ -147,6 +153,9 @@ class ScoreHandler(ScoreCalls):
 
     def adjustments(self, name: str, user: str) -> Adjustments:
         return _select(find_adjustments(self._store, name), user)
+
+    def all_adjustments(self, name: str) -> Adjustments:
+        return find_adjustments(self._store, name)
 
     def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
         entry, student = self._get_entry(name), UserName(validate_name(user, "user"))
@@ -203,8 +212,6 @@ class ScoreHandler(ScoreCalls):
 
 
 def _select(adjustments: Adjustments, user: str) -> Adjustments:
-    """Return the adjustments of one user, or for "" all."""
-    if not user:
-        return adjustments
+    """Return the adjustments of one user."""
     own = adjustments.items.get(UserName(user))
     return Adjustments(items={UserName(user): own} if own else {})

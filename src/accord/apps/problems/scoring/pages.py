@@ -65,7 +65,7 @@ def show(name: str) -> str:
         board=board,
         cells=_render_score_cells,
         tests=(fetch_verdicts(board) if problem else Verdicts()).items,
-        adjustments=(problem_client().adjustments(problem, "") if problem else Adjustments()).items,
+        adjustments=(problem_client().all_adjustments(problem) if problem else Adjustments()).items,
         problem=board.problems[0] if problem else None,
         teaches=caller_teaches_course(course),
     )

@@ -7,7 +7,11 @@ from functools import partial
 from typing import Any
 
 from accord.apps.problems.catalog.model import ProblemEntry, ProblemQuery, ProblemVersion
-from accord.apps.problems.catalog.services import caller_teaches_problem, get_taught_problem
+from accord.apps.problems.catalog.services import (
+    caller_teaches_problem,
+    get_taught_problem,
+    list_visible_problems,
+)
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.model import Course
 from accord.apps.problems.courses.roster import Roster
@@ -18,6 +22,7 @@ from accord.apps.problems.scoring.contest import ContestBoard
 from accord.apps.problems.scoring.deadlines import (
     Adjustment,
     AdjustmentChange,
+    Adjustments,
     Schedule,
     ScheduleChange,
 )
@@ -41,6 +46,13 @@ def visible_scores(version: ProblemVersion) -> tuple[Score, ...]:
     return problem_client().scores(query).items
 
 
+def visible_adjustments(version: ProblemVersion) -> Adjustments:
+    """Return the adjustments in a problem: the caller's own, or all for its teachers."""
+    if caller_teaches_problem(version):
+        return problem_client().all_adjustments(version.name)
+    return problem_client().adjustments(version.name, current_caller().user)
+
+
 def save_schedule(name: str, fields: Mapping[str, Any]) -> None:
     """Change fields of a problem's schedule as the caller. Raises NotFound, Forbidden or Invalid."""
     change = ScheduleChange(fields=tuple(fields), values=Schedule(**parse_times(fields)))
@@ -55,10 +67,9 @@ def save_adjustment(name: str, user: str, fields: Mapping[str, Any]) -> Adjustme
 
 def list_course_problems(course: Course, problem: str) -> list[ProblemEntry]:
     """Return the course's problems that the caller may see, or only ``problem``. Raises NotFound."""
-    who = current_caller()
     names = tuple(ProblemName(name) for name in course.problems if problem in {"", name})
-    query = ProblemQuery(names=names, user=None if who.admin else who.user, limit=1000)
-    visible = problem_client().list_problems(query).items if names else ()
+    query = ProblemQuery(names=names, limit=1000)
+    visible = list_visible_problems(query).items if names else ()
     problems = [entry for entry in visible if course.is_taught_by(entry.owner)]
     if problem and not problems:
         raise NotFound(f"The course {course.name} has no problem {problem[:100]}.")
@@ -80,8 +91,9 @@ def build_scoreboard(course: Course, problem: str = "") -> Scoreboard:
 
 def fetch_contest_board(course: Course) -> ContestBoard:
     """Return a contest's scoreboard as the caller may see it."""
-    user = "" if caller_teaches_course(course) else current_caller().user
-    return problem_client().contest_board(course.name, user)
+    if caller_teaches_course(course):
+        return problem_client().jury_board(course.name)
+    return problem_client().contest_board(course.name, current_caller().user)
 
 
 def fetch_verdicts(board: Scoreboard) -> Verdicts:
@@ -101,8 +113,12 @@ def build_csv(course: Course, problem: str) -> str:
     board = build_scoreboard(course, problem)
     if problem:
         return run_in_thread(partial(exports.verdicts_csv, board, roster, fetch_verdicts(board)))
-    user = "" if teaches else current_caller().user
-    adjustments = {entry.name: client.adjustments(entry.name, user) for entry in board.problems}
+    fetch = (
+        client.all_adjustments
+        if teaches
+        else partial(client.adjustments, user=current_caller().user)
+    )
+    adjustments = {entry.name: fetch(entry.name) for entry in board.problems}
     return run_in_thread(partial(exports.scores_csv, board, roster, adjustments))
 
 

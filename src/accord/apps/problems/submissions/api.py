@@ -11,21 +11,18 @@ from flask import Response, request
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.catalog.schemas import ProblemPath
-from accord.apps.problems.catalog.services import caller_teaches_problem, get_visible_problem
+from accord.apps.problems.catalog.services import get_visible_problem
 from accord.apps.problems.submissions.schemas import RejudgeIn, SubmissionsQuery
 from accord.apps.problems.submissions.services import (
     add_submission,
+    list_visible_submissions,
     start_rejudge,
     submission_factory,
 )
-from accord.core.lifecycle.status import TaskQuery
-from accord.core.model.errors import Forbidden
-from accord.core.model.ids import UserName
 from accord.gateway.api.batches import batch_created_response, create_custom_batch
 from accord.gateway.api.intake.uploads import idempotency_key, idempotency_key_openapi
 from accord.gateway.api.responses import API_PREFIX, BatchOut, PageOut, TaskOut, json_response
 from accord.gateway.api.tasks import task_created_response
-from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery
 from accord.gateway.http.routing import LazyApiBlueprint
@@ -79,17 +76,9 @@ def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
 @api.get("/<problem>/submissions", responses={200: PageOut}, operation_id="list_submissions")
 def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
     """List a problem's submissions, newest first: your own, or everyone's if you teach it."""
-    version, who = get_visible_problem(path.problem), current_caller()
-    user = query.user if caller_teaches_problem(version) else who.user
-    if query.user not in {None, user}:
-        raise Forbidden("You can list only your own. Remove 'user'.")
-    task_query = TaskQuery(
-        problem=version.name,
-        user=UserName(user) if user else None,
-        limit=query.limit,
-        cursor=query.cursor,
-    )
-    return json_response(PageOut.from_sources(current_services().judicator.search(task_query)))
+    version = get_visible_problem(path.problem)
+    page = list_visible_submissions(version, query.user, query.limit, query.cursor)
+    return json_response(PageOut.from_sources(page))
 
 
 @api.post("/<problem>/rejudge", responses={201: BatchOut}, operation_id="rejudge_problem")

@@ -15,7 +15,8 @@ from accord.apps.problems.catalog.services import (
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
-from accord.core.model.errors import AlreadyDone, Invalid
+from accord.core.lifecycle.status import TaskPage, TaskQuery
+from accord.core.model.errors import AlreadyDone, Forbidden, Invalid
 from accord.core.model.ids import BatchId
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
@@ -73,6 +74,21 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
     case_pack = msgspec.structs.replace(version.case_pack, source_name=source_name)
     spec = apply_problem(msgspec.structs.replace(new_task.spec, case_pack=case_pack), version)
     return msgspec.structs.replace(new_task, spec=spec)
+
+
+def list_visible_submissions(
+    version: ProblemVersion, user: str | None, limit: int, cursor: str | None = None
+) -> TaskPage:
+    """Return a page of submissions, newest first. Only teachers can choose ``user``, or get everyone's.
+
+    Raises Forbidden if a student names another user.
+    """
+    query = TaskQuery(problem=version.name, user=current_caller().user, limit=limit, cursor=cursor)
+    if caller_teaches_problem(version):
+        query = msgspec.structs.replace(query, user=user or None)
+    elif user not in {None, query.user}:
+        raise Forbidden("You can list only your own. Remove 'user'.")
+    return current_services().judicator.search(query)
 
 
 def start_rejudge(name: str, user: str) -> BatchId:

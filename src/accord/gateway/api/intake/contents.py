@@ -39,7 +39,7 @@ _MAX_SENT_DIGESTS = 1024
 class BlobCalls(Protocol):
     """The calls of a judicator that a submission's contents need; see ``ports.judicator``."""
 
-    def blob_size(self, digest: Digest, user: UserName, /) -> int | None: ...
+    def blob_size_for(self, digest: Digest, user: UserName, /) -> int | None: ...
     def allow_blob(self, digest: Digest, user: UserName, /) -> int | None: ...
     def read_blob(self, digest: Digest, offset: int, size: int, /) -> bytes: ...
     def write_blob(self, upload: str, offset: int, data: bytes, /) -> object: ...
@@ -99,7 +99,7 @@ class PendingBlobs:
         user's.
         """
         digest = ids.parse_digest(sha256 if isinstance(sha256, str) else "")
-        lookup_size = self._judicator.allow_blob if self._admin else self._judicator.blob_size
+        lookup_size = self._judicator.allow_blob if self._admin else self._judicator.blob_size_for
         size = lookup_size(digest, self._user)
         if size is None:
             raise NotFound(

@@ -246,7 +246,7 @@ def test_case_packs_live_as_long_as_the_problem_and_are_backed_up(
     put_problem(auth_site, people["tina"])
     put_problem(auth_site, people["tina"])
     packs = [
-        ProblemStub(auth_site.judicator.channel).get_problem("sum", n, "").case_pack.pack.digest
+        ProblemStub(auth_site.judicator.channel).get_any_problem("sum", n).case_pack.pack.digest
         for n in (1, 2)
     ]
     store, blobs = auth_site.store, auth_site.judicator.context.blobs
@@ -324,7 +324,7 @@ def test_problem_size_and_audience_are_limited(auth_site: Site, people: dict[str
         response = auth_site.call("PUT", f"{PROBLEMS}/sum", json=SUM | changes, token=people["tom"])
         assert response.status_code == 422
     put_problem(auth_site, people["tom"], audience={"users": ["sam"]})
-    (listed,) = ProblemStub(auth_site.judicator.channel).list_problems(ProblemQuery()).items
+    (listed,) = ProblemStub(auth_site.judicator.channel).list_all_problems(ProblemQuery()).items
     assert (listed.audience.users, listed.blobs) == ((), ())
 
 

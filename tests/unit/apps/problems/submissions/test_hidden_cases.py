@@ -104,7 +104,7 @@ def scenario(auth_site: Site, request: pytest.FixtureRequest) -> LeakScenario:
     document = PROBLEM | {"show": show}
     response = auth_site.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
     assert response.status_code == 201, response.text
-    version = ProblemStub(auth_site.judicator.channel).get_problem("p", 0, "")
+    version = ProblemStub(auth_site.judicator.channel).get_any_problem("p", 0)
     path = f"{PROBLEMS}/p/submissions"
     done = auth_site.post(path, json=PROGRAM, token=student).json or {}
     job = auth_site.executor.take()
