@@ -1,16 +1,10 @@
 # Alert rules. docs/howto/administration/monitoring.md explains each alert and what to do about it.
 # Every gateway reports the same cluster-wide metrics, hence max and min over them.
 groups:
-  - name: accord
+  # These fire within 15 s of a fault.
+  - name: accord-outages
+    interval: 1s
     rules:
-      - alert: AccordTargetDown
-        expr: up{job=~"accord-.*"} == 0
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.job }} {{ $labels.instance }} cannot be scraped"
-
       - alert: AccordNotServing
         expr: max by (problem) (accord_problem) == 1
         labels:
@@ -24,6 +18,16 @@ groups:
           severity: critical
         annotations:
           summary: "Users are affected: no gateway responds"
+
+  - name: accord
+    rules:
+      - alert: AccordTargetDown
+        expr: up{job=~"accord-.*", job!="accord-problems"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} {{ $labels.instance }} cannot be scraped"
 
       - alert: AccordUnreachable
         expr: accord_judicator_reachable == 0

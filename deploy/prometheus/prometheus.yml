@@ -2,7 +2,7 @@
 # Substitute your own addresses. See docs/howto/administration/monitoring.md.
 global:
   scrape_interval: 5s
-  evaluation_interval: 5s
+  evaluation_interval: 15s
 
 rule_files:
   - alerts.yml
@@ -14,6 +14,13 @@ scrape_configs:
     # Needed if gateways require tokens, and for judicators and executors that listen beyond loopback:
     # authorization:
     #   credentials_file: /etc/prometheus/accord-token
+  # It takes 10 s to notice a silent executor, so its alert cannot wait for the job above.
+  - job_name: accord-problems
+    scrape_interval: 2s
+    params:
+      only: [problems]
+    static_configs:
+      - targets: ["127.0.0.1:7000"]
   - job_name: accord-judicator
     static_configs:
       - targets: ["127.0.0.1:7011"]

@@ -453,6 +453,9 @@ def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
     assert "12.3" in out
     assert "lab-3: quarantined for \\x1b[31mseti.\n" in out
     assert accord("executors", "--json", "--url", "http://127.0.0.1:9")[1].count("note") == 2
+    monkeypatch.setattr(Client, "health", lambda _: {"problems": [{"message": "It is full."}]})
+    code, _, err = accord("executors", "--json", "--url", "http://127.0.0.1:9")
+    assert (code, "It is full." in err) == (1, True)
 
 
 def test_storage_shows_usage_and_the_warning(accord, monkeypatch):

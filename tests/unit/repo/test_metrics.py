@@ -6,10 +6,15 @@ import re
 import pytest
 import yaml
 
+from accord.config import Settings
+from accord.gateway.app import _OVERVIEW_TTL_SECONDS
+from accord.judicator.handlers.problems import _SILENT_LEASE_FRACTION
+from accord.judicator.state.executor_sessions import CACHE_MAX_AGE_SECONDS
 from accord.metrics.catalog import METRICS, MetricKind
 from tests.support.paths import ROOT
 
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yml"
+GROUPS = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
 DASHBOARD = ROOT / "deploy" / "grafana" / "accord.json"
 HOWTO = (ROOT / "docs" / "howto" / "administration" / "monitoring.md").read_text(encoding="utf-8")
 HISTOGRAM_SUFFIXES = ("_bucket", "_sum", "_count")
@@ -19,8 +24,7 @@ PROMETHEUS_LABELS = {"job", "instance", "le"}
 
 def alert_rules():
     """The alerts."""
-    (group,) = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
-    return group["rules"]
+    return [rule for group in GROUPS for rule in group["rules"]]
 
 
 def queries():
@@ -76,3 +80,13 @@ def test_alerts_and_dashboard_query_only_existing_series_and_labels(location, qu
 @pytest.mark.parametrize("rule", alert_rules(), ids=lambda r: r["alert"])
 def test_every_alert_is_documented(rule):
     assert f"`{rule['alert']}`" in HOWTO
+
+
+def test_the_slowest_problem_fires_its_alert_within_15_seconds():
+    jobs = yaml.safe_load(ALERTS.with_name("prometheus.yml").read_bytes())["scrape_configs"]
+    (scrape,) = (job["scrape_interval"] for job in jobs if job["job_name"] == "accord-problems")
+    rule, evaluation = GROUPS[0]["rules"][0], GROUPS[0]["interval"]
+    assert (rule["alert"], rule.get("for")) == ("AccordNotServing", None)
+    silence = _SILENT_LEASE_FRACTION * Settings().judicator.lease
+    caches = CACHE_MAX_AGE_SECONDS + _OVERVIEW_TTL_SECONDS
+    assert silence + caches + sum(int(t.removesuffix("s")) for t in (scrape, evaluation)) < 15

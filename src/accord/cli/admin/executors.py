@@ -12,6 +12,7 @@ from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Client, Executor, Judicator, StoreMember
+from accord.clock import call_in_thread
 from accord.core.model.units import format_size
 
 
@@ -43,18 +44,21 @@ def executors(
     requested = [(action, name) for action, name in actions.items() if name is not None]
     if len(requested) > 1:
         raise CliError("Use only one of --drain, --quarantine, --release and --forget.", EXIT_USAGE)
-    health = {} if requested else ask_status(url, token, Client.health)
-    with connect(url, token) as client:
-        for action, name in requested:
-            client.control_executor(name, action)
-        listed = client.executors()
+    health: Mapping[str, Any] = {}
+    if requested:
+        with connect(url, token) as client:
+            client.control_executor(requested[0][1], requested[0][0])
+            listed = client.executors()
+    else:  # both at once, because a problem can delay each by seconds
+        listing = call_in_thread(lambda: ask_status(url, token, Client.executors))
+        health, listed = ask_status(url, token, Client.health), listing.result()
     if json:
         print_json([executor.raw for executor in listed])
-        return
-    columns = ("name", "state", "slots", "memory", "isolation", "credit", "languages")
-    print_table(columns, [_executor_row(executor) for executor in listed], overflow="fold")
-    for line in _idle_warnings(listed):
-        print(line)
+    else:
+        columns = ("name", "state", "slots", "memory", "isolation", "credit", "languages")
+        print_table(columns, [_executor_row(executor) for executor in listed], overflow="fold")
+        for line in _idle_warnings(listed):
+            print(line)
     _raise_problems(health)
 
 

@@ -31,17 +31,18 @@ blueprint = Blueprint("metrics", __name__)
 
 @blueprint.get("/metrics")
 def show() -> Response:
-    """Serve the metrics to Prometheus."""
+    """Serve the metrics to Prometheus. ``?only=problems`` is cheap enough to scrape often."""
     problems, registry = current_problems(), CollectorRegistry()
     codes = {problem.code for problem in problems}
     samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in PROBLEM_SUMMARIES]
-    if is_outage(problems):  # no token can be checked now, and /api/v1/ready tells anyone as much
-        samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))
-    else:
-        current_caller().require_machine_access()
-        samples += cluster_samples(current_services().judicator)
-    if not (is_outage(problems) and is_token_required(current_services().settings.gateway)):
-        registry.register(request_metrics().collector)
+    if request.args.get("only") != "problems":  # which /api/v1/ready tells anyone
+        if is_outage(problems):  # no token can be checked now
+            samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))
+        else:
+            current_caller().require_machine_access()
+            samples += cluster_samples(current_services().judicator)
+        if not (is_outage(problems) and is_token_required(current_services().settings.gateway)):
+            registry.register(request_metrics().collector)
     registry.register(SampleCollector(lambda: samples))
     encode, content_type = choose_encoder(request.headers.get("Accept", ""))
     return Response(encode(registry), content_type=content_type)

@@ -157,6 +157,8 @@ def test_requests_are_counted_but_long_polls_are_not_timed(shared_site: Site) ->
 
 def test_metrics_require_a_token_but_a_reader_suffices(auth_site: Site) -> None:
     assert auth_site.get("/metrics").status_code == 401
+    public = parse_metrics(auth_site.get("/metrics?only=problems").text)
+    assert {name for name, *_ in public} == {"accord_problem"}
     reader = auth_site.token("prometheus", Role.READER)
     assert auth_site.get("/metrics", token=reader).status_code == 200
 
