@@ -39,6 +39,7 @@ class ScriptedProgram(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None = 0
     signal: int | None = None
     limit: str | None = None
+    saw_oom_kill: bool = False
     record: bytes = b""
     """What it writes to descriptor 3 if the command is recorded."""
     wall_time: float = 0.01
@@ -123,6 +124,7 @@ class ScriptedSandbox:
             cpu_time=program.wall_time,
             peak_memory=1 << 20,
             limit=program.limit,
+            saw_oom_kill=program.saw_oom_kill,
             crash_record=program.record if command.record_crash else b"",
         )
 

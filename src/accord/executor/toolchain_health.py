@@ -53,10 +53,14 @@ _INSTALL_DIRS: Mapping[str, Sequence[str]] = {
 """Where distributions put a language's files, as globs under /usr and /usr/local."""
 _MAX_DIRS_PER_ROOT, _MAX_FILES_PER_ROOT = 100, 300
 """Every failed test case costs one ``stat`` of each."""
+_C_HEADERS = "assert ctype errno limits math stdbool stdint stdio stdlib string time unistd"
+_CPP_HEADERS = "algorithm cmath cstring iostream map queue set string unordered_map vector"
 _CANARIES = {
-    "c": '#include <math.h>\n#include <stdio.h>\n#include <stdlib.h>\nint main() { puts(""); }',
-    "cpp": "#include <iostream>\n#include <vector>\nint main() { std::cout << 1; }",
-    "python": "import collections, json, math, random, re",
+    "c": "".join(f"#include <{name}.h>\n" for name in _C_HEADERS.split())
+    + 'int main() { puts(""); }',
+    "cpp": "".join(f"#include <{name}>\n" for name in _CPP_HEADERS.split())
+    + "int main() { std::cout << 1; }",
+    "python": "import bisect, collections, fractions, heapq, json, math, random, re, string, typing",
     "java": "public class Main { public static void main(String[] args) {} }",
     "kotlin": "fun main(args: Array<String>) {}",
     "csharp": "class Program { static void Main() {} }",

@@ -100,6 +100,8 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """For how long the machine was paused during the command, plus how far its clock was set."""
     was_stopped: bool = False
     """True if one of its processes was seen stopped by a signal, from outside or its own."""
+    saw_oom_kill: bool = False
+    """True if the kernel's OOM killer struck during the command, and no cgroup tells whom it killed."""
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     crash_record: bytes = b""

@@ -492,6 +492,7 @@ class CommandRun:
             killed=self._stopped,
             disturbed_seconds=self._pause_meter.reset(),
             was_stopped=self._wall_meter.was_stopped,
+            saw_oom_kill=total.saw_oom_kill,
             stdout_truncated=output.truncated[0],
             stderr_truncated=output.truncated[1],
             crash_record=record,

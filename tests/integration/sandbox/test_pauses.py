@@ -1,4 +1,4 @@
-"""A pause of the machine is not charged as the program's time."""
+"""A pause of the machine is not charged as the program's time, and other interference is noticed."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import Starved
 from accord.ports.sandbox import Command
+from accord.sandbox.accounting import procfs
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.suites.sandbox_suite import LIMITS, PATH, open_sandbox
 from tests.support.uids import FIRST_UID
@@ -50,3 +51,17 @@ def test_a_program_that_hangs_exceeds_its_limit_despite_a_pause(provider):
 
 def test_a_stopped_program_is_noticed(provider):
     assert run(provider, "kill -STOP $$").was_stopped
+
+
+def test_the_oom_killer_is_noticed_without_cgroups(tmp_path, monkeypatch):
+    monkeypatch.setattr(procfs, "_VMSTAT_PATH", vmstat := tmp_path / "vmstat")
+    vmstat.write_bytes(b"pgfault 5\noom_kill 7\n")
+    command = Command(argv=("echo",), env={"PATH": PATH}, limits=LIMITS)
+
+    def strike(_: bytes) -> None:
+        vmstat.write_bytes(b"pgfault 5\noom_kill 8\n")
+
+    polling = LinuxSandboxProvider(SandboxSettings(cgroup="poll"), SystemClock(), FIRST_UID)
+    with closing(polling), open_sandbox(polling) as sandbox:
+        results = [sandbox.run(command, strike, print, threading.Event()) for _ in range(2)]
+    assert [result.saw_oom_kill for result in results] == [True, False]

@@ -23,34 +23,42 @@ _KILL_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
 _SHELL_SIGNAL_OFFSET = 128
 _KILLED_CHILD_PATTERN = re.compile(
     rb"(?:Killed|Terminated) signal terminated|terminated with signal (?:9|15)\b"  # gcc
-    rb"|signal: (?:killed|terminated|9,|15,)|died with <Signals\.SIG(?:KILL|TERM)"  # Go, Rust, Python
+    rb"|(?:execute command|compiler error): (?:Killed|Terminated)"  # clang, gcc before version 8
+    rb"|signal: (?:killed|terminated|9\b|15\b)|died with <Signals\.SIG(?:KILL|TERM)"  # Go, Rust, Python
     rb"|(?:\d |\] |^)(?:Killed|Terminated)(?:  |$)",  # shells, make
     re.MULTILINE,
 )
-_STDERR_SEARCH_BYTES = 4096
+_MESSAGE_SEARCH_BYTES = 4096
 _MIN_INTERRUPTION_SECONDS = 1.0
 """For the program's own timeouts. The sandbox accounts for shorter pauses when it applies the wall limit."""
 
 
-def note_interruption(run: Run, result: CommandResult, stderr: OutputCapture) -> None:
-    """Remember if something outside the sandbox may have interfered with a step that has ended."""
+def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture) -> None:
+    """Remember if something outside the sandbox may have interfered with a step that has ended.
+
+    ``messages`` are the streams in which a parent may report the death of its child.
+    """
     signum = result.signal or (result.exit_code or 0) - _SHELL_SIGNAL_OFFSET
     # Otherwise a student who always prints "Killed" would get another try after each wrong answer.
     is_credible = result.exit_code != 0 or not has_hidden_cases(run.assignment.task)
     if result.disturbed_seconds >= _MIN_INTERRUPTION_SECONDS:
         run.interruption = "The machine was paused, or its clock was set, during the run."
+    elif result.saw_oom_kill:  # the victim's parent may hide its death, or wait for it forever
+        run.interruption = (
+            "The machine ran out of memory during the run, and the kernel killed a process."
+        )
     elif result.was_stopped and result.limit == "wall":
         run.interruption = "A process of the run was stopped by a signal."
     elif not result.limit and (
-        signum in _KILL_SIGNALS or (is_credible and _reports_killed_child(stderr))
+        signum in _KILL_SIGNALS or (is_credible and any(map(_reports_killed_child, messages)))
     ):
         run.interruption = "A process of the run was killed by a signal that Accord did not send."
 
 
-def _reports_killed_child(stderr: OutputCapture) -> bool:
-    start = max(0, stderr.size - _STDERR_SEARCH_BYTES)
+def _reports_killed_child(stream: OutputCapture) -> bool:
+    start = max(0, stream.size - _MESSAGE_SEARCH_BYTES)
     return bool(
-        stderr.size and _KILLED_CHILD_PATTERN.search(stderr.read(start, stderr.size - start))
+        stream.size and _KILLED_CHILD_PATTERN.search(stream.read(start, stream.size - start))
     )
 
 

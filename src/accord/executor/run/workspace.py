@@ -268,9 +268,13 @@ class Workspace:
             return cached
         result, verdict = self._compile(step, outputs)
         compile_cache = self._context.compile_cache
-        is_doubtful = verdict is not Verdict.OK and (
-            self._run.interruption
-            or key != compile_cache.key(self._task, self._disk_bytes, fresh=True)
+        # A custom command can hide that its compiler was killed, and even succeed without it.
+        is_doubtful = self._run.interruption or (
+            verdict is not Verdict.OK
+            and (
+                active_preset(self._spec) is None
+                or key != compile_cache.key(self._task, self._disk_bytes, fresh=True)
+            )
         )
         if is_doubtful or self._has_modified_image:  # the cache restores only the work directory
             call.has_result = False
@@ -376,7 +380,8 @@ class Workspace:
             raise SandboxError("Another program on the machine killed the run.")
         for stream in streams:
             stream.raise_write_error()  # an incomplete output must not be judged
-        note_interruption(self._run, result, streams[1])
+        may_redirect = phase is Phase.COMPILING or isinstance(step.command, str)  # with 2>&1
+        note_interruption(self._run, result, *(streams if may_redirect else streams[1:]))
         return (
             replace(result, limit="memory") if hit_heap_limit(step, result, streams[1]) else result
         )

@@ -37,6 +37,8 @@ class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
     """A lower bound in CPU seconds that includes processes missing from the init's rusage."""
     written_bytes: int = 0
     """Bytes passed to ``write`` and similar calls; 0 if they cannot be counted."""
+    saw_oom_kill: bool = False
+    """See ``CommandResult``."""
 
 
 class WriteCounter:

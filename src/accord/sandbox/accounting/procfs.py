@@ -26,6 +26,7 @@ _PAUSE_TIMEOUT_SECONDS = 0.25
 """A process that waits in vfork() never stops, and a hostile one can resume itself with a timer."""
 _PAUSE_POLL_SECONDS = 0.0005
 _HALTED_STATES = frozenset("TtZX")
+_VMSTAT_PATH = Path("/proc/vmstat")
 
 
 class ProcAccounting:
@@ -68,6 +69,7 @@ class _ProcMeter:
         self._limits = limits
         self._init_pid = init_pid
         self._reaped_cpu_before = self._reaped_cpu()
+        self._oom_kills_before = _count_oom_kills()
         self._write_counter = write_counter
         self._balancer = CpuBalancer()
         self._peak_memory = 0
@@ -115,6 +117,7 @@ class _ProcMeter:
             peak_memory=self._peak_memory,
             processes=self._peak_threads,
             out_of_memory=False,
+            saw_oom_kill=_count_oom_kills() > self._oom_kills_before,
             hit_process_limit=self._peak_threads >= self._limits.processes,
             written_bytes=self._write_counter.total(),
         )
@@ -123,6 +126,15 @@ class _ProcMeter:
         fields = _read_stat(self._init_pid)
         # cutime and cstime in proc(5).
         return (int(fields[13]) + int(fields[14])) / _TICKS_PER_SECOND if fields else 0.0
+
+
+def _count_oom_kills() -> int:
+    """Return how many processes of this machine the kernel has killed for lack of memory; 0 if unknown."""
+    try:
+        text = _VMSTAT_PATH.read_bytes()
+    except OSError:
+        return 0
+    return int(text.partition(b"\noom_kill ")[2].partition(b"\n")[0] or 0)
 
 
 def descendants(pid: int) -> Iterator[int]:

@@ -13,6 +13,7 @@ import pytest
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import UserName
+from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
 from accord.core.model.result import Content, ErrorClass, Verdict, inline_content
 from accord.core.model.spec import Source, Spec
@@ -81,8 +82,9 @@ def test_long_compiler_output_comes_back_whole(bench):
 
 def test_compile_error_is_cached(bench):
     bench.provider.acts["gcc"] = ScriptedProgram(exit_code=1, stderr=b"main.c:1: error\n")
-    run(bench)
-    run_end = run(bench)
+    spec: dict[str, Any] = {"language": "c", "compile": make_step(command=PRESETS["c"].compile)}
+    run(bench, **spec)
+    run_end = run(bench, **spec)
     assert compile_count(bench) == 1
     assert run_end.finished.started
     again = result(run_end)

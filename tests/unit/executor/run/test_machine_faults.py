@@ -82,6 +82,9 @@ def test_a_submission_gets_no_second_try_by_printing_that_it_was_killed(bench):
         ScriptedProgram(
             exit_code=1, stderr=b"gcc: fatal error: Killed signal terminated program cc1"
         ),
+        ScriptedProgram(exit_code=1, stdout=b"clang: error: unable to execute command: Killed\n"),
+        ScriptedProgram(exit_code=1, stderr=b"linking with `cc` failed: signal: 9 (SIGKILL)"),
+        ScriptedProgram(exit_code=1, saw_oom_kill=True),
     ],
 )
 def test_the_error_of_an_interrupted_compiler_is_not_cached(bench, program):
@@ -90,6 +93,19 @@ def test_the_error_of_an_interrupted_compiler_is_not_cached(bench, program):
     assert failure(run_repeatable(bench, **spec)).error_class is ErrorClass.INTERRUPTED
     bench.provider.acts["gcc"] = ScriptedProgram()
     assert result(run_repeatable(bench, **spec)).verdict is Verdict.OK
+
+
+@pytest.mark.parametrize(
+    "script", [ScriptedProgram(exit_code=1), ScriptedProgram(stderr=b"Killed\n")]
+)
+def test_a_build_script_that_may_hide_a_killed_compiler_is_not_cached(bench, script):
+    spec = {"source": SOURCE, "compile": make_compile_step()}
+    bench.provider.acts["gcc"] = script
+    run_repeatable(bench, **spec)
+    bench.provider.acts["gcc"] = ScriptedProgram()
+    step = result(run_repeatable(bench, **spec)).compile
+    assert step is not None
+    assert not step.cached
 
 
 @pytest.mark.parametrize(
