@@ -207,9 +207,10 @@ class BatchMethods:
         """Yield one result per task in index order, including unfinished tasks.
 
         Each has ``id``, ``index``, ``parameters``, ``labels``, ``status``, ``score``, ``feedback``,
-        ``error``, ``error_class``, ``error_code``, ``exit_code``, ``stdout`` (truncated text), times in
-        seconds, ``peak_memory`` in bytes and ``files``. ``after`` is a task ID to start after. A broken
-        stream resumes after the last result received.
+        ``error``, ``error_class``, ``error_code``, ``exit_code``, ``stdout`` (truncated text, or None if
+        ``stdout_error`` is ``missing`` or ``damaged``), times in seconds, ``peak_memory`` in bytes and
+        ``files``. ``after`` is a task ID to start after. A broken stream resumes after the last result
+        received.
         """
         last_task_id = after
 

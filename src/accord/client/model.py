@@ -181,6 +181,8 @@ class Task(_ApiModel):
     """True if the executor reused a cached build."""
     truncated: bool = False
     """True if a stream is longer than the text here, or reached its limit."""
+    unreadable: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The streams that are empty here because they are ``missing`` or ``damaged`` on the server."""
     wall_time: float | None = None
     cpu_time: float | None = None
     peak_memory: int | None = None

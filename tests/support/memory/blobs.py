@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
 from accord.core.model import ids
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.clock import Clock
@@ -22,6 +22,12 @@ class MemoryBlobs:
         self._lock = threading.Lock()
         self._blobs: dict[Digest, tuple[bytes, float]] = {}
         self._users: dict[Digest, set[UserName]] = {}
+        self._damaged: set[Digest] = set()
+
+    def damage(self, digest: Digest) -> None:
+        """Truncate a blob to nothing."""
+        self._damaged.add(digest)
+        self._blobs[digest] = (b"", self._clock.now())
 
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
@@ -32,6 +38,7 @@ class MemoryBlobs:
         ids.check_digest(digest, expected)
         with self._lock:
             self._blobs[digest] = (data, self._clock.now())
+            self._damaged.discard(digest)
             self._users.setdefault(digest, set()).update([user] if user else [])
         return digest, len(data)
 
@@ -73,17 +80,19 @@ class MemoryBlobs:
                     self._blobs[digest] = (data, written_at)
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
-        """The bytes from ``start``, at most ``size`` of them. Raises NotFound, Invalid."""
+        """The bytes from ``start``, at most ``size`` of them. Raises NotFound, Invalid, Corrupt."""
         with self._lock:
             entry = self._blobs.get(ids.parse_digest(digest))
         if entry is None:
             raise NotFound(f"There is no blob {digest}.", digest=digest)
+        if digest in self._damaged:
+            raise Corrupt(f"The blob {digest} is damaged.", digest=digest)
         data = entry[0]
         end = len(data) if size is None else min(start + size, len(data))
         return (data[at : min(at + CHUNK_BYTES, end)] for at in range(start, end, CHUNK_BYTES))
 
     def verify(self, digest: Digest) -> None:
-        """Raises NotFound. Memory is never damaged."""
+        """Raises NotFound or Corrupt."""
         self.read(digest)
 
     def size(self, digest: Digest) -> int | None:

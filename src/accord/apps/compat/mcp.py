@@ -262,6 +262,7 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     for name in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
         if output := getattr(body, name):
             parts.append(f"{name}:\n{output}")
+    parts += [f"{name} is {problem} on the server" for name, problem in body.unreadable.items()]
     if body.feedback:
         parts.append(body.feedback.message)
     if body.cases:

@@ -174,7 +174,8 @@ def show(
         print()
     print_cases(task)
     for stream in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
-        _print_stream(stream, getattr(task, stream))
+        problem = task.unreadable.get(stream)
+        _print_stream(stream, f"({problem} on the server)" if problem else getattr(task, stream))
     _print_exception(task)
 
 

@@ -168,3 +168,8 @@ def errors_by_code() -> dict[str, type[AccordError]]:
             by_code[cls.code] = cls
         unvisited.extend(cls.__subclasses__())
     return by_code
+
+
+def describe_unreadable(error: NotFound | Corrupt) -> str:
+    """Return why a stored file cannot be read: ``damaged``, or ``missing`` if it has expired or is lost."""
+    return "damaged" if isinstance(error, Corrupt) else "missing"

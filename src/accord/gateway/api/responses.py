@@ -12,7 +12,7 @@ import datetime
 import functools
 import json
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, NamedTuple, Self
 from urllib.parse import quote
 
 from flask import Response
@@ -28,7 +28,7 @@ from accord.core.lifecycle.status import (
     reason_of,
     result_of,
 )
-from accord.core.model.errors import Corrupt, NotFound
+from accord.core.model.errors import Corrupt, NotFound, describe_unreadable
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import Axis, RangeAxis, TableAxis
@@ -272,7 +272,9 @@ class CaseOut(ApiDocument):
     test_isolation: TestIsolationOut | None = Field(
         description="Null unless it is a function test."
     )
-    stdout: str = Field(description="The first 1 KiB of the output.")
+    stdout: str | None = Field(
+        description="The first 1 KiB of the output. Null if it is missing or damaged."
+    )
     stdout_range: tuple[int, int] = Field(
         description="The byte range of the output in the task's stdout file."
     )
@@ -310,6 +312,7 @@ class TaskOut(ApiDocument):
             "spec",
             "links",
             "truncated",
+            "unreadable",
             "stdout",
             "stdout_truncated",
             "stderr",
@@ -339,6 +342,10 @@ class TaskOut(ApiDocument):
     )
     truncated: bool = Field(
         description="Whether any of the four output streams is incomplete in this response."
+    )
+    unreadable: dict[str, str] = Field(
+        description="The output streams that cannot be read, and are null here: each is either "
+        "missing (expired or lost) or damaged."
     )
     stdout_truncated: bool
     stderr_truncated: bool
@@ -727,7 +734,7 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
     deleted, and Corrupt if it is damaged.
     """
     if content.inline is not None:
-        if not start and is_damaged(content):
+        if is_damaged(content):
             raise Corrupt("This file is damaged. Run 'accord verify-store' on the server.")
         return content.inline[start : start + size]
     try:
@@ -740,21 +747,33 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
         ) from error
 
 
-def read_prefix(judicator: Judicator, content: Content, size: int) -> bytes:
-    """Read the first ``size`` bytes (at most 1 MiB). A deleted or damaged file gives b"", so its task can
+def read_prefix(judicator: Judicator, content: Content, size: int) -> bytes | None:
+    """Read the first ``size`` bytes (at most 1 MiB). A missing or damaged file gives None, so its task can
     still be shown.
     """
     try:
         return read_content(judicator, content, 0, size)
     except (NotFound, Corrupt):
-        return b""
+        return None
 
 
-def read_text_preview(judicator: Judicator, content: Content) -> tuple[str, bool]:
-    """Return the start of the content as text, and whether it was truncated."""
-    data = read_prefix(judicator, content, MAX_INLINE_OUTPUT_BYTES)
+class TextPreview(NamedTuple):
+    """The start of a file."""
+
+    text: str | None
+    truncated: bool
+    error: str = ""
+    """``missing`` or ``damaged`` if the file cannot be read. There is no text then."""
+
+
+def read_text_preview(judicator: Judicator, content: Content) -> TextPreview:
+    try:
+        data = read_content(judicator, content, 0, MAX_INLINE_OUTPUT_BYTES)
+    except (NotFound, Corrupt) as error:
+        return TextPreview(None, truncated=True, error=describe_unreadable(error))
     truncated = content.size > len(data)
-    return (_trim_partial_utf8(data) if truncated else data).decode("utf-8", "replace"), truncated
+    text = (_trim_partial_utf8(data) if truncated else data).decode("utf-8", "replace")
+    return TextPreview(text, truncated)
 
 
 def _trim_partial_utf8(data: bytes) -> bytes:
@@ -837,16 +856,18 @@ def cases_out(
     ]
 
 
-def _case_out(index: int, case: Case | None, result: CaseResult | None, stdout: bytes) -> CaseOut:
+def _case_out(
+    index: int, case: Case | None, result: CaseResult | None, stdout: bytes | None
+) -> CaseOut:
     begin, end = result.stdout if result else (0, 0)
-    preview = stdout[begin : min(end, begin + MAX_CASE_OUTPUT_BYTES)]
+    preview = (stdout or b"")[begin : min(end, begin + MAX_CASE_OUTPUT_BYTES)]
     return CaseOut.from_sources(
         result,
         number=index + 1,
         name=case.name if case else "",
         points=(case_points(case, result) if result else 0.0) if case else None,
         max_points=case.points if case else None,
-        stdout=_trim_partial_utf8(preview).decode("utf-8", "replace"),
+        stdout=None if stdout is None else _trim_partial_utf8(preview).decode("utf-8", "replace"),
         stdout_range=(begin, end),
         stderr_range=result.stderr if result else (0, 0),
     )
@@ -868,19 +889,19 @@ def _cases_to_inline(spec: Spec, result: Result | None) -> dict[int, CaseResult 
 def load_cases(spec: Spec, judicator: Judicator) -> tuple[Case, ...]:
     """Return a task's test cases, from its spec or its case pack.
 
-    Returns none if they belong to a problem, which hides them, or if the pack was deleted.
+    Returns none if they belong to a problem, which hides them, or if the pack is missing or damaged.
     """
     pack = load_case_pack(spec, judicator)
     return pack.tests.cases if pack else spec.cases
 
 
 def load_case_pack(spec: Spec, judicator: Judicator) -> PackReader | None:
-    """Return the submitter's own case pack. None if there is none, it is a problem's, or it was deleted."""
+    """Return the submitter's own case pack. None if there is none, it is a problem's, or it is unreadable."""
     if spec.case_pack is None or spec.case_pack.problem:
         return None
     try:
         return _open_pack(judicator, spec.case_pack.pack)  # type: ignore[arg-type]  # both are hashable
-    except NotFound:
+    except (NotFound, Corrupt):
         return None
 
 
@@ -890,24 +911,24 @@ def _open_pack(judicator: Judicator, pack: Content) -> PackReader:
 
 
 def _stream_fields(result: Result | None, judicator: Judicator) -> dict[str, Any]:
-    fields: dict[str, Any] = {"truncated": False}
+    fields: dict[str, Any] = {"truncated": False, "unreadable": {}}
     steps = {"": result.execute if result else None, "compile_": result.compile if result else None}
     for prefix, step in steps.items():
         for stream in ("stdout", "stderr"):
-            text, truncated = _stream_preview(judicator, step, stream)
+            text, truncated, error = _stream_preview(judicator, step, stream)
             fields[prefix + stream] = text
             fields[f"{prefix}{stream}_truncated"] = truncated
             fields["truncated"] |= truncated
+            if error:
+                fields["unreadable"][prefix + stream] = error
     return fields
 
 
-def _stream_preview(
-    judicator: Judicator, step: StepResult | None, name: str
-) -> tuple[str | None, bool]:
+def _stream_preview(judicator: Judicator, step: StepResult | None, name: str) -> TextPreview:
     if step is None:
-        return None, False
-    text, truncated = read_text_preview(judicator, getattr(step, name))
-    return text, truncated or getattr(step, f"{name}_truncated")
+        return TextPreview(None, truncated=False)
+    text, truncated, error = read_text_preview(judicator, getattr(step, name))
+    return TextPreview(text, truncated or getattr(step, f"{name}_truncated"), error)
 
 
 def _replica_out(replica: Replica, view: TaskView) -> ReplicaOut:

@@ -21,7 +21,7 @@ from accord.core.lifecycle.status import (
     result_of,
     status_of,
 )
-from accord.core.model.errors import Corrupt, NotFound
+from accord.core.model.errors import Corrupt, NotFound, describe_unreadable
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import TaskId, index_and_attempt
 from accord.core.model.result import Content, Result, is_damaged
@@ -51,7 +51,7 @@ def result_record(
     task = redact_without_cases(task)
     replica, result = displayed_replica(task), result_of(task)
     step = displayed_step(result) if result else None
-    stdout, is_truncated = _read_stdout(result, blobs)
+    stdout, is_truncated, stdout_error = _read_stdout(result, blobs)
     score = score_of(task.spec, result)
     failure = classify_replica(task.spec, replica) if replica else None
     return {
@@ -79,6 +79,7 @@ def result_record(
         "executor": replica.executor if replica else None,
         "stdout": stdout,
         "stdout_truncated": is_truncated,
+        "stdout_error": stdout_error,
         "files": {
             path: _file_record(content, (archive_paths or {}).get(path))
             for path, content in (result.output_files if result else {}).items()
@@ -95,17 +96,17 @@ def _file_record(content: Content, archive_path: str | None) -> dict[str, Any]:
     return record if archive_path is None else {**record, "path": archive_path}
 
 
-def _read_stdout(result: Result | None, blobs: BlobStore) -> tuple[str, bool]:
-    """Return the start of the program's stdout, and whether it is truncated."""
+def _read_stdout(result: Result | None, blobs: BlobStore) -> tuple[str | None, bool, str | None]:
+    """Return the start of the program's stdout, whether that is incomplete, and why it cannot be read."""
     step = result.execute if result else None
     if step is None:
-        return "", False
+        return "", False, None
     try:
         data = b"".join(read_content(step.stdout, blobs, MAX_STDOUT_BYTES))
-    except (NotFound, Corrupt):  # it has expired or is damaged: export the line without it
-        data = b""
+    except (NotFound, Corrupt) as error:
+        return None, True, describe_unreadable(error)
     is_truncated = step.stdout.size > len(data) or step.stdout_truncated
-    return data.decode("utf-8", "ignore" if is_truncated else "replace"), is_truncated
+    return data.decode("utf-8", "ignore" if is_truncated else "replace"), is_truncated, None
 
 
 def read_content(content: Content, blobs: BlobStore, size: int | None = None) -> Iterator[bytes]:

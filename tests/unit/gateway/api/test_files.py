@@ -6,10 +6,14 @@ import hashlib
 import io
 import zipfile
 
+import msgspec
 import pytest
 
-from accord.core.model.result import Content, StepResult, inline_content
+from accord.core.model.errors import Corrupt
+from accord.core.model.result import Content, StepResult, Verdict, inline_content
+from accord.gateway.api.responses import read_content
 from tests.support.builders import make_result
+from tests.support.memory.blobs import MemoryBlobs
 from tests.support.site import Site
 
 DATA = bytes(range(256)) * 3000  # three quarters of a megabyte, no UTF-8, a blob
@@ -166,8 +170,9 @@ def test_task_with_expired_files_is_still_readable(site: Site, files: str) -> No
     response = site.get(task_url)
     assert response.status_code == 200, response.text
     task = response.json or {}
-    assert (task["status"], task["stdout"], task["stdout_truncated"]) == ("success", "", True)
-    assert site.get(task_url.replace("/api/v1", "")).status_code == 200
+    assert (task["status"], task["stdout"], task["stdout_truncated"]) == ("success", None, True)
+    assert task["unreadable"] == {"stdout": "missing"}
+    assert "This output is missing" in site.get(task_url.replace("/api/v1", "")).text
     assert "event: done" in site.get(f"{task_url}/events").text
     gone = site.get(f"{files}/stdout")
     assert gone.status_code == 404
@@ -186,3 +191,28 @@ def test_source_zip_that_repeats_a_large_blob_is_413(site: Site) -> None:
         assert packed.status_code == status
         packed.close()
         assert site.get(f"{submitted['links']['files']}/source/a").data == data
+
+
+def test_a_damaged_output_is_named_and_never_shown_as_empty(site: Site) -> None:
+    task_id, blobs = (
+        site.submit(language="python", source="pass", expected="42")["id"],
+        site.judicator.context.blobs,
+    )
+    assert isinstance(blobs, MemoryBlobs)
+    job = site.executor.take()
+    digest, size = blobs.put([DATA])
+    step = StepResult(exit_code=0, stdout=Content(digest=digest, size=size))
+    site.executor.finish(job, make_result(execute=step, verdict=Verdict.WRONG_ANSWER))
+    blobs.damage(digest)
+    task = site.get(f"/api/v1/tasks/{task_id}").json or {}
+    assert (task["stdout"], task["unreadable"]) == (None, {"stdout": "damaged"})
+    assert "This output is damaged" in site.get(f"/tasks/{task_id}").text
+    for path in (f"tasks/{task_id}/files/stdout", f"blobs/{digest}"):
+        for headers in ({}, {"Range": "bytes=5-"}):
+            assert (site.get(f"/api/v1/{path}", headers=headers).json or {})["code"] == "corrupt"
+
+
+def test_no_range_of_a_damaged_inline_file_is_read(site: Site) -> None:
+    damaged = msgspec.structs.replace(inline_content(b"right"), inline=b"rxght")
+    with pytest.raises(Corrupt):
+        read_content(site.judicator, damaged, 1, 4)

@@ -23,7 +23,7 @@ from accord.core.model.errors import AlreadyDone, Invalid, NotDone, NotFound, Un
 from accord.core.model.ids import MAX_ATTEMPTS_PER_INDEX, UserName, batch_task_id, index_and_attempt
 from accord.core.model.parameters import ListAxis, RangeAxis, TableAxis
 from accord.core.model.replica import Stage
-from accord.core.model.result import Content, Verdict, inline_content
+from accord.core.model.result import Content, Result, StepResult, Verdict, inline_content
 from accord.core.model.spec import Assimilation, Redundancy
 from accord.core.model.task import Task
 from accord.judicator.daemons import assimilator
@@ -426,19 +426,27 @@ def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
     assert omitted == 3
 
 
-def test_missing_file_is_omitted_from_the_archive_and_not_empty(world: JudicatorHarness) -> None:
+@pytest.mark.parametrize("fault", ["missing", "damaged"])
+def test_unreadable_file_is_omitted_from_the_archive_and_not_empty(
+    world: JudicatorHarness, fault: str
+) -> None:
     batch = world.judicator.create_batch(make_sweep(1))
     digest, size = world.blobs.put([b"x" * 100_000], batch.user)
     files = {"good": inline_content(b"y"), "lost": Content(digest=digest, size=size)}
-    run_all(world, world.machine(), end=make_result(output_files=files))
+    step = StepResult(exit_code=0, stdout=files["lost"])
+    run_all(
+        world, world.machine(), end=Result(verdict=Verdict.OK, execute=step, output_files=files)
+    )
     assert archive_of(world, batch)[1] == 0
-    world.blobs.sweep([], world.clock.now() + 1, 0)
+    if fault == "missing":
+        world.blobs.sweep([], world.clock.now() + 1, 0)
+    else:
+        world.blobs.damage(digest)
     whole, omitted = archive_of(world, batch)
     assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
-    assert (omitted, "path" in json.loads(whole.read("results.jsonl"))["files"]["lost"]) == (
-        1,
-        False,
-    )
+    line = json.loads(whole.read("results.jsonl"))
+    assert (omitted, "path" in line["files"]["lost"]) == (1, False)
+    assert (line["stdout"], line["stdout_error"]) == (None, fault)
 
 
 @pytest.mark.parametrize("size", [10_000, 30_000, 60_000])
@@ -745,6 +753,6 @@ def test_results_are_readable_after_their_files_expire(world: JudicatorHarness) 
     assert len(line["stdout"]) == 20_000
     world.blobs.sweep([], 1e12, 0)  # as if no task referenced them any more
     lines = [json.loads(entry) for entry in world.judicator.results(batch.id, "", 10).lines]
-    assert [(entry["status"], entry["stdout"], entry["stdout_truncated"]) for entry in lines] == [
-        ("success", "", True)
+    assert [(entry["status"], entry["stdout"], entry["stdout_error"]) for entry in lines] == [
+        ("success", None, "missing")
     ] * 2

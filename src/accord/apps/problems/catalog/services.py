@@ -145,7 +145,10 @@ def _statement_warnings(version: ProblemVersion, text: str) -> list[str]:
 
 
 def _read_text(content: Content | None) -> str | None:
-    return None if content is None else read_text_preview(current_services().judicator, content)[0]
+    if content is None:
+        return None
+    text, _, error = read_text_preview(current_services().judicator, content)
+    return f"(This file is {error} on the server.)" if error else text
 
 
 def entry_out(entry: ProblemEntry) -> EntryOut:

@@ -15,7 +15,7 @@ from accord.apps.problems.scoring.deadlines import Adjustment, Adjustments
 from accord.apps.problems.scoring.model import ExportedSubmission, Score
 from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts
 from accord.core.grading.cases import format_points
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
@@ -162,8 +162,8 @@ def zip_submissions(
 ) -> Iterator[bytes]:
     """Yield a zip archive with a directory ``PROBLEM/USER/NUMBER`` per submission, and ``submissions.csv``.
 
-    Each submission comes with whether it counts. ``get_source`` and ``read`` may raise NotFound: the table
-    then says that files were deleted. A student's own zip archive is included unopened.
+    Each submission comes with whether it counts. ``get_source`` and ``read`` may raise NotFound or Corrupt:
+    the table then notes that. A student's own zip archive is included unopened.
     """
     pipe, numbers = _Pipe(), dict[tuple[str, str], int]()
     table: list[Row] = [_SUBMISSION_COLUMNS]
@@ -174,8 +174,10 @@ def zip_submissions(
             directory, note = f"{problem}/{user}/{number}", ""
             try:
                 for name, content in _source_files(get_source(task)).items():
+                    # A deleted or damaged file must fail before its entry exists.
                     chunks = read(content)
-                    first = next(chunks, b"")  # a deleted file must fail before its entry exists
+                    if len(first := next(chunks, b"")) < content.size:
+                        yield from (b"" for _ in read(content))
                     entry = _make_entry(f"{directory}/{name}", submitted, content.size)
                     with archive.open(entry, "w") as target:
                         target.write(first)
@@ -184,6 +186,8 @@ def zip_submissions(
                             yield pipe.drain()
             except NotFound:
                 note = "files were deleted"
+            except Corrupt:
+                note = "files are damaged on the server"
             result = (submission.status, _format_number(submission.points), submission.days_late)
             table.append(
                 (

@@ -18,7 +18,7 @@ from accord.core.lifecycle.status import (
     reason_of,
     result_of,
 )
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.replica import Replica, Validity
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
 from accord.core.model.spec import Case, type_tag
@@ -75,7 +75,7 @@ def template_context(view: TaskView) -> dict[str, Any]:
         "sources": _source_files(task, errors),
         "dependencies": build_graph(task.spec.after),
         "usages": _resource_usages(task),
-        "differences": dict(_output_diffs(task)),
+        "differences": _find_differences(task),
         "disagreement": _replica_diff(task),
         "timeline": build_timeline(task, view.phases, services.clock.now()),
     }
@@ -105,7 +105,8 @@ def _source_files(task: Task, errors: list[Location]) -> list[SourceFile]:
     files = task.spec.source.files if task.spec.source else {}
     source_files = []
     for name, content in list(files.items())[:_MAX_SOURCE_FILES]:
-        text, _ = read_text_preview(current_services().judicator, content)
+        text, _, problem = read_text_preview(current_services().judicator, content)
+        text = f"(This file is {problem}.)" if problem else text
         if text and "\0" not in text:
             error_lines = frozenset(error.line for error in errors if error.file == name)
             source_files.append(
@@ -198,6 +199,13 @@ def _get_or_none(items: list[Any], index: int) -> Any:
 # -- differences -----------------------------------------------------------------------------
 
 
+def _find_differences(task: Task) -> dict[int, SideBySideDiff]:
+    try:
+        return dict(_output_diffs(task))
+    except (NotFound, Corrupt):  # a diff would show the file as empty
+        return {}
+
+
 def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
     """Yield diffs of expected and actual output, with the 1-based test case number (0 if there are no
     cases).
@@ -252,17 +260,11 @@ def _read_case_text(task: Task, content: Content, size: int) -> str:
     pack = load_case_pack(task.spec, current_services().judicator)
     if pack is None:
         return _read_text(content, 0, size)
-    try:
-        return pack.read_range(content, 0, size).decode("utf-8", "replace")
-    except NotFound:  # files of old tasks are deleted
-        return ""
+    return pack.read_range(content, 0, size).decode("utf-8", "replace")
 
 
 def _read_text(content: Content, start: int, size: int) -> str:
-    try:
-        data = read_content(current_services().judicator, content, start, size) if size else b""
-    except NotFound:  # files of old tasks are deleted
-        return ""
+    data = read_content(current_services().judicator, content, start, size) if size else b""
     return data.decode("utf-8", "replace")
 
 
@@ -277,9 +279,11 @@ def _replica_diff(task: Task) -> SideBySideDiff | None:
     if other is None:
         return None
     texts = [
-        read_text_preview(current_services().judicator, _stdout_of(r))[0]
+        read_text_preview(current_services().judicator, _stdout_of(r)).text
         for r in (reference, other)
     ]
+    if None in texts:
+        return None
     titles = [
         f"Replica {r.number}{(r.executor and f' on {r.executor}') or ''}"
         for r in (reference, other)

@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from accord.core.lifecycle.status import TaskQuery, TaskSummary, result_of
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound, describe_unreadable
 from accord.core.model.ids import BatchId
 from accord.core.model.result import Content
 from accord.core.model.task import Task
@@ -90,12 +90,12 @@ def load_task(summary: TaskSummary) -> Task | None:
 
 
 def read_last_lines(content: Content) -> list[str]:
-    """Return the lines near the end of an output that are not blank, each shortened. Empty if deleted."""
+    """Return the last lines of an output that are not blank, each shortened, or why it is unreadable."""
     start = max(0, content.size - _MAX_TAIL_BYTES)
     try:
         data = read_content(current_services().judicator, content, start, _MAX_TAIL_BYTES)
-    except NotFound:
-        return []
+    except (NotFound, Corrupt) as error:
+        return [f"(The output is {describe_unreadable(error)}.)"]
     lines = ("…" * bool(start) + data.decode("utf-8", "replace")).splitlines()
     return [shorten_line(line.rstrip()) for line in lines if line.strip()]
 

@@ -35,6 +35,6 @@ def read_calls(task: Task) -> list[CallRow]:
         current_services().judicator, result.output_files[CALLS_FILE], _MAX_FILE_BYTES
     )
     try:
-        return [_decode_row(line) for line in data.split(b"\n", _MAX_CALLS_PER_TASK)[:-1]]
+        return [_decode_row(line) for line in (data or b"").split(b"\n", _MAX_CALLS_PER_TASK)[:-1]]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return []  # the file of another program

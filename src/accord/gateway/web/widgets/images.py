@@ -90,7 +90,7 @@ def _image_type_of(content: Content) -> str | None:
     if content.size > MAX_IMAGE_BYTES:
         return None
     return sniff_image_type(
-        read_prefix(current_services().judicator, content, _MAX_SIGNATURE_BYTES)
+        read_prefix(current_services().judicator, content, _MAX_SIGNATURE_BYTES) or b""
     )
 
 

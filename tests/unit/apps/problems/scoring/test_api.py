@@ -6,6 +6,7 @@ import csv
 import io
 import time
 import zipfile
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,9 +15,9 @@ from accord.apps.problems.cli_options import format_time, parse_time
 from accord.apps.problems.scoring.deadlines import DAY_SECONDS, Adjustment, Adjustments
 from accord.apps.problems.scoring.exports import zip_submissions
 from accord.apps.problems.scoring.model import ExportedSubmission, compute_scores
-from accord.core.model.errors import NotFound
+from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId
-from accord.core.model.result import inline_content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Source
 from accord.core.model.user import Role
 from tests.support.site import Site
@@ -231,3 +232,18 @@ def test_zip_notes_deleted_files_and_has_no_way_out_on_windows() -> None:
     archive = zipfile.ZipFile(io.BytesIO(data))
     assert archive.namelist() == ["sum/sam/2/.._x", "sum/sam/2/.._/c_x_", "submissions.csv"]
     assert b"gone,files were deleted" in archive.read("submissions.csv")
+
+
+def test_zip_has_no_part_of_a_damaged_file() -> None:
+    def read(content: Content) -> Iterator[bytes]:
+        yield b"x"
+        if content.size > 1:
+            raise Corrupt
+
+    rows = [
+        (SUM, ExportedSubmission(TaskId(t), SAM, 0, "success", 1, 0), True) for t in ("xx", "x")
+    ]
+    chunks = zip_submissions(rows, lambda t: Source(files={t: inline_content(t.encode())}), read)
+    archive = zipfile.ZipFile(io.BytesIO(b"".join(chunks)))
+    assert archive.namelist() == ["sum/sam/2/x", "submissions.csv"]
+    assert b"xx,files are damaged" in archive.read("submissions.csv")
