@@ -1,17 +1,58 @@
-"""Free disk space. Everything that writes files of unbounded size or number checks it here first.
+"""Replacing files atomically, and free disk space.
 
-Writers stop in this order as a disk fills: caches, new tasks, new runs, then results and logs. What remains,
-``DiskSpace.floor``, is for the database, so that users can still cancel and purge.
+Everything that writes files of unbounded size or number checks the space here first. Writers stop in this
+order as a disk fills: caches, new tasks, new runs, then results and logs. What remains, ``DiskSpace.floor``,
+is for the database, so that users can still cancel and purge.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import tempfile
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import IO
 
 from accord.core.model.user import DiskSpace
+
+
+@contextmanager
+def open_replacement(path: Path, *, durable: bool = True) -> Iterator[IO[bytes]]:
+    """Yield a new file with mode 0600, which atomically replaces ``path`` unless the block raises.
+
+    Concurrent writers are safe: the last one wins. Unless ``durable`` is false, the file also survives a
+    power failure. Raises OSError.
+    """
+    descriptor, name = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            if durable:
+                file.flush()
+                os.fsync(descriptor)
+        Path(name).replace(path)
+    except BaseException:
+        Path(name).unlink(missing_ok=True)
+        raise
+    if durable:
+        sync_directory(path.parent)
+
+
+def replace_file(path: Path, data: bytes) -> None:
+    """Write a whole file as ``open_replacement`` does. Raises OSError."""
+    with open_replacement(path) as file:
+        file.write(data)
+
+
+def sync_directory(path: Path) -> None:
+    """Fsync a directory, so that renames and deletions in it survive a crash. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def measure(where: Path | int) -> DiskSpace:

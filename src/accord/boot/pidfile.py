@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from accord import syscalls
+from accord.disk import replace_file
 
 _STAT_STATE_INDEX, _STAT_START_TIME_INDEX = (
     0,
@@ -97,9 +98,7 @@ class PidFile:
 
     def write(self, identity: ProcessIdentity) -> None:
         """Replace the file atomically."""
-        temp_path = self._path.with_suffix(".new")
-        temp_path.write_bytes(msgspec.json.encode(identity) + b"\n")
-        temp_path.replace(self._path)
+        replace_file(self._path, msgspec.json.encode(identity) + b"\n")
 
     def read(self) -> ProcessIdentity | None:
         """Return the recorded process, or None if the file is missing or unreadable."""

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from accord import logs
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import RotatingLog, ServiceProcess, ServiceSpec
+from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
 MIN_READY_POLL_SECONDS, MAX_READY_POLL_SECONDS = 0.05, 0.5
@@ -24,21 +25,13 @@ HEALTH_CHECK_INTERVAL_SECONDS = 5.0
 MAX_FAILED_HEALTH_CHECKS = 6
 """Consecutive failures after which a running process is restarted."""
 MAINTENANCE_POLL_SECONDS = 0.5
+INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.1, 30.0
 BACKOFF_RESET_SECONDS = 10.0
 """The restart backoff resets once a service has been ready for this long."""
 REPEAT_FAILURE_SECONDS = 300.0
 """The operator is told of a lasting failure this often."""
 
 _log = logs.get_logger("boot")
-
-
-def backoff_seconds(failures: int, initial: float = 0.1, maximum: float = 30.0) -> float:
-    """Return the delay before the next attempt after ``failures`` consecutive failures.
-
-    >>> [backoff_seconds(n) for n in (0, 1, 2, 3, 20)]
-    [0.0, 0.1, 0.2, 0.4, 30.0]
-    """
-    return 0.0 if failures <= 0 else min(maximum, initial * 2.0 ** min(failures - 1, 30))
 
 
 class ServiceMonitor:
@@ -121,7 +114,7 @@ class ServiceMonitor:
                 self.failed_starts += not self._ready
                 self._ready, self._failures = False, self._failures + 1
                 self.wake()
-                self._sleep(backoff_seconds(self._failures))
+                self._sleep(self._backoff_seconds)
         with contextlib.suppress(OSError):  # a stale pid file is recognized as such
             self._layout.pid_file(self.service.name).clear()
 
@@ -134,7 +127,7 @@ class ServiceMonitor:
             self._terminate(process)
         else:
             self._record_exit(process)
-            self._sleep(backoff_seconds(self._failures))
+            self._sleep(self._backoff_seconds)
 
     def _try_start(self) -> ServiceProcess | None:
         try:
@@ -143,7 +136,7 @@ class ServiceMonitor:
             self._failures += 1
             self.failed_starts += 1
             self._warn(f"{self.service.name} cannot be started: {error.strerror}", "start_failed")
-            self._sleep(backoff_seconds(self._failures))
+            self._sleep(self._backoff_seconds)
             return None
 
     def _start(self) -> ServiceProcess | None:
@@ -245,7 +238,7 @@ class ServiceMonitor:
             self._ready = False
             self._failures += 1
             self._condition.notify_all()
-        delay = backoff_seconds(self._failures)
+        delay = self._backoff_seconds
         name = self.service.name
         message = f"{name} ended ({process.exit_description}); it is started again"
         self._warn(message, "exited", exit=process.exit_description, retry_delay=delay)
@@ -267,6 +260,10 @@ class ServiceMonitor:
             "A service was stopped",
             extra=self._log_fields("stopped", exit=process.exit_description),
         )
+
+    @property
+    def _backoff_seconds(self) -> float:
+        return exponential_delay(self._failures, INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
 
     def _sleep(self, seconds: float, process: ServiceProcess | None = None) -> None:
         """Sleep, but return early on a stop request or when ``process`` exits."""

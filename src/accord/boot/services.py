@@ -27,6 +27,7 @@ from accord.config import (
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import Digest
 from accord.core.scheduling.executor import MAX_SLOTS, SETUP_SLOT
+from accord.disk import replace_file
 from accord.ports.clock import Clock
 
 if TYPE_CHECKING:
@@ -48,11 +49,7 @@ HEARTBEAT_TIMEOUT_SECONDS = 15.0
 def write_configuration(settings: Settings, layout: DataLayout, names: Sequence[str]) -> None:
     """Write each service's settings, as merged from file, environment and options."""
     for name in names:
-        path = layout.config_file(name)
-        temp_path = path.with_suffix(".new")
-        temp_path.write_text(dump(settings), encoding="utf-8")
-        temp_path.chmod(0o600)
-        temp_path.replace(path)
+        replace_file(layout.config_file(name), dump(settings).encode())
 
 
 def executor_name(settings: Settings) -> str:

@@ -20,6 +20,7 @@ from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
+from accord.disk import replace_file
 from accord.ports.clock import IdGenerator
 from accord.sandbox.accounting.hierarchy import read_memory_limits
 
@@ -63,14 +64,7 @@ def load_instance_key(directory: Path, ids: IdGenerator) -> str:
     """
     path = directory / "instance_key"
     if not path.exists():
-        temp_path = directory / "instance_key.new"
-        temp_path.unlink(missing_ok=True)
-        fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        with os.fdopen(fd, "w") as file:
-            file.write(ids.new_token()[1])
-            file.flush()
-            os.fsync(file.fileno())
-        temp_path.rename(path)
+        replace_file(path, ids.new_token()[1].encode())
     key = path.read_text(encoding="ascii", errors="replace").strip()
     if not key:
         raise Corrupt(f"{path} is empty. Remove it. The executor creates a new one.")

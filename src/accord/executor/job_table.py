@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import math
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+
+from cachetools import LRUCache
 
 from accord.core.model.ids import RegistrationId, TaskId
 from accord.core.scheduling.matching import ExecutorResources
@@ -94,7 +95,9 @@ class JobTable:
         self._spool_full = spool_full
         self._spool_was_full = False
         self._jobs: dict[ReplicaKey, Job] = {}
-        self._settled: OrderedDict[tuple[TaskId, int, RegistrationId], None] = OrderedDict()
+        self._settled: LRUCache[tuple[TaskId, int, RegistrationId], None] = LRUCache(
+            MAX_SETTLED_KEYS
+        )
 
     @property
     def closed(self) -> bool:
@@ -240,8 +243,6 @@ class JobTable:
                 self.outgoing.pop(key, None)
                 if job := self._jobs.pop(key, None):
                     self._settled[(*key, job.registration)] = None
-            while len(self._settled) > MAX_SETTLED_KEYS:
-                self._settled.popitem(last=False)
             self.resume_if_spool_has_room()
             self.job_done.notify_all()
 

@@ -25,6 +25,7 @@ from accord.core.model.errors import Corrupt, Invalid
 from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
+from accord.disk import sync_directory
 from accord.executor.record_file import RecordFile
 from accord.ports.reports import FinishedReplica
 from accord.sandbox.guest.unzip import write_all
@@ -98,7 +99,7 @@ class Spool:
         """Return the entry for a result whose ``files`` are in the replica's directory. Raises OSError."""
         if not files:
             return SpoolEntry(finished=finished)
-        _fsync_directory(self.replica_directory((finished.task, finished.number)))
+        sync_directory(self.replica_directory((finished.task, finished.number)))
         return SpoolEntry(
             finished=finished,
             blob_files={digest: path.name for digest, path in files.items()},
@@ -246,14 +247,6 @@ def _file_stem(key: ReplicaKey) -> str:
     if checked is None:
         raise Invalid(f"{key[0]!r} is not the id of a task.", field="task")
     return f"{checked}.{key[1]}"
-
-
-def _fsync_directory(directory: Path) -> None:
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def _remove_tree(directory: Path) -> None:

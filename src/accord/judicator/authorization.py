@@ -8,11 +8,12 @@ reference only its owner's uploads in results, and cannot choose its owner.
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.core.cluster.node_identity import (
     EXECUTOR,
@@ -230,11 +231,15 @@ class _ExecutorAccess:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._assigned_blobs: dict[str, OrderedDict[Digest, None]] = {}
+        self._assigned_blobs: defaultdict[str, LRUCache[Digest, None]] = defaultdict(
+            lambda: LRUCache(MAX_ASSIGNED_BLOBS_PER_EXECUTOR)
+        )
         self._upload_allowance: dict[str, tuple[float, int]] = {}
         """By owner: the day number, and the bytes that may still be uploaded on that day."""
-        self._uploaded_blobs: dict[str, OrderedDict[Digest, None]] = {}
-        """By owner, least recent first."""
+        self._uploaded_blobs: defaultdict[str, LRUCache[Digest, None]] = defaultdict(
+            lambda: LRUCache(_MAX_TRACKED_UPLOADS_PER_OWNER)
+        )
+        """By owner."""
 
     def is_running_task(self, name: ExecutorName, task_id: TaskId) -> bool:
         task = self._store.get([task_id]).get(task_id)
@@ -256,11 +261,7 @@ class _ExecutorAccess:
 
     def record_upload(self, owner: str, digest: Digest) -> None:
         with self._lock:
-            _add_to_lru(
-                self._uploaded_blobs.setdefault(owner, OrderedDict()),
-                [digest],
-                _MAX_TRACKED_UPLOADS_PER_OWNER,
-            )
+            self._uploaded_blobs[owner][digest] = None
 
     def reject_foreign_blobs(
         self, owner: str, finished_runs: Iterable[FinishedReplica]
@@ -279,35 +280,15 @@ class _ExecutorAccess:
                 return True
         # Cache miss: the entry was evicted, or another judicator made the assignment.
         held_tasks = self._store.tasks_held_by(ExecutorName(name))
-        self.record_assignment(
-            name,
-            (
-                assigned
-                for task in held_tasks
-                for assigned in _tasks_as_assigned(task, ExecutorName(name))
-            ),
-        )
+        assigned = (t for task in held_tasks for t in _tasks_as_assigned(task, ExecutorName(name)))
+        return digest in self.record_assignment(name, assigned)
+
+    def record_assignment(self, name: str, tasks: Iterable[Task]) -> Collection[Digest]:
+        """Let an executor read the blobs of these tasks, and return their digests."""
+        digests = dict.fromkeys(c.digest for task in tasks for c in blob_contents(task.spec))
         with self._lock:
-            return digest in self._assigned_blobs.get(name, ())
-
-    def record_assignment(self, name: str, tasks: Iterable[Task]) -> None:
-        digests = [content.digest for task in tasks for content in blob_contents(task.spec)]
-        if not digests:
-            return
-        with self._lock:
-            _add_to_lru(
-                self._assigned_blobs.setdefault(name, OrderedDict()),
-                digests,
-                MAX_ASSIGNED_BLOBS_PER_EXECUTOR,
-            )
-
-
-def _add_to_lru(lru: OrderedDict[Digest, None], digests: Collection[Digest], max_size: int) -> None:
-    for digest in digests:
-        lru[digest] = None
-        lru.move_to_end(digest)
-    while len(lru) > max(max_size, len(digests)):
-        lru.popitem(last=False)
+            self._assigned_blobs[name].update(digests)
+        return digests
 
 
 def _fail_if_foreign_blob(

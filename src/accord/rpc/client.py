@@ -8,12 +8,13 @@ call, or a task over 1 MiB, raise TooLarge.
 from __future__ import annotations
 
 import concurrent.futures
-from collections import OrderedDict
+import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.clock import call_in_thread
 from accord.core.model.errors import TooLarge, Unavailable
@@ -74,7 +75,8 @@ class ThriftChannel(Channel):
         self._pool = pool(max_idle, connect_timeout, response_timeout, dial)
         self._last_address = ""
         """The judicator that responded last."""
-        self._upload_addresses: OrderedDict[str, str] = OrderedDict()
+        self._upload_lock = threading.Lock()
+        self._upload_addresses: LRUCache[str, str] = LRUCache(_MAX_TRACKED_UPLOADS)
         """The judicator that received the first chunk of each upload, and so must receive the rest."""
         self._senders: dict[RemoteCall, Callable[..., Any]] = {
             _REPORT: self._report,
@@ -136,12 +138,18 @@ class ThriftChannel(Channel):
 
     def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
         """Raises Unavailable if the judicator that has the first chunk is gone; restart the upload then."""
-        address = self._upload_addresses.get(upload) if offset else None
+        address = self._find_upload_address(upload) if offset else None
         address, _ = self._call_with_failover(_WRITE_BLOB, (upload, offset, data), only=address)
         if not offset:
+            self._set_upload_address(upload, address)
+
+    def _find_upload_address(self, upload: str) -> str | None:
+        with self._upload_lock:
+            return self._upload_addresses.get(upload)
+
+    def _set_upload_address(self, upload: str, address: str) -> None:
+        with self._upload_lock:
             self._upload_addresses[upload] = address
-            if len(self._upload_addresses) > _MAX_TRACKED_UPLOADS:
-                self._upload_addresses.popitem(last=False)
 
     def _upload_size(self, upload: str) -> int:
         """Ask every judicator, because another gateway may have started the upload."""
@@ -152,12 +160,13 @@ class ThriftChannel(Channel):
             except Unavailable:
                 continue  # its part of the upload cannot be resumed
             if size > max_size:
-                max_size, self._upload_addresses[upload] = size, responder
+                max_size = size
+                self._set_upload_address(upload, responder)
         return max_size
 
     def _commit_blob(self, upload: str, user: str, expected: str) -> tuple[Digest, int]:
         """Commit an upload. Storing a large blob may exceed the timeout; call again in that case."""
-        address = self._upload_addresses.get(upload)
+        address = self._find_upload_address(upload)
         arguments = (upload, user, expected)
         return cast(
             tuple[Digest, int],

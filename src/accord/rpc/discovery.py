@@ -14,6 +14,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, local_judicator_address
 from accord.core.cluster.node_identity import EXECUTOR, GATEWAY
 from accord.core.model.errors import Unavailable
+from accord.disk import replace_file
 from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.failover import REFRESH_INTERVAL_SECONDS, JudicatorSelector
@@ -88,9 +89,7 @@ class KnownNodes(msgspec.Struct, frozen=True, kw_only=True):
 
     def save(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        temp_path = directory / f"{_KNOWN_NODES_FILE}.new"
-        temp_path.write_bytes(msgspec.json.encode(self))
-        temp_path.replace(directory / _KNOWN_NODES_FILE)
+        replace_file(directory / _KNOWN_NODES_FILE, msgspec.json.encode(self))
 
 
 _KNOWN_NODES_FILE = "known_nodes.json"

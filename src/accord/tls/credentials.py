@@ -15,6 +15,7 @@ from pathlib import Path
 from accord.config import Settings
 from accord.core.cluster.node_identity import Peer, peer_from_certificate
 from accord.core.model.errors import Invalid
+from accord.disk import open_replacement
 
 GATEWAY_SOCKET_NAME = "gateway.d/socket"
 """Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
@@ -117,16 +118,9 @@ class Credentials:
         """Write each file atomically, readable only by its owner."""
         self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path, content in files.items():
-            temporary = path.with_name(path.name + ".new")
-            temporary.unlink(missing_ok=True)
-            with os.fdopen(
-                os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
-            ) as file:
+            with open_replacement(path) as file:
                 _give_to_owner_of(self.directory, file.fileno())
                 file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(path)
 
     def ca_files(self, certificates: bytes) -> Mapping[Path, bytes]:
         """Return the files to install in order to trust a CA. Raises Invalid if there is no PEM

@@ -23,7 +23,6 @@ from accord.boot.service_monitor import (
     HEALTH_CHECK_INTERVAL_SECONDS,
     MAX_FAILED_HEALTH_CHECKS,
     MIN_READY_POLL_SECONDS,
-    backoff_seconds,
 )
 from accord.boot.services import node_services
 from accord.boot.supervisor import Supervisor, stop_orphans
@@ -284,7 +283,7 @@ def test_crashing_service_is_restarted_with_backoff(layout, tmp_path):
     clock = FakeClock()
     boot = Supervisor([toy("frail", tmp_path)], layout, clock)
     start_with_fake_clock(boot, clock)
-    for wait in (backoff_seconds(1), backoff_seconds(2), backoff_seconds(3)):
+    for wait in (0.1, 0.2, 0.4):
         os.kill(pid("frail", tmp_path), signal.SIGKILL)
         starts = len(read_events(tmp_path))
         poll_until(lambda: not boot.ready)

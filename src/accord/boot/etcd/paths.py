@@ -12,6 +12,7 @@ import msgspec
 
 from accord.config import Settings, config_error, is_loopback
 from accord.core.cluster.etcd_bootstrap import EtcdMember, InitialMember
+from accord.disk import replace_file
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials, credentials_of
 
@@ -153,9 +154,7 @@ class EtcdLocation(msgspec.Struct, frozen=True, kw_only=True):
 
     def save_members(self, members: Sequence[EtcdMember]) -> None:
         """Save the member list, so that the next start can find the cluster without other help."""
-        temp_path = self._members_file.with_suffix(".new")
-        temp_path.write_bytes(msgspec.json.encode(members))
-        temp_path.replace(self._members_file)
+        replace_file(self._members_file, msgspec.json.encode(members))
 
     @property
     def _members_file(self) -> Path:

@@ -28,6 +28,7 @@ from accord.boot.etcd.readdress import MemberProxy
 from accord.config import EtcdSettings
 from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember
 from accord.core.model.errors import Unavailable
+from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 from accord.programs.locate import Version
 from accord.stores.etcd.client import EtcdRefused, EtcdStatus
@@ -378,7 +379,11 @@ class MemberService:
             if not learner.learner:
                 continue
             peer = learner.peers[0]
-            timeout = IDLE_LEARNER_TIMEOUT_SECONDS * 2 ** min(self._learner_removals[peer], 5)
+            timeout = exponential_delay(
+                self._learner_removals[peer] + 1,
+                IDLE_LEARNER_TIMEOUT_SECONDS,
+                32 * IDLE_LEARNER_TIMEOUT_SECONDS,
+            )
             if (self._downtime.probe_downtime(peer) or 0.0) >= timeout:
                 extra = {"action": "learner_removed", "peer": peer, "idle_seconds": timeout}
                 _log.warning("A member that did not start was removed again", extra=extra)

@@ -11,6 +11,7 @@ import msgspec
 
 from accord.boot.pidfile import PidFile, identify_process
 from accord.config import Settings, config_error, format_address, is_loopback
+from accord.disk import replace_file
 
 MIN_CACHE_GIB = 0.25
 """The minimum that mongod accepts."""
@@ -67,13 +68,7 @@ class MongodLocation(msgspec.Struct, frozen=True, kw_only=True):
     def prepare(self, key: str) -> None:
         """Create the directories and the key file. mongod rejects a key file that others can read."""
         self.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        temp_path = self.key_file.with_suffix(".new")
-        temp_path.unlink(missing_ok=True)
-        with os.fdopen(
-            os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w"
-        ) as file:
-            file.write(key)
-        temp_path.replace(self.key_file)
+        replace_file(self.key_file, key.encode())
         self.ready_file.clear()
 
 

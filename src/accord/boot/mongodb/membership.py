@@ -22,7 +22,6 @@ from accord.boot.mongodb.mongod import (
     has_no_replica_set,
     is_reachable,
 )
-from accord.boot.service_monitor import backoff_seconds
 from accord.config import config_error, is_loopback
 from accord.core.cluster.etcd_bootstrap import majority
 from accord.core.cluster.replica_set import (
@@ -36,6 +35,7 @@ from accord.core.cluster.replica_set import (
     voters,
 )
 from accord.core.model.errors import AccordError, Invalid, Unavailable
+from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, ETCD_PREFIX, parse_registered_members
@@ -172,7 +172,7 @@ class MembershipReconciler:
                 return
             except Exception as error:  # noqa: BLE001  # the loop must survive any error
                 failures += 1
-                delay = backoff_seconds(
+                delay = exponential_delay(
                     failures, initial=_BUSY_INTERVAL_SECONDS, maximum=_MAX_BACKOFF_SECONDS
                 )
                 _log_failure(error, failures)

@@ -53,44 +53,80 @@ def run(settings: Settings, stop: threading.Event) -> None:
     if key is None:
         return
     location.prepare(key)
-    output = MongodLogForwarder()
-    credentials = etcd.credentials
-    cert_reloader = CertificateReloader(credentials)
-    argv = [
-        *_mongod_command(location, program.path, settings.mongodb.cache),
-        *_tls_options(credentials),
-    ]
-    server = ServerProcess(argv, output.log)
-    mongod = MongodClient(location.local_address, key, credentials)
-    membership = _create_membership(settings, location, mongod, etcd, clock)
-    hang_detector = HangDetector(clock, settings.mongodb.hang_timeout)
     try:
-        _supervise(
-            server,
-            program,
-            output,
-            location,
-            mongod,
-            membership,
-            hang_detector,
-            cert_reloader,
-            stop,
-        )
-    except ForeignReplicaSet:
-        server.stop(_STOP_TIMEOUT_SECONDS)
-        _log.warning(
-            "MongoDB starts again without data, because it was alone in its replica set",
-            extra={"action": "set_aside", "backup": str(move_aside(location.data_dir))},
-        )
-        raise
+        _Mongod(settings, location, program, key, etcd, clock).run(stop)
     finally:
-        location.ready_file.clear()
-        membership.stop()
-        if server.exit_code is None:
-            _step_down_if_primary(mongod)
-            mongod.close()  # before mongod stops, or pymongo blocks for seconds
-            server.stop(_STOP_TIMEOUT_SECONDS)
         etcd.close()
+
+
+class _Mongod:
+    """One mongod process. Creating it starts the process."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        location: MongodLocation,
+        program: ServerExecutable,
+        key: str,
+        etcd: EtcdClient,
+        clock: Clock,
+    ) -> None:
+        self._location, self._program = location, program
+        self._output = MongodLogForwarder()
+        self._cert_reloader = CertificateReloader(etcd.credentials)
+        argv = [
+            *_mongod_command(location, program.path, settings.mongodb.cache),
+            *_tls_options(etcd.credentials),
+        ]
+        self._server = ServerProcess(argv, self._output.log)
+        self._client = MongodClient(location.local_address, key, etcd.credentials)
+        self._membership = _create_membership(settings, location, self._client, etcd, clock)
+        self._hang_detector = HangDetector(clock, settings.mongodb.hang_timeout)
+
+    def run(self, stop: threading.Event) -> None:
+        """Monitor mongod until ``stop`` is set, then stop it. Raise on a fatal error."""
+        try:
+            while not stop.is_set():
+                self._probe()
+                is_ready = self._membership.ready.is_set()
+                stop.wait(_PROBE_INTERVAL_SECONDS if is_ready else _STARTUP_PROBE_INTERVAL_SECONDS)
+        except ForeignReplicaSet:
+            self._server.stop(_STOP_TIMEOUT_SECONDS)
+            _log.warning(
+                "MongoDB starts again without data, because it was alone in its replica set",
+                extra={"action": "set_aside", "backup": str(move_aside(self._location.data_dir))},
+            )
+            raise
+        finally:
+            self._stop()
+
+    def _probe(self) -> None:
+        is_hung = self._hang_detector.record_probe(responded=self._client.is_responding())
+        if self._server.exit_code is not None:
+            self._server.wait(_PROBE_INTERVAL_SECONDS)  # to collect its final output
+            raise Unavailable(
+                f"mongod ended (exit code {self._server.exit_code}): {self._output.last_error}"
+                f"{self._program.version_mismatch_hint}"
+            )
+        if is_hung:
+            self._server.kill()
+            raise Unavailable("mongod did not respond, so it was killed.")
+        if self._membership.fatal_error:
+            raise self._membership.fatal_error
+        if self._hang_detector.has_responded:
+            self._membership.start()
+        if self._membership.ready.is_set():
+            self._location.mark_ready()
+            self._program.record_version()
+            self._cert_reloader.reload_if_changed(self._client)
+
+    def _stop(self) -> None:
+        self._location.ready_file.clear()
+        self._membership.stop()
+        if self._server.exit_code is None:
+            _step_down_if_primary(self._client)
+            self._client.close()  # before mongod stops, or pymongo blocks for seconds
+            self._server.stop(_STOP_TIMEOUT_SECONDS)
 
 
 def _wait_for_key(
@@ -229,44 +265,6 @@ class CertificateReloader:
             return
         self._loaded = current
         _log.info("mongod uses new certificates", extra={"action": "renewed"})
-
-
-def _supervise(
-    server: ServerProcess,
-    program: ServerExecutable,
-    output: MongodLogForwarder,
-    location: MongodLocation,
-    mongod: MongodClient,
-    membership: MembershipReconciler,
-    hang_detector: HangDetector,
-    cert_reloader: CertificateReloader,
-    stop: threading.Event,
-) -> None:
-    """Monitor mongod until ``stop`` is set. Raise on a fatal error."""
-    while not stop.is_set():
-        is_hung = hang_detector.record_probe(responded=mongod.is_responding())
-        if server.exit_code is not None:
-            server.wait(_PROBE_INTERVAL_SECONDS)  # to collect its final output
-            raise Unavailable(
-                f"mongod ended (exit code {server.exit_code}): {output.last_error}"
-                f"{program.version_mismatch_hint}"
-            )
-        if is_hung:
-            server.kill()
-            raise Unavailable("mongod did not respond, so it was killed.")
-        if membership.fatal_error:
-            raise membership.fatal_error
-        if hang_detector.has_responded:
-            membership.start()
-        if membership.ready.is_set():
-            location.mark_ready()
-            program.record_version()
-            cert_reloader.reload_if_changed(mongod)
-        stop.wait(
-            _PROBE_INTERVAL_SECONDS
-            if membership.ready.is_set()
-            else _STARTUP_PROBE_INTERVAL_SECONDS
-        )
 
 
 def _step_down_if_primary(mongod: MongodClient) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pkgutil
 import sys
 from collections.abc import Callable
@@ -23,6 +22,7 @@ from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.config import Settings
+from accord.disk import open_replacement, sync_directory
 from accord.ports.store import Store
 
 if TYPE_CHECKING:
@@ -132,21 +132,13 @@ def backup(
 def _write_private_file(
     name: str, write: Callable[[IO[bytes]], BackupContents]
 ) -> tuple[str, BackupContents]:
-    """Write a backup with mode 0600 under a temporary name, then fsync and rename it. Return its name."""
+    """Write a backup with mode 0600, and return its name, which depends on whether it is complete."""
     partial_path = Path(f"{name}.part")
-    partial_path.unlink(missing_ok=True)
-    try:
-        with os.fdopen(
-            os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb"
-        ) as out:
-            contents = write(out)
-            out.flush()
-            os.fsync(out.fileno())
-        if contents.lacks.is_found and Path(name).exists():  # it may hold the only good copy
-            name += ".incomplete"
-        partial_path.replace(name)
-    finally:
-        partial_path.unlink(missing_ok=True)
+    with open_replacement(partial_path) as file:
+        contents = write(file)
+    if contents.lacks.is_found and Path(name).exists():  # it may hold the only good copy
+        name += ".incomplete"
+    sync_directory(partial_path.replace(name).parent)
     return name, contents
 
 

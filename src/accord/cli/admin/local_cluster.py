@@ -35,6 +35,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, debug_service_settings, dump, load
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NotFound
+from accord.disk import replace_file
 from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
 from accord.tls.authority import create_authority, load_authority
@@ -257,10 +258,8 @@ class LocalCluster:
             with_node_defaults(load(config, os.environ, overrides))
         )
         DataLayout(directory).create_dirs()
-        temp_path = directory / "node.new"
-        temp_path.touch(0o600)  # it may contain a join token
-        temp_path.write_text(dump(settings), encoding="utf-8")
-        temp_path.replace(directory / "node.json")  # other commands read it without the lock
+        # Other commands read it without the lock.
+        replace_file(directory / "node.json", dump(settings).encode())
         return LocalNode(directory, settings)
 
     # -- starting ------------------------------------------------------------------------

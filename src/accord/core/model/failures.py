@@ -640,7 +640,7 @@ def preferred_executor(task: Task) -> str:
     return match[1].executor if match else "other"
 
 
-# -- backoff ------------------------- ---------------------------------------------------
+# -- backoff -----------------------------------------------------------------------------
 
 
 HANDBACKS_BEFORE_BACKOFF = 3

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity
@@ -358,7 +359,7 @@ def _next_probe_time(failures: int, policy: TrustPolicy, now: float) -> float:
     excess = failures - policy.quarantine_after
     if excess < 0:
         return 0.0
-    return now + min(MAX_QUARANTINE_SECONDS, INITIAL_QUARANTINE_SECONDS * 2.0 ** min(excess, 64))
+    return now + exponential_delay(excess + 1, INITIAL_QUARANTINE_SECONDS, MAX_QUARANTINE_SECONDS)
 
 
 # -- trust: accepting a result without replication ---------------------------------------

@@ -10,11 +10,11 @@ from __future__ import annotations
 import hashlib
 import os
 import threading
-from collections import OrderedDict
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 
 import msgspec
+from cachetools import LRUCache
 
 from accord import __version__
 from accord.core.model import serialization
@@ -108,7 +108,7 @@ class CompileCache:
         self._calls = calls
         self._toolchains = toolchains
         self._lock = threading.Lock()
-        self._uncacheable: OrderedDict[str, None] = OrderedDict()
+        self._uncacheable: LRUCache[str, None] = LRUCache(_MAX_UNCACHEABLE_KEYS)
 
     def key(self, task: Task, disk_bytes: int, *, fresh: bool = False) -> str | None:
         """Return the cache key of the task's compile step, or None if it must not be cached.
@@ -178,8 +178,6 @@ class CompileCache:
         except Invalid:  # it is too large
             with self._lock:
                 self._uncacheable[key] = None
-                while len(self._uncacheable) > _MAX_UNCACHEABLE_KEYS:
-                    self._uncacheable.popitem(last=False)
             return False
 
     def _serialize_item(

@@ -27,6 +27,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from cachetools import LRUCache
+
 from accord import logs, syscalls
 from accord.core.model.errors import Corrupt, Invalid, NoSpace
 from accord.core.model.limits import MIB
@@ -115,7 +117,7 @@ class EnvironmentCache:
         self._layers: OrderedDict[str, _Layer] = OrderedDict()
         """By key, the most recently used last."""
         self._reservations: list[DiskNeed] = []
-        self._errors: OrderedDict[_ErrorKey, str] = OrderedDict()
+        self._errors: LRUCache[_ErrorKey, str] = LRUCache(_MAX_REMEMBERED_ERRORS)
         """So that a batch does not fetch a bad archive once per task."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
@@ -197,7 +199,9 @@ class EnvironmentCache:
             if (layer := self._hold(key) or self._check_and_hold(key)) is not None:
                 return layer
             error_key = (requested.name, key, *(archive.digest for archive in requested.layers))
-            if (message := self._errors.get(error_key)) is not None:
+            with self._lock:
+                message = self._errors.get(error_key)
+            if message is not None:
                 raise Invalid(message, field="environment")
             try:
                 return self._fetch(key, requested, lower, unpacker, slot)
@@ -239,8 +243,6 @@ class EnvironmentCache:
     def _remember_error(self, key: _ErrorKey, message: str) -> None:
         with self._lock:
             self._errors[key] = message
-            if len(self._errors) > _MAX_REMEMBERED_ERRORS:
-                self._errors.popitem(last=False)
 
     def _fetch(
         self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int

@@ -6,10 +6,11 @@ import hashlib
 import os
 import threading
 import weakref
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
+
+from cachetools import LRUCache
 
 from accord.core.grading.case_pack import PackReader
 from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavailable
@@ -52,13 +53,12 @@ class InputFetcher:
         self._clock = clock
         self._ids = ids
         self._lock = threading.Lock()
-        self._packs: OrderedDict[Digest, PackReader] = OrderedDict()
+        self._packs: LRUCache[Digest, PackReader] = LRUCache(_MAX_OPEN_PACKS)
 
     def open_pack(self, content: Content, stop: threading.Event) -> PackReader:
         """Return the test case pack in a blob. Raises the same errors as ``chunks``."""
         with self._lock:
             if (pack := self._packs.get(content.digest)) is not None:
-                self._packs.move_to_end(content.digest)
                 return pack
         if (inline := content.inline) is not None:
             return PackReader(lambda offset, size: inline[offset : offset + size])
@@ -70,8 +70,6 @@ class InputFetcher:
         pack = _pack_from_fd(fd)
         with self._lock:
             self._packs[content.digest] = pack
-            if len(self._packs) > _MAX_OPEN_PACKS:
-                self._packs.popitem(last=False)
         return pack
 
     def chunks(

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -23,7 +21,7 @@ from accord.core.model.spec import Spec, Step, env_of, secrets_of
 from accord.core.model.task import quorum_of
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import toolchain_language
-from accord.disk import while_room
+from accord.disk import open_replacement, while_room
 from accord.executor.cache.disk import SharedCall
 from accord.executor.cache.environments import UnpackedEnvironment
 from accord.executor.cache.unpacking import package_variables
@@ -239,12 +237,9 @@ class Workspace:
         Raises Invalid if it has too many files or exceeds the disk limit: a sparse file can have any length.
         """
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        fd, temp_path = tempfile.mkstemp(dir=path.parent)  # slots may save a checker concurrently
-        with os.fdopen(fd, "wb") as file:
-            file.writelines(
-                while_room(fd, self.sandbox.save(_MAX_SNAPSHOT_FILES, self._disk_bytes))
-            )
-        Path(temp_path).rename(path)
+        with open_replacement(path, durable=False) as file:  # slots may save a checker concurrently
+            chunks = self.sandbox.save(_MAX_SNAPSHOT_FILES, self._disk_bytes)
+            file.writelines(while_room(file.fileno(), chunks))
 
     def _compile_with_cache(self, step: Step, outputs: Outputs) -> StepOutcome:
         """Compile, unless an identical compile step is cached or in progress."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
 import msgspec
+from cachetools import TTLCache
 from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
@@ -284,21 +285,15 @@ class TtlCache(Generic[T]):
 
     def __init__(self, load: Callable[[str], T], clock: Clock, ttl: float) -> None:
         self._load = load
-        self._clock = clock
-        self._ttl = ttl
         self._lock = threading.Lock()
-        self._entries: dict[str, tuple[float, Future[T]]] = {}
+        self._entries: TTLCache[str, Future[T]] = TTLCache(_MAX_CACHE_ENTRIES, ttl, clock.monotonic)
 
     def __call__(self, key: str) -> T:
         """Return the value for ``key``. Exceptions from ``load`` propagate and are not cached."""
-        now = self._clock.monotonic()
+        created: Future[T] = Future()
         with self._lock:
-            if is_miss := key not in self._entries or now - self._entries[key][0] > self._ttl:
-                if len(self._entries) >= _MAX_CACHE_ENTRIES:
-                    self._entries.clear()
-                self._entries[key] = (now, Future())
-            future = self._entries[key][1]
-        if is_miss:
+            future = self._entries.setdefault(key, created)
+        if future is created:
             self._fill(key, future)
         return future.result()
 

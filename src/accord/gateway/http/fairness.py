@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import gevent
+from cachetools import LRUCache
 from flask import current_app, g, has_app_context
 from gevent import monkey, threadpool
 
@@ -49,7 +50,7 @@ class FairAdmission:
         """Returns the number of connections that have not been accepted yet."""
         self._arrivals = 0
         self._queue_drained: threading.Event | None = None
-        self._valid_secrets: set[str] = set()
+        self._valid_secrets: LRUCache[str, None] = LRUCache(_MAX_KNOWN_SECRETS)
         self._turn_locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
 
     def wait_for_turn(self, secret: str, host: str) -> None:
@@ -86,9 +87,7 @@ class FairAdmission:
 
     def mark_valid(self, secret: str) -> None:
         """Record that a secret has authenticated, so that it gets its own turn."""
-        if len(self._valid_secrets) >= _MAX_KNOWN_SECRETS:
-            self._valid_secrets.clear()
-        self._valid_secrets.add(secret)
+        self._valid_secrets[secret] = None
 
 
 admission = FairAdmission()

@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 from accord import logs
 from accord.config import GatewaySettings
 from accord.core.model.user import Role
+from accord.disk import open_replacement
 from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
@@ -240,12 +241,10 @@ def _preallocate_metrics_files(directory: Path) -> bool:
     """
     for kind in ("counter", "histogram"):
         path = directory / f"{kind}_{os.getpid()}.db"
-        temporary = path.with_suffix(".new")
         try:
-            temporary.write_bytes(bytes(_METRICS_FILE_BYTES))
-            temporary.replace(path)
+            with open_replacement(path, durable=False) as file:
+                file.write(bytes(_METRICS_FILE_BYTES))
         except OSError:
-            temporary.unlink(missing_ok=True)
             return False
     return True
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, Protocol, TypeVar
 
+from cachetools import LRUCache
+
 from accord import logs
 from accord.clock import MAX_LOOP_BACKOFF_SECONDS, BackgroundLoop
 from accord.core.model.failures import exponential_delay
@@ -134,7 +136,7 @@ class FailureBackoff(Generic[K]):
 
     def __init__(self, max_delay: float = MAX_JOB_BACKOFF_SECONDS) -> None:
         self._max_delay = max_delay
-        self._failures: dict[K, tuple[int, float]] = {}
+        self._failures: LRUCache[K, tuple[int, float]] = LRUCache(MAX_BACKOFF_ENTRIES)
         """By key: the number of consecutive failures, and the time of the next attempt."""
 
     def attempt(
@@ -164,10 +166,7 @@ class FailureBackoff(Generic[K]):
 
     def _record_failure(self, key: K, count: int, now: float) -> float:
         delay = exponential_delay(count + 1, INITIAL_BACKOFF_SECONDS, self._max_delay)
-        self._failures.pop(key, None)  # reinsert at the end, to be evicted last
         self._failures[key] = (count + 1, now + delay)
-        if len(self._failures) > MAX_BACKOFF_ENTRIES:
-            del self._failures[next(iter(self._failures))]
         return delay
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -235,18 +235,14 @@ class FailUnsendable:
         """Fail one page of unsendable tasks, and return their number."""
         cutoff = now - self._policy.unsendable_after
         had_recent_outage = self._uptime.record_pass(now) > cutoff
+        alive_since = None if had_recent_outage else cutoff
         orphaned = [*self._store.queues()]
-        for read_executors in (
-            self._executors.refresh_if_stale,
-            self._executors.refresh,
-        ):  # an executor may have just registered
-            if orphaned:
-                available = [
-                    executor
-                    for executor in read_executors()
-                    if had_recent_outage or _was_recently_alive(executor, cutoff)
-                ]
-                orphaned = [key for key in orphaned if not self._can_any_serve(available, key)]
+        if orphaned:
+            orphaned = self._keep_unserved(
+                orphaned, self._executors.refresh_if_stale(), alive_since
+            )
+        if orphaned:  # an executor may have just registered
+            orphaned = self._keep_unserved(orphaned, self._executors.refresh(), alive_since)
         expected = self._forecast({Queue.parse(key).needs for key in orphaned}) if orphaned else {}
         orphaned = [key for key in orphaned if Queue.parse(key).needs not in expected]
         unsendable = self._pending_since(orphaned, cutoff) if orphaned else []
@@ -254,6 +250,17 @@ class FailUnsendable:
             unsendable, {task.id: (_unsendable_event(task),) for task in unsendable}
         )
         return sum(c.task is not None and not c.refusals for c in results.values())
+
+    def _keep_unserved(
+        self, queue_keys: list[str], executors: Iterable[Executor], alive_since: float | None
+    ) -> list[str]:
+        """Return the queues that no executor can serve. Without ``alive_since``, silent ones count too."""
+        available = [
+            executor
+            for executor in executors
+            if alive_since is None or _was_recently_alive(executor, alive_since)
+        ]
+        return [key for key in queue_keys if not self._can_any_serve(available, key)]
 
     def _can_any_serve(self, executors: list[Executor], queue_key: str) -> bool:
         requirements = Queue.parse(queue_key).needs

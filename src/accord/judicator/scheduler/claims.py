@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from importlib import resources
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.core.grading import compare
 from accord.core.lifecycle.events import Claimed, ComparisonClaimed
@@ -514,8 +515,10 @@ class LocalityTracker:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._cached_blobs: dict[ExecutorName, OrderedDict[Digest, None]] = {}
-        self._head_skip_counts: dict[str, int] = {}
+        self._cached_blobs: LRUCache[ExecutorName, LRUCache[Digest, None]] = LRUCache(
+            _MAX_TRACKED_EXECUTORS
+        )
+        self._head_skip_counts: LRUCache[str, int] = LRUCache(_MAX_TRACKED_EXECUTORS)
 
     def record_sent(self, executor: ExecutorName, tasks: Sequence[Task]) -> None:
         """Record that the executor will fetch the inputs of these tasks."""
@@ -523,14 +526,8 @@ class LocalityTracker:
         if not digests:
             return
         with self._lock:
-            if len(self._cached_blobs) > _MAX_TRACKED_EXECUTORS:
-                self._cached_blobs.clear()
-            cached = self._cached_blobs.setdefault(executor, OrderedDict())
-            for digest in digests:
-                cached[digest] = None
-                cached.move_to_end(digest)
-            while len(cached) > _MAX_TRACKED_BLOBS_PER_EXECUTOR:
-                cached.popitem(last=False)
+            empty: LRUCache[Digest, None] = LRUCache(_MAX_TRACKED_BLOBS_PER_EXECUTOR)
+            self._cached_blobs.setdefault(executor, empty).update(dict.fromkeys(digests))
 
     def should_look_further(self, executor: ExecutorName, tasks: Sequence[Task]) -> bool:
         """Return whether the executor has cached blobs, but not all of those that these tasks need."""
@@ -557,7 +554,5 @@ class LocalityTracker:
             if skip_count >= MAX_LOCALITY_SKIPS:
                 del self._head_skip_counts[queue_key]
                 return list(tasks[:count])
-            if len(self._head_skip_counts) > _MAX_TRACKED_EXECUTORS:
-                self._head_skip_counts.clear()
             self._head_skip_counts[queue_key] = skip_count + 1
             return chosen

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.core.lifecycle.status import index_of
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName, id_prefix_at
@@ -143,8 +144,13 @@ class Evaluator:
         self._min_isolation = min_isolation
         self._lock = threading.Lock()
         self._match_lock = threading.Lock()
-        self._class_by_registration: dict[tuple[ExecutorName, RegistrationId], ExecutorClass] = {}
-        self._class_by_fingerprint: dict[bytes, ExecutorClass] = {}
+        self._class_lock = threading.Lock()
+        self._class_by_registration: LRUCache[
+            tuple[ExecutorName, RegistrationId], ExecutorClass
+        ] = LRUCache(_MAX_CACHED_REGISTRATIONS)
+        self._class_by_fingerprint: LRUCache[bytes, ExecutorClass] = LRUCache(
+            _MAX_CACHED_REGISTRATIONS
+        )
         self._queues: Mapping[str, TaskId] = {}
         """The non-empty queues, oldest head first, as of the last time that one appeared or disappeared."""
         self._reservations: dict[ExecutorName, Reservation] = {}
@@ -163,16 +169,14 @@ class Evaluator:
 
     def _executor_class(self, executor: Executor) -> ExecutorClass:
         registration = (executor.name, executor.info.registration)
-        executor_class = self._class_by_registration.get(registration)
-        if executor_class is None:
-            if len(self._class_by_registration) > _MAX_CACHED_REGISTRATIONS:
-                self._class_by_registration.clear()
-                self._class_by_fingerprint.clear()
-            neutral = msgspec.structs.replace(executor.info, **_NEUTRAL_IDENTITY_FIELDS)
-            executor_class = self._class_by_fingerprint.setdefault(
-                msgspec.json.encode(neutral, order="deterministic"), ExecutorClass()
-            )
-            self._class_by_registration[registration] = executor_class
+        with self._class_lock:
+            executor_class = self._class_by_registration.get(registration)
+            if executor_class is None:
+                neutral = msgspec.structs.replace(executor.info, **_NEUTRAL_IDENTITY_FIELDS)
+                executor_class = self._class_by_fingerprint.setdefault(
+                    msgspec.json.encode(neutral, order="deterministic"), ExecutorClass()
+                )
+                self._class_by_registration[registration] = executor_class
         return executor_class
 
     def _cached_task_size(

@@ -11,9 +11,11 @@ import hashlib
 import math
 import os
 import threading
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+
+from cachetools import LRUCache
 
 from accord import disk
 from accord.config import JudicatorSettings
@@ -364,7 +366,7 @@ class UploadSpool(UploadCalls, BlobCalls):
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._open_uploads: dict[str, _Upload] = {}
-        self._committed: OrderedDict[str, tuple[Digest, int]] = OrderedDict()
+        self._committed: LRUCache[str, tuple[Digest, int]] = LRUCache(MAX_REMEMBERED_COMMITS)
 
     def start(self) -> None:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -438,8 +440,6 @@ class UploadSpool(UploadCalls, BlobCalls):
             self._storage.record_blob(UserName(user), *blob)
             with self._lock:
                 self._committed[upload] = blob
-                if len(self._committed) > MAX_REMEMBERED_COMMITS:
-                    self._committed.popitem(last=False)
             self._discard(upload, entry)
             return blob
 

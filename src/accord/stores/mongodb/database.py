@@ -26,6 +26,7 @@ from pymongo.write_concern import WriteConcern
 
 from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
+from accord.core.model.failures import Backoff
 from accord.stores.mongodb.client import Client
 
 T = TypeVar("T")
@@ -193,7 +194,7 @@ def _retry(
 ) -> T:
     """Retry ``call`` with backoff for ``timeout`` seconds, or ``conflict_timeout`` on write conflicts."""
     started = _system_clock.monotonic()
-    backoff = 0.002
+    backoff = Backoff(_random.jitter, initial=0.003, maximum=0.375)
     while True:
         try:
             return call()
@@ -201,8 +202,7 @@ def _retry(
             limit = conflict_timeout if _is_conflict(error) else timeout
             if not is_retryable(error) or _system_clock.monotonic() >= started + limit:
                 raise
-        threading.Event().wait(backoff * (0.5 + _random.jitter()))
-        backoff = min(2 * backoff, 0.25)
+        threading.Event().wait(backoff.next())
 
 
 def _is_conflict(error: PyMongoError) -> bool:

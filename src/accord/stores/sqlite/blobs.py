@@ -23,6 +23,7 @@ from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.disk import sync_directory
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
@@ -276,23 +277,3 @@ def _translate_os_errors() -> Iterator[None]:
         if disk.is_full_error(error):
             raise DiskFull from error
         raise Unavailable(f"The blob store cannot write: {error.strerror}.") from error
-
-
-def sync_directory(path: Path) -> None:
-    """Fsync a directory, so that renames and deletions in it survive a crash."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def write_durably(path: Path, data: bytes) -> None:
-    """Replace a small file atomically and durably. Raises OSError."""
-    temporary = path.with_name(f".{path.name}.new")
-    with temporary.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
-    sync_directory(path.parent)

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from accord.core.model.errors import Corrupt, Unavailable
+from accord.disk import replace_file
 from accord.ports.registry import RegisteredJudicator, Registry
-from accord.stores.sqlite.blobs import write_durably
 
 
 class StaticRegistry(Registry):
@@ -47,7 +47,7 @@ class StaticRegistry(Registry):
             term = self._last_term(self._term_file) + 1
             try:
                 self._term_file.parent.mkdir(parents=True, exist_ok=True)
-                write_durably(self._term_file, f"{term}\n".encode())
+                replace_file(self._term_file, f"{term}\n".encode())
             except OSError as error:
                 raise Unavailable(f"Cannot write {self._term_file}: {error.strerror}.") from error
             self._term = term

@@ -24,6 +24,7 @@ from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task
 from accord.core.model.user import DiskSpace
+from accord.disk import sync_directory
 from accord.ports.clock import Clock
 from accord.ports.store import (
     ChangeListener,
@@ -41,7 +42,6 @@ from accord.stores.common import (
 from accord.stores.directory import Ballast
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
-from accord.stores.sqlite.blobs import sync_directory
 from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import (
     TASK_DOCUMENT,

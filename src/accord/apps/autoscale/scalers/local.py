@@ -21,7 +21,6 @@ from accord import logs
 from accord.boot import pidfile, services
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import BootError
-from accord.boot.service_monitor import backoff_seconds
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import Supervisor
 from accord.clock import SystemClock
@@ -34,6 +33,7 @@ from accord.config import (
     local_judicator_address,
 )
 from accord.core.model.errors import Unavailable
+from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, IdGenerator
 
@@ -80,7 +80,7 @@ class LocalScaler:
     def _clean_up(self, layout: DataLayout) -> None:
         if not _stop_marker(layout).exists():
             self._failures += 1
-            self._retry_at = self._clock.monotonic() + backoff_seconds(self._failures, 1.0, 60.0)
+            self._retry_at = self._clock.monotonic() + exponential_delay(self._failures, 1.0, 60.0)
             self._last_crash_message = _last_log_line(layout)
             extra = {
                 "action": "executor_exited",

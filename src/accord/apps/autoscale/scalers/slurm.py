@@ -19,9 +19,9 @@ from typing import NamedTuple
 import msgspec
 
 from accord import logs
-from accord.boot.service_monitor import backoff_seconds
 from accord.config import SLURM_STOP_SECONDS, PoolSettings, Settings, dump
 from accord.core.model.errors import Unavailable
+from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, IdGenerator
 
@@ -116,7 +116,7 @@ class SlurmScaler:
 
     def _record_failure(self, name: ExecutorName, job: _Job) -> None:
         self._failures += 1
-        delay = backoff_seconds(self._failures, *_BACKOFF_SECONDS)
+        delay = exponential_delay(self._failures, *_BACKOFF_SECONDS)
         self._retry_at = self._clock.monotonic() + delay
         reason = _read_last_line(_output_path(name)) or "It wrote nothing."
         self._failure_message = (

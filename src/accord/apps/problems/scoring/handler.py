@@ -6,12 +6,14 @@ as its submissions, entry and adjustments stay the same.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Hashable
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.apps.problems.catalog.handler import (
     ADJUSTMENTS_PREFIX,
@@ -69,7 +71,8 @@ class ScoreHandler(ScoreCalls):
         self._courses = courses
         self._store = context.store
         self._storage = context.storage
-        self._cache: dict[Hashable, tuple[object, Any]] = {}
+        self._lock = threading.Lock()
+        self._cache: LRUCache[Hashable, tuple[object, Any]] = LRUCache(_MAX_CACHE_ENTRIES)
         """Results for one problem, each with the inputs that it was computed from."""
 
     def _cached(
@@ -77,11 +80,12 @@ class ScoreHandler(ScoreCalls):
     ) -> T:
         """Call ``compute`` unless the problem's entry, adjustments and attempt ``mark`` are unchanged."""
         adjustments = find_adjustments(self._store, entry.name)
-        inputs, cached = (mark, entry, adjustments), self._cache.get(key)
+        with self._lock:
+            inputs, cached = (mark, entry, adjustments), self._cache.get(key)
         if cached is None or cached[0] != inputs:
-            if len(self._cache) >= _MAX_CACHE_ENTRIES:
-                self._cache.clear()
-            cached = self._cache[key] = inputs, compute(adjustments)
+            cached = inputs, compute(adjustments)
+            with self._lock:
+                self._cache[key] = cached
         result: T = cached[1]
         return result
 

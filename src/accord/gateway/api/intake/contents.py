@@ -12,11 +12,11 @@ import stat
 import struct
 import tempfile
 import zipfile
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Any, NamedTuple, Protocol, cast
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_path, check_paths, normalize_path
@@ -77,7 +77,7 @@ class PendingBlobs:
         self._admin = admin
         self._unsent: dict[Digest, tuple[IO[bytes], int]] = {}
         """Seekable streams, each with its start offset."""
-        self._sent: OrderedDict[Digest, None] = OrderedDict()
+        self._sent: LRUCache[Digest, None] = LRUCache(_MAX_SENT_DIGESTS)
         self._environments: dict[str, Environment] = {}
 
     def enqueue(self, stream: IO[bytes]) -> Content:
@@ -168,7 +168,7 @@ class PendingBlobs:
             if blob.digest in self._unsent:
                 self._upload_with_retries(*self._unsent[blob.digest])
                 del self._unsent[blob.digest]
-                self._remember_sent(blob.digest)
+                self._sent[blob.digest] = None
 
     def _upload_with_retries(self, stream: IO[bytes], start: int) -> None:
         """Upload a blob. If a judicator fails midway, start over with another."""
@@ -186,11 +186,6 @@ class PendingBlobs:
             self._judicator.write_blob(upload, offset, chunk)
             offset += len(chunk)
         self._judicator.commit_blob(upload, self._user)
-
-    def _remember_sent(self, digest: Digest) -> None:
-        self._sent[digest] = None
-        if len(self._sent) > _MAX_SENT_DIGESTS:
-            self._sent.popitem(last=False)
 
 
 class FilePart(msgspec.Struct, frozen=True):

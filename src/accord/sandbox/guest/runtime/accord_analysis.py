@@ -316,8 +316,8 @@ class TestPlan:
         self._finder = _RoleFinder(self.program_names)
         called = self.test.called & undefined & _BUILTIN_NAMES
         is_simple = len(self.program_names) == 1 and not self._library_names and entry_points
-        is_simple = is_simple and self.test.read.isdisjoint(("random", "np", "numpy", "set"))
-        if not is_simple or not all(name.islower() for name in entry_points):
+        may_share_state = not self.test.read.isdisjoint(("random", "np", "numpy", "set"))
+        if may_share_state or not is_simple or not all(name.islower() for name in entry_points):
             self._finder.visit(tree, self.test.called)
         self.checkers = self._finder.checkers
         """The program's functions that the test uses only to judge the results of others."""
