@@ -14,7 +14,6 @@ import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -54,7 +53,7 @@ def runs_as_root(pid: int) -> bool:
         return False
 
 
-class _Needs(NamedTuple):
+class _Needs(msgspec.Struct, frozen=True):
     """What a service needs besides its code."""
 
     owned: list[Path]

@@ -13,8 +13,8 @@ import tarfile
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
@@ -29,7 +29,8 @@ _STDERR_FD = 2
 """Receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
 
 
-class PythonTarget(NamedTuple):
+@dataclass(frozen=True)
+class PythonTarget:
     """The Python for which packages are installed."""
 
     version: str

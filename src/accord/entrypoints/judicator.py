@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
+import msgspec
 from prometheus_client import CollectorRegistry
 
 from accord import logs
@@ -67,7 +68,7 @@ _MAX_STANDALONE_REMOTE_CONNECTIONS = 512
 _STORE_RETRY_INTERVAL_SECONDS = 0.2
 
 
-class _TlsComponents(NamedTuple):
+class _TlsComponents(msgspec.Struct, frozen=True):
     """The judicator's TLS credentials and its view of trusted and revoked nodes."""
 
     nodes: NodeCalls
@@ -77,7 +78,7 @@ class _TlsComponents(NamedTuple):
     gateways: GatewayLog
 
 
-class _Backends(NamedTuple):
+class _Backends(msgspec.Struct, frozen=True):
     """The stores and connections that a judicator depends on."""
 
     store: Store
@@ -126,13 +127,15 @@ def run(settings: Settings, stop: threading.Event) -> None:
         call_peer=backends.call_peer,
         servers=backends.servers,
         node_names=backends.node_names,
-        nodes=tls and tls.nodes,
+        nodes=tls.nodes if tls else None,
         assimilators={**load_assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook},
         apps=[partial(extend, settings) for extend in APPS],
     )
     served = judicator.served
     if is_timed:
-        served = served._replace(channel=TimedChannel(served.channel, call_metrics, clock))
+        served = msgspec.structs.replace(
+            served, channel=TimedChannel(served.channel, call_metrics, clock)
+        )
     security = None
     if tls is not None:
         permissions = Authorizer(

@@ -8,7 +8,8 @@ import posixpath
 from collections import Counter
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from accord.client import Client, NotFound
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
@@ -25,7 +26,8 @@ _DOWNLOAD_THREADS = 4
 _MAX_NAMED_FILES = 3
 
 
-class EarlierTask(NamedTuple):
+@dataclass(frozen=True)
+class EarlierTask:
     """A task of an earlier run."""
 
     id: str
@@ -37,7 +39,8 @@ class EarlierTask(NamedTuple):
     is_done: bool
 
 
-class EarlierCall(NamedTuple):
+@dataclass(frozen=True)
+class EarlierCall:
     """A call that has returned a result, or whose task has not ended."""
 
     task: EarlierTask
@@ -46,7 +49,8 @@ class EarlierCall(NamedTuple):
     code: str
 
 
-class _Changes(NamedTuple):
+@dataclass(frozen=True)
+class _Changes:
     """The paths that differ between two states of a project."""
 
     edits: list[str]

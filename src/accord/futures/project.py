@@ -16,9 +16,10 @@ import zipfile
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
@@ -67,7 +68,8 @@ class ProjectTooLarge(ValueError):
     """The project has more bytes or files than are sent."""
 
 
-class Archive(NamedTuple):
+@dataclass(frozen=True)
+class Archive:
     """A project's files, with the worker's program."""
 
     data: bytes

@@ -18,7 +18,7 @@ import enum
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple, cast
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 import msgspec
 
@@ -111,7 +111,7 @@ class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """True if the last argument, ``wait``, is the seconds for which the judicator may hold the call."""
 
 
-class _Declaration(NamedTuple):
+class _Declaration(msgspec.Struct, frozen=True):
     callers: Callers
     retry: RetryPolicy
     visibility: Visibility

@@ -7,7 +7,7 @@ Thrift, so the wire cannot change a meaning. All methods raise errors from ``cor
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -523,7 +523,7 @@ class Judicator(
         """The channel that carries the calls. An app passes it to its own stub."""
 
 
-class JudicatorEndpoint(NamedTuple):
+class JudicatorEndpoint(msgspec.Struct, frozen=True):
     """What an RPC server needs in order to serve a judicator."""
 
     channel: Channel

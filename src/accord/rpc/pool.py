@@ -12,7 +12,9 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
+
+import msgspec
 
 from accord.rpc.binary import Frame, MalformedMessage
 from accord.rpc.frames import BadFrameLength, ConnectionClosed, FramedSocket
@@ -50,7 +52,7 @@ class ResponseLost(Exception):
         """True if the judicator rejected this node's certificate, and so executed nothing."""
 
 
-class Dialer(NamedTuple):
+class Dialer(msgspec.Struct, frozen=True):
     """Opens connections."""
 
     open: Callable[[str, float], socket.socket] = dial

@@ -17,7 +17,6 @@ import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import NamedTuple
 
 import msgspec
 
@@ -67,7 +66,7 @@ _RESERVED_FDS = 256
 _log = logs.get_logger("rpc")
 
 
-class ServerTls(NamedTuple):
+class ServerTls(msgspec.Struct, frozen=True):
     """The server's side of TLS: its certificate, and the channel that each caller may use."""
 
     context: Callable[[], ssl.SSLContext]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -40,7 +40,7 @@ _read_user = Decoder(User)
 _read_token = Decoder(Token)
 
 
-class Table(NamedTuple):
+class Table(msgspec.Struct, frozen=True):
     """A table of SQLite, or a collection of MongoDB."""
 
     name: str

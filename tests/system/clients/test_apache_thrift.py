@@ -13,6 +13,7 @@ import typing
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
@@ -75,7 +76,7 @@ class FailingChannel(Channel):
     def __init__(self, real: JudicatorService) -> None:
         self._real = real
         self.refused = ""
-        self.served = real.served._replace(channel=self)
+        self.served = msgspec.structs.replace(real.served, channel=self)
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         if call.name != self.refused:

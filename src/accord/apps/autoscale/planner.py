@@ -11,7 +11,6 @@ import enum
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -109,7 +108,7 @@ class Pools(msgspec.Struct, frozen=True, kw_only=True):
         return next((record for record in self.items if record.pool.name == name), None)
 
 
-class PoolMachine(NamedTuple):
+class PoolMachine(msgspec.Struct, frozen=True):
     """The current state of one machine in a pool."""
 
     name: ExecutorName
@@ -156,7 +155,7 @@ class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """False while backing off after the scaler failed to add machines."""
 
 
-class ScalingPlan(NamedTuple):
+class ScalingPlan(msgspec.Struct, frozen=True):
     """The actions for one pool. ``record`` must be stored before any of the others is carried out."""
 
     record: PoolRecord
@@ -258,7 +257,7 @@ def _build_plan(
     )
 
 
-class _Resize(NamedTuple):
+class _Resize(msgspec.Struct, frozen=True):
     """A change in a pool's size."""
 
     current: int
@@ -455,7 +454,7 @@ def _count_by_state(
 # -- demand ------------------------------------------------------------------------------
 
 
-class _Demand(NamedTuple):
+class _Demand(msgspec.Struct, frozen=True):
     """The result of packing the pending tasks onto a pool's machines."""
 
     extra_machines: int

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Any
+
+import msgspec
 
 FINAL_STATUSES = {"success", "compile_failed", "run_failed", "failed", "cancelled"}
 
@@ -14,25 +15,24 @@ class Violation(Exception):
     """A fault's own check has failed."""
 
 
-@dataclass
-class History:
+class History(msgspec.Struct):
     """The submissions, responses and actual program runs that were observed."""
 
-    acknowledged: dict[str, str] = field(default_factory=dict)
+    acknowledged: dict[str, str] = msgspec.field(default_factory=dict)
     """The task ID that a 201 response returned, by idempotency key."""
-    unacknowledged: set[str] = field(default_factory=set)
+    unacknowledged: set[str] = msgspec.field(default_factory=set)
     """Idempotency keys that were sent but got no response."""
-    tasks: dict[str, dict[str, Any]] = field(default_factory=dict)
+    tasks: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
     """The final state of every task, by id."""
-    ledger: list[tuple[str, int]] = field(default_factory=list)
+    ledger: list[tuple[str, int]] = msgspec.field(default_factory=list)
     """(task, replica) of each program that ran, written by the program itself."""
-    reads: list[tuple[str, str]] = field(default_factory=list)
+    reads: list[tuple[str, str]] = msgspec.field(default_factory=list)
     """(task, status) of each read during the run, in order."""
-    claims: list[tuple[str, int, str]] = field(default_factory=list)
+    claims: list[tuple[str, int, str]] = msgspec.field(default_factory=list)
     """(task, replica, executor) of each claim that a judicator stored."""
-    stored_results: list[tuple[str, int]] = field(default_factory=list)
+    stored_results: list[tuple[str, int]] = msgspec.field(default_factory=list)
     """(task, replica) of each result that a judicator stored."""
-    terms: list[tuple[int, str]] = field(default_factory=list)
+    terms: list[tuple[int, str]] = msgspec.field(default_factory=list)
     """(term, judicator) of each term that began."""
 
     def merge(self, later: History) -> None:

@@ -7,7 +7,9 @@ import itertools
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
+
+import msgspec
 
 from accord.client import AccordClientError, Client, Task
 from accord.clock import SystemClock, poll_until
@@ -30,7 +32,7 @@ _C_DOUBLE = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d
 _BASH_DOUBLE = "read n; echo $((2 * n))"
 
 
-class KnownProgram(NamedTuple):
+class KnownProgram(msgspec.Struct, frozen=True):
     """A program and its right verdict. ``fields`` are further task fields."""
 
     verdict: str

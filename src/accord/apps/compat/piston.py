@@ -9,7 +9,7 @@ import base64
 import re
 import shlex
 import signal
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from flask import Blueprint, Response, request
@@ -45,7 +45,7 @@ blueprint = Blueprint(_API_NAME, __name__, url_prefix="/api/v2")
 blueprint.before_request(require_authentication)
 
 
-class _Runtime(NamedTuple):
+class _Runtime(msgspec.Struct, frozen=True):
     """One of Piston's languages. In the commands, MAIN is the first file and FILES are all source files."""
 
     preset: str

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -60,7 +60,7 @@ _EXTRA_PASS_SECONDS = 60.0
 """The time allowed for each further run of the program on the same test case."""
 
 
-class CheckResult(NamedTuple):
+class CheckResult(msgspec.Struct, frozen=True):
     """A check's verdict on an output that is wrong or only partly correct."""
 
     verdict: Verdict

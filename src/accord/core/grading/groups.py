@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -86,14 +85,13 @@ class TestGroup(GroupRules, frozen=True, kw_only=True):
     """The number of its own test cases."""
 
 
-@dataclass
-class _Node:
+class _Node(msgspec.Struct):
     group: TestGroup
     position: int
     """In the list of groups; -1 for the implicit root."""
     indexes: range
     """Its own test cases."""
-    children: list[_Node] = field(default_factory=list)
+    children: list[_Node] = msgspec.field(default_factory=list)
 
     @property
     def end(self) -> int:
@@ -181,7 +179,7 @@ class Grade(NamedTuple):
     """The lowest fraction of its points that an accepted test case earned."""
 
 
-class GraderCall(NamedTuple):
+class GraderCall(msgspec.Struct, frozen=True):
     """A request to run the problem's grader on the results of a group's parts."""
 
     args: tuple[str, ...]

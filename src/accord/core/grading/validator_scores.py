@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from accord.core.grading.cases import find_identical_cases, format_points
 from accord.core.grading.checks import CheckResult
@@ -19,7 +20,7 @@ _TOLERANCE = 1e-6
 """Validators print a third of 100 points with six decimals."""
 
 
-class ScoreRule(NamedTuple):
+class ScoreRule(msgspec.Struct, frozen=True):
     """What a validator may write for one test case."""
 
     validator_score: str = "optional"

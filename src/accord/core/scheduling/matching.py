@@ -474,7 +474,7 @@ def _parse_queue_key(key: str) -> Queue:
 # -- packing -----------------------------------------------------------------------------
 
 
-class Resources(NamedTuple):
+class Resources(msgspec.Struct, frozen=True):
     """Slots and bytes of memory: either free on an executor, or required by a task."""
 
     slots: int
@@ -517,7 +517,7 @@ def compute_resources(
     )
 
 
-class ExecutorResources(NamedTuple):
+class ExecutorResources(msgspec.Struct, frozen=True):
     """An executor's total capacity, as it sees it."""
 
     slots: int
@@ -558,7 +558,7 @@ class CandidateQueue(NamedTuple):
     oldest_task: TaskId
 
 
-class UserShare(NamedTuple):
+class UserShare(msgspec.Struct, frozen=True):
     """The fair-share state of a user with pending tasks."""
 
     usage: float
@@ -595,7 +595,7 @@ def score(candidate: CandidateQueue, share: UserShare, overdue: Collection[str] 
     )
 
 
-class Turn(NamedTuple):
+class Turn(msgspec.Struct, frozen=True):
     """A number of tasks to claim for one user: the oldest in the given queues."""
 
     queues: tuple[str, ...]
@@ -648,7 +648,7 @@ def plan_fair_turns(
             free = free.minus(turn.size, turn.number)
             previous = planned.get(turn.queues)
             number = turn.number + (previous.number if previous else 0)
-            planned[turn.queues] = turn._replace(number=number)
+            planned[turn.queues] = msgspec.structs.replace(turn, number=number)
             usage = best_score.usage + shares[user].usage_per_task * turn.number * turn.size.slots
             heapq.heappush(heap, (best_score._replace(usage=usage), user))
     return list(planned.values())

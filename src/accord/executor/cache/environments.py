@@ -23,10 +23,10 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+import msgspec
 from cachetools import LRUCache
 
 from accord import logs, syscalls
@@ -79,8 +79,7 @@ class EnvironmentSource(Protocol):
         """Release what ``acquire`` returned."""
 
 
-@dataclass
-class _Layer:
+class _Layer(msgspec.Struct):
     path: Path
     size: int
     """In bytes."""

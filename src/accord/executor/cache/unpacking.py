@@ -6,7 +6,8 @@ import sys
 import threading
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
 from accord.core.model.limits import MIB, MIN_LIMITS, Limits
@@ -39,7 +40,7 @@ if not any(glob.iglob("**/*.pyc", recursive=True)):
 """Writes a tar archive of the packages' bytecode, unless they have some."""
 
 
-class DiskNeed(NamedTuple):
+class DiskNeed(msgspec.Struct, frozen=True):
     """What files take on a disk."""
 
     size: int

@@ -7,7 +7,6 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
@@ -160,8 +159,7 @@ class RunObserver:
         return True
 
 
-@dataclass(kw_only=True)
-class Run:
+class Run(msgspec.Struct, kw_only=True):
     """The part of one replica that runs on one slot."""
 
     context: RunContext
@@ -171,8 +169,8 @@ class Run:
     slot: int = 0
     cpu_count: int = 0
     """The CPUs that the program may use; 0 for all."""
-    control: RunControl = field(default_factory=RunControl)
-    observer: RunObserver = field(default_factory=RunObserver)
+    control: RunControl = msgspec.field(default_factory=RunControl)
+    observer: RunObserver = msgspec.field(default_factory=RunObserver)
     pack: PackReader | None = None
     """The task's test case pack, once it is open."""
     is_confidential: bool = False
@@ -183,7 +181,7 @@ class Run:
     """Why a sandbox could not be cleaned up. The slot must not be used again then."""
     first_phase_at: float | None = None
     """When (monotonic) fetching ended."""
-    specs: dict[object, Spec] = field(default_factory=dict)
+    specs: dict[object, Spec] = msgspec.field(default_factory=dict)
     """The programs that it has run, checkers included. One for each language and command."""
     interruption: str = ""
     """What may have interfered with one of their steps from outside; see ``machine_faults``."""

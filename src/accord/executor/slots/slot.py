@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import NamedTuple
+
+import msgspec
 
 from accord import logs
 from accord.core.grading.exposure import exposure_of, starts_confidential
@@ -53,7 +54,7 @@ _decode_entry = serialization.Decoder(SpoolEntry)
 _log = logs.get_logger("executor.slots")
 
 
-class SlotParts(NamedTuple):
+class SlotParts(msgspec.Struct, frozen=True):
     """What all slots have in common."""
 
     jobs: JobTable

@@ -12,7 +12,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.spec import Environment
@@ -23,7 +25,7 @@ from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.workers.messages import Call, Reply, receive, send
 
 
-class SharedParts(NamedTuple):
+class SharedParts(msgspec.Struct, frozen=True):
     """The components that exist once, in the executor's process."""
 
     blobs: BlobSource

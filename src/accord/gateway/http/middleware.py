@@ -6,8 +6,8 @@ import functools
 import logging
 import os
 from pathlib import Path
-from typing import NamedTuple
 
+import msgspec
 from flask import Flask, Request, Response, current_app, g, request
 from prometheus_client import CollectorRegistry, Histogram, disable_created_metrics, values
 from prometheus_client import Counter as Count
@@ -202,7 +202,7 @@ def _changed_object(request: Request, response: Response) -> str | None:
 # -- counters -------------------------------------------------------------------------------
 
 
-class RequestMetrics(NamedTuple):
+class RequestMetrics(msgspec.Struct, frozen=True):
     """The Prometheus metrics of HTTP requests."""
 
     requests: Count

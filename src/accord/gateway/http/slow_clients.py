@@ -14,7 +14,8 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from accord import logs
 from accord.ports.clock import Clock
@@ -77,7 +78,7 @@ def accept_queue_length(listeners: Collection[socket.socket]) -> int:
     return sum(int.from_bytes(info[24:28], sys.byteorder) for info in tcp_infos)
 
 
-class _Connection(NamedTuple):
+class _Connection(msgspec.Struct, frozen=True):
     fd: int
     host: str
     first_seen: float

@@ -118,7 +118,9 @@ class ReplicaClaimer:
         allowance = self._max_held_runs(executor) - len(held_runs)
         if allowance <= 0:
             return ClaimResult(declined_classes=(UNKNOWN_QUEUE,))
-        capacity = capacity._replace(slots=min(capacity.slots, MAX_REPLICAS_PER_POLL, allowance))
+        capacity = msgspec.structs.replace(
+            capacity, slots=min(capacity.slots, MAX_REPLICAS_PER_POLL, allowance)
+        )
         pending = self._evaluator.pending_work(executor, now)
         if not pending.eligible.matches:
             return ClaimResult()

@@ -99,7 +99,7 @@ class ExecutorClass:
         """Queues that exclude particular executors or owners, and so are checked per executor."""
 
 
-class PendingWork(NamedTuple):
+class PendingWork(msgspec.Struct, frozen=True):
     """The pending work that one executor can run."""
 
     queue_heads: Mapping[str, TaskId]
@@ -107,7 +107,7 @@ class PendingWork(NamedTuple):
     eligible: EligibleQueues
 
 
-class QueuePosition(NamedTuple):
+class QueuePosition(msgspec.Struct, frozen=True):
     """The position of a task among all pending tasks."""
 
     position: int = 0
@@ -118,7 +118,7 @@ class QueuePosition(NamedTuple):
     """The number of other users with tasks of the same priority for the same executors."""
 
 
-class Reservation(NamedTuple):
+class Reservation(msgspec.Struct, frozen=True):
     """An executor's free resources, held back for a task of this queue."""
 
     queue_key: str
@@ -427,7 +427,7 @@ class Evaluator:
         )
 
 
-class _ActiveRun(NamedTuple):
+class _ActiveRun(msgspec.Struct, frozen=True):
     user: UserName
     slots: int
     started_at: float

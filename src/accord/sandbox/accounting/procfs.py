@@ -15,7 +15,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from accord.core.model.limits import Limits
 from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
@@ -195,7 +196,7 @@ def _read_stat(pid: int) -> list[str] | None:
     return text.rpartition(")")[2].split()
 
 
-class _ProcessStats(NamedTuple):
+class _ProcessStats(msgspec.Struct, frozen=True):
     own_cpu: float
     reaped_cpu: float
     """CPU seconds of the children that it has reaped."""

@@ -8,7 +8,6 @@ timeouts, and would be on an idle machine too. Which one cannot be seen, so ther
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 import msgspec
 
@@ -18,7 +17,7 @@ _HOUSEKEEPING_THREADS = JVM_BACKGROUND_THREADS | {b"VM Thread", b"Common-Cleaner
 """Their timeouts expire all the time, but do not wake the program."""
 
 
-class _Sleep(NamedTuple):
+class _Sleep(msgspec.Struct, frozen=True):
     """One wait with a timeout."""
 
     min_seconds: float

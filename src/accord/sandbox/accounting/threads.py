@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import struct
 import time
-from typing import NamedTuple
+
+import msgspec
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 JVM_BACKGROUND_THREADS = frozenset(
@@ -41,7 +42,7 @@ _FUTEX_WAIT, _FUTEX_COMMAND_MASK, _FUTEX_CLOCK_REALTIME = 0, 0x7F, 0x100
 _SECONDS_AND_FRACTION = struct.Struct("qq")
 
 
-class ThreadSample(NamedTuple):
+class ThreadSample(msgspec.Struct, frozen=True):
     """One thread, as the scheduler saw it no later than ``read_at``."""
 
     pid: int
@@ -64,7 +65,7 @@ class ThreadSample(NamedTuple):
         return self.state in b"RD"
 
 
-class Timeout(NamedTuple):
+class Timeout(msgspec.Struct, frozen=True):
     """The timeout of the system call in which a thread is blocked."""
 
     seconds: float
@@ -125,7 +126,7 @@ def read_tree(init_pid: int) -> dict[int, dict[int, ThreadSample]]:
             children = _read_children(pid, tid)
             pending += children
             if children and tid in threads and threads[tid].state == b"D":  # vfork can last forever
-                threads[tid] = threads[tid]._replace(state=b"S")
+                threads[tid] = msgspec.structs.replace(threads[tid], state=b"S")
         if pid in threads:
             processes[pid] = _ignore_background_threads(pid, threads)
     return processes
@@ -193,7 +194,7 @@ def _ignore_background_threads(
     if not main or not read_timeout(threads[main]):
         return threads
     return {
-        tid: thread._replace(is_ignored=thread.name in JVM_BACKGROUND_THREADS)
+        tid: msgspec.structs.replace(thread, is_ignored=thread.name in JVM_BACKGROUND_THREADS)
         for tid, thread in threads.items()
     }
 

@@ -10,7 +10,7 @@ import math
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 import requests
@@ -64,7 +64,7 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     learner: bool
 
 
-class _Response(NamedTuple):
+class _Response(msgspec.Struct, frozen=True):
     body: Mapping[str, Any]
     retried: bool
     """The first attempt got no response, but may still have been applied."""

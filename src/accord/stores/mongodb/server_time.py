@@ -11,6 +11,8 @@ from collections.abc import Callable
 from datetime import UTC
 from typing import NamedTuple, Protocol
 
+import msgspec
+
 from accord.ports.clock import Clock
 from accord.stores.common import StoreClock
 from accord.stores.mongodb.database import Database
@@ -24,7 +26,7 @@ RECENT_AGREEMENT_SECONDS = 60.0
 """An agreement this recent was probably made by judicators that are still running."""
 
 
-class ClockReading(NamedTuple):
+class ClockReading(msgspec.Struct, frozen=True):
     """A reading of a server's clock."""
 
     server: str

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 import msgspec
 from pymongo import ReplaceOne
@@ -56,7 +56,7 @@ _STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size")
 """The projection of ``_read_states``: a task's metadata without its encoded body."""
 
 
-class PreparedTask(NamedTuple):
+class PreparedTask(msgspec.Struct, frozen=True):
     """A task that is ready to be written, encoded in the caller's thread."""
 
     task: Task
@@ -245,7 +245,7 @@ class TaskWriter:
             )
             shape = "" if is_mixed or unknown_fields else TASK_SHAPE
             fields = row.fields | {"document": merged, "shape": shape} | unknown_fields
-            winners[stored["_id"]] = row._replace(fields=fields)
+            winners[stored["_id"]] = msgspec.structs.replace(row, fields=fields)
 
     def purge(self, ids: Sequence[TaskId], now: float) -> list[TaskId]:
         """Delete tasks and return the IDs of those that existed."""

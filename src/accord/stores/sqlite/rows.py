@@ -6,7 +6,7 @@ import functools
 import itertools
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -119,7 +119,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
 # callers go into few statements of many rows.
 
 
-class CommitResult(NamedTuple):
+class CommitResult(msgspec.Struct, frozen=True):
     """The result for the rows of one call, and the batches that are due after the whole commit."""
 
     outcomes: list[Any]

@@ -192,7 +192,9 @@ def test_pool_shrinks_to_its_recent_peak_not_its_all_time_peak():
     record, timers, wanted = RECORD, ScalingTimers(), []
     gone: set[str] = set()
     for second in range(0, 200, 10):
-        busy = [m._replace(running=(WIDE,)) for m in machines[: 3 if second < 30 else 1]]
+        busy = [
+            msgspec.structs.replace(m, running=(WIDE,)) for m in machines[: 3 if second < 30 else 1]
+        ]
         present = [*busy, *machines[len(busy) :]]
         present = [m for m in present if m.name not in gone]
         plan = plan_pool(POOL, record, timers, make_view(*present, now=1e9 + second))
@@ -253,7 +255,9 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
         for name, state in [(n, ExecutorState.ONLINE) for n in plan.resume] + [
             (n, ExecutorState.DRAINING) for n in plan.drain
         ]:
-            machines[name] = machines[name]._replace(executor=make_executor(name, state))
+            machines[name] = msgspec.structs.replace(
+                machines[name], executor=make_executor(name, state)
+            )
         while not plan.remove and len(machines) < plan.grow_to:
             created += 1
             machines[f"lab-{created}"] = PoolMachine(ExecutorName(f"lab-{created}"))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 import msgspec
 
 from accord.apps.compat.runner import CSHARP_PROJECT, Runner
@@ -16,7 +14,7 @@ ABSENT_SHARED_LANGUAGES = {70: "Python 2", 84: "Visual Basic.Net", 87: "F#"}
 """Those that both flavors have and Accord does not, by their ID in CE."""
 
 
-class Language(NamedTuple):
+class Language(msgspec.Struct, frozen=True):
     """A language, and its IDs in each of Judge0's two flavors."""
 
     title: str

@@ -140,7 +140,7 @@ RUNNERS: Mapping[str, Runner] = {
 """By SandboxFusion's name of the language."""
 
 
-class Resources(NamedTuple):
+class Resources(msgspec.Struct, frozen=True):
     """What a request allows a program."""
 
     compile_seconds: float = 10.0

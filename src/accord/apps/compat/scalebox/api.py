@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, Field
 
@@ -179,7 +180,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     resources = config.resources(10, 20 if is_slow else 10)
     if is_in_process:  # whole seconds; a test that outlasts the deadline need not run much longer
         seconds = min(max(1, int(resources.run_seconds)), total_seconds + 0.1)
-        resources = resources._replace(run_seconds=seconds)
+        resources = msgspec.structs.replace(resources, run_seconds=seconds)
     if kind == "function_call":
         calls = [_function_test(test, data.field_of(n, "fn_name")) for n, test in enumerate(tests)]
         suite = function_suite(language, code, calls, resources)

@@ -11,7 +11,8 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+
+import msgspec
 
 _FENCE = "```"
 _FENCED_PRIORITY, _UNCLOSED_PRIORITY, _HEURISTIC_PRIORITY = 30, 20, 10
@@ -42,8 +43,7 @@ _PYTHON_DEFINITION_PATTERN = re.compile(r"(?:def|class) .")
 _SQL_PATTERN = re.compile(r"^\s*(?:select|with\s[^\n]+as)[^;]*", re.MULTILINE | re.IGNORECASE)
 
 
-@dataclass
-class CodeBlock:
+class CodeBlock(msgspec.Struct):
     """A candidate for the program."""
 
     priority: int

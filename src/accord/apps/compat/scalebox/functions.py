@@ -15,6 +15,7 @@ from pathlib import Path
 from string import Template
 from typing import Any, NamedTuple
 
+import msgspec
 from werkzeug.exceptions import BadRequest
 
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program
@@ -40,7 +41,7 @@ class FunctionTest(NamedTuple):
     """True if ``arguments`` is a string with one JSON value per line, and ``output`` the JSON result."""
 
 
-class _Harness(NamedTuple):
+class _Harness(msgspec.Struct, frozen=True):
     """Templates in which ``@name`` is a placeholder."""
 
     program: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -59,7 +59,7 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the indexes of those wrong answers that are right after all."""
 
 
-class Schedule(NamedTuple):
+class Schedule(msgspec.Struct, frozen=True):
     """How a request wants its tests run."""
 
     run_all_cases: bool = False

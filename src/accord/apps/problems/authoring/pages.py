@@ -14,8 +14,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import Any, NamedTuple
+from typing import Any
 
+import msgspec
 from flask import Blueprint, Response, render_template, request, stream_template
 from werkzeug.datastructures import FileStorage
 
@@ -45,7 +46,7 @@ _log = logs.get_logger("upload")
 blueprint = Blueprint("upload", __name__, url_prefix="/upload-problem")
 
 
-class Event(NamedTuple):
+class Event(msgspec.Struct, frozen=True):
     """Something to show: ``kind`` is start, note, result, error or keepalive."""
 
     kind: str

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from accord.apps.problems.authoring.packages.model import (
     ExampleSubmission,
@@ -20,7 +21,7 @@ _SCORE_TOLERANCE = 1e-6
 """Kattis's graders print six decimals."""
 
 
-class Trial(NamedTuple):
+class Trial(msgspec.Struct, frozen=True):
     """The outcome of running one example submission."""
 
     name: str
@@ -36,7 +37,7 @@ class Trial(NamedTuple):
     """A deviation that does not keep the problem from being stored."""
 
 
-class TrialRun(NamedTuple):
+class TrialRun(msgspec.Struct, frozen=True):
     """The results of an example submission under one time limit."""
 
     verdict: str | None

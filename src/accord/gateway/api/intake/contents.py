@@ -13,7 +13,7 @@ import struct
 import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Iterator
-from typing import IO, Any, NamedTuple, Protocol, cast
+from typing import IO, Any, Protocol, cast
 
 import msgspec
 from cachetools import LRUCache
@@ -47,7 +47,7 @@ class BlobCalls(Protocol):
     def find_environments(self, user: UserName, name: str, cursor: str, /) -> Environments: ...
 
 
-class ThreadSharing(NamedTuple):
+class ThreadSharing(msgspec.Struct, frozen=True):
     """How long work leaves time for other requests; see ``http.fairness``. By default there are none."""
 
     yield_to_others: Callable[[], None] = lambda: None

@@ -15,7 +15,7 @@ import types
 import typing
 from collections.abc import Callable, Mapping, Sized
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -683,7 +683,7 @@ _WRONG_TYPE_PATTERN = re.compile(r"Expected `([^`]+)`(?:, got `([^`]+)`)?")
 _MISSING_FIELD_PATTERN = re.compile(r"Object missing required field `([^`]+)`")
 
 
-class _ConvertOptions(NamedTuple):
+class _ConvertOptions(msgspec.Struct, frozen=True):
     load_content: LoadContent
     strict: bool
 

@@ -9,8 +9,9 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import quote, unquote
 
 from accord.apps.problems.authoring.packages.latex import LatexConverter
@@ -41,7 +42,8 @@ _INSTALL_ADVICE = (
 _MAX_PDF_PAGES = 20
 
 
-class Statement(NamedTuple):
+@dataclass(frozen=True)
+class Statement:
     """A package's statement."""
 
     fields: dict[str, Any]
