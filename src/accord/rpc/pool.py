@@ -90,7 +90,7 @@ def describe_certificate_error(error: BaseException) -> str:
         alert = str(error.reason).lower().replace("_", " ")
         return (
             f"it refuses this node's certificate ({alert}). It may have expired, or be "
-            "for another cluster. Join again with a new token: --node-join"
+            "for another cluster. Join again with a new token in ACCORD_NODE_JOIN"
         )
     return ""
 

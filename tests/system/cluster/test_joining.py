@@ -187,15 +187,18 @@ class GuideRunner:
             "2479": str(between),
         }
         self._folder = directory
+        self._token = ""
         self.nodes: list[subprocess.Popen[bytes]] = []
 
-    def follow(self, command: str) -> None:
+    def follow(self, command: str, token_variable: str) -> None:
         for word, meant in self._words.items():
             command = command.replace(word, meant)
         argv = [sys.executable, "-m", "accord", *shlex.split(command)]
         for kind, ports in self._ports.items():
             if command.startswith(kind):
                 env = self._env | {name: str(port) for name, port in ports.items()}
+                if token_variable:
+                    env[token_variable] = self._token
                 self.nodes.append(subprocess.Popen(argv, env=env, cwd=self._folder))
                 poll_until(
                     (Path(argv[-1]) / "run" / "url").exists, 240, description=f"{kind} works"
@@ -206,7 +209,7 @@ class GuideRunner:
         )
         assert result.returncode == 0, f"accord {command}: {result.stderr}"
         if command.startswith("token"):
-            self._words["TOKEN"] = result.stdout.strip()
+            self._token = result.stdout.strip()
 
     def stop(self) -> None:
         for node in reversed(self.nodes):
@@ -224,12 +227,12 @@ def test_server_migrates_to_a_cluster_as_the_guide_describes(
         poll_until(lambda: count_online(client) == 2, 240, description="the other machine works")
     laptop.stop()
     blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
-    commands = re.findall(r"accord (.+)", "".join(blocks))
+    commands = re.findall(r"(?:(\w+)=TOKEN )?accord (.+)", "".join(blocks))
     runner = GuideRunner(laptop, tmp_path)
     try:
-        for command in commands:
+        for token_variable, command in commands:
             if not command.startswith("node executor"):  # the joined machine does the work
-                runner.follow(command)
+                runner.follow(command, token_variable)
         with Client(f"http://127.0.0.1:{runner.port}") as client:
             poll_until(lambda: is_reachable(client), 240, description="the website works")
             assert client.get(before).stdout == "before\n"
