@@ -222,19 +222,18 @@ def _detect_container() -> str:
 def explain_weak_isolation(isolation: Isolation, min_isolation: str, machine: HostFacts) -> str:
     """Return a warning of several lines with the cause and the fixes, for an executor that has just started.
 
-    It is empty unless the level is below ``min_isolation``, or limits are polled for lack of cgroups.
+    If the level is at least ``min_isolation``, it is empty, or one line if limits are polled.
     """
     level, cause = isolation.level, f"  Cause: {isolation.reason}."
     if ISOLATION_LEVELS.index(level) >= ISOLATION_LEVELS.index(min_isolation):
         if level != ProcAccounting.level:
             return ""
-        summary = (
+        # Without root this is the usual case, so the advice is left to those who ask for it.
+        advice = accounting_advice(machine) if machine.in_slurm_job else "Details: accord doctor"
+        return (
             "Note: cgroups are not used, so memory and CPU limits are approximate, and "
-            f"{_PAGE_CACHE_RISK}."
+            f"{_PAGE_CACHE_RISK}. {advice}"
         )
-        if machine.in_slurm_job:  # there is nothing to fix
-            return f"{summary} {accounting_advice(machine)}"
-        return "\n".join((summary, cause, f"  Fix: {accounting_advice(machine)}"))
     if level == ProcAccounting.level:
         fixes = [accounting_advice(machine)]
     elif level == CgroupV1.level:
@@ -335,4 +334,4 @@ def accounting_advice(machine: HostFacts) -> str:
         )
     if machine.is_root:
         return "Mount cgroups: sudo mount -t cgroup2 none /sys/fs/cgroup"
-    return "Run the executor as root."
+    return "Ask an administrator to delegate a cgroup (version 2) to you, or to run the executor as root."

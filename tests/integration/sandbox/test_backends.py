@@ -364,7 +364,6 @@ def test_accounting_advice_includes_the_command(machine, command):
         (DOCKER, "landlock", "bwrap+poll", ["pending", "docker run --security-opt"]),
         (UBUNTU, "bwrap+poll", "bwrap+cgv2", ["pending", "Delegate=yes"]),
         (UBUNTU, "bwrap+cgv1", "bwrap+cgv2", ["pending", "unified_cgroup_hierarchy"]),
-        (UBUNTU, "bwrap+poll", "bwrap+poll", ["approximate", "page cache", "Delegate=yes"]),
         (UBUNTU, "landlock", "landlock", []),
         (UBUNTU, "bwrap+cgv1", "bwrap+poll", []),
     ],
@@ -373,6 +372,13 @@ def test_weak_isolation_is_explained_for_the_system(machine, level, min_isolatio
     text = explain_weak_isolation(Isolation(level=level, reason="why"), min_isolation, machine)
     assert ("Cause: why." in text) == bool(text) == bool(phrases)
     assert [phrase for phrase in phrases if phrase not in text] == []
+
+
+def test_a_start_without_cgroups_names_the_risk_and_does_not_advise_root():
+    text = explain_weak_isolation(Isolation(level="bwrap+poll"), "bwrap+poll", DOCKER)
+    assert "page cache" in text
+    assert text.endswith("accord doctor")
+    assert "root" not in text
 
 
 def test_a_slurm_job_gets_no_advice_that_it_cannot_follow(monkeypatch):
