@@ -29,6 +29,8 @@ class ProgressState(msgspec.Struct, frozen=True, kw_only=True):
     total: int
     finished: int = 0
     failed: int = 0
+    wrong: int = 0
+    """Tasks that were judged and did not pass, if ``failed`` leaves them out."""
     rate: float = 0.0
     """Finished tasks per second."""
     eta: float | None = None
@@ -123,6 +125,8 @@ def format_progress(state: ProgressState) -> str:
     parts = [
         f"{state.finished} of {state.total}{'' if state.total_is_final else ' so far'} done{percent}"
     ]
+    if state.wrong:
+        parts.append(f"{state.wrong} wrong")
     if state.failed:
         parts.append(f"{state.failed} failed")
     if state.rate:

@@ -66,6 +66,7 @@ def eval_(
         Option(
             "--environment",
             "--env",
+            metavar="NAME",
             help="An environment with the packages that samples and tests import.",
         ),
     ] = None,
@@ -74,7 +75,12 @@ def eval_(
     ] = False,
     output: Annotated[
         Path | None,
-        Option("--output", "-o", help="The results file. Default: SAMPLES_results.jsonl."),
+        Option(
+            "--output",
+            "-o",
+            metavar="FILE",
+            help="The results file. Default: SAMPLES_results.jsonl.",
+        ),
     ] = None,
     quiet: Quiet = False,
     json: Json = False,

@@ -168,8 +168,15 @@ class Judge:
         progress = self._create_progress()
 
         def state_of(batch: Batch) -> ProgressState:
-            changes = {"total": len(jobs), "total_is_final": True, "status": step}
-            return msgspec.structs.replace(batch_progress(batch), **changes)
+            unjudged = sum(batch.counts.get(status, 0) for status in ("failed", "cancelled"))
+            return msgspec.structs.replace(
+                batch_progress(batch),
+                total=len(jobs),
+                total_is_final=True,
+                status=step,
+                failed=unjudged,
+                wrong=batch.failed - unjudged,
+            )
 
         try:
             while batch.open:

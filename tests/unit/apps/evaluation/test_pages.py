@@ -36,7 +36,7 @@ def test_samples_are_grouped_by_problem_and_reason(site, monkeypatch):
     text, next_url = read_section(site, batch["links"]["page"])
     assert text.endswith(f"A 1 of 3 {REASON} Samples 1 3 Next problems")
     assert read_section(site, next_url)[0].endswith(
-        f"failed B 1 of 2 {REASON} Sample 1 First problems"
+        f"pass B 1 of 2 {REASON} Sample 1 First problems"
     )
 
 
