@@ -25,7 +25,7 @@ body:
     id: environment
     attributes:
       label: Environment
-      description: The output of `accord version` and, on the server, of `accord doctor`.
+      description: The output of `accord --version` and, on the server, of `accord doctor`.
       render: text
     validations:
       required: true

@@ -30,7 +30,7 @@ from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
 from accord.core.model.policy import Policy
 from accord.core.model.spec import ISOLATION_LEVELS
-from accord.core.scheduling.executor import MAX_BENCHMARK, toolchain_language
+from accord.core.scheduling.executor import toolchain_language
 from accord.core.scheduling.reputation import MAX_AUDIT_SAMPLE, AuditPolicy, TrustPolicy
 from accord.ports.sandbox import Mount
 
@@ -55,9 +55,12 @@ DEFAULT_POLICY = Policy(retry_jitter=0.2)
 """``Policy`` itself defaults to no jitter, so that tests of the core are deterministic."""
 
 INTERNAL_FIELDS = {
-    "judicator": ("reconnect",),
-    "executor": ("poll",),
+    "judicator": ("name", "reconnect", "blob_grace"),
+    "executor": ("poll", "lease", "benchmark"),
+    "trust": ("daily_quota", "quarantine_after", "suspension"),
     "policy": (
+        "initial_retry_delay",
+        "anti_starvation_after",
         "retry_jitter",
         "grace",
         "priority_on_over",
@@ -66,8 +69,8 @@ INTERNAL_FIELDS = {
         "comparison_attempts",
     ),
 }
-"""Struct fields that are not settings, by group. A server always uses their defaults; only code that builds
-the structs itself, such as a test, can vary them.
+"""Struct fields that are not settings, by group. A server uses their defaults, or what ``_derive``
+computes. Only code that builds the structs itself, such as a test, can vary them.
 """
 
 _SETTINGS_IN_BYTES = {
@@ -78,15 +81,11 @@ _SETTINGS_IN_BYTES = {
     "caps": ("memory", "output", "file", "disk"),
 }
 _SETTINGS_IN_SECONDS = {
-    "judicator": ("lease", "blob_grace"),
-    "executor": ("drain", "lease"),
+    "judicator": ("lease",),
+    "executor": ("drain",),
     "mongodb": ("bootstrap_timeout", "replace_after", "hang_timeout"),
     "caps": ("wall", "cpu"),
-    "policy": (
-        *("initial_retry_delay", "unsendable_after", "anti_starvation_after"),
-        *("delete_delay", "purge_after"),
-    ),
-    "trust": ("suspension",),
+    "policy": ("unsendable_after", "delete_delay", "purge_after"),
     "pools": ("time_limit", "cooldown", "startup_timeout"),
 }
 SIZE_UNITS = {
@@ -95,8 +94,7 @@ SIZE_UNITS = {
 }
 """The settings that are sizes, by table and name, with their unit for ``units.parse_size``."""
 DURATION_UNITS = {
-    **{(group, name): "s" for group, names in _SETTINGS_IN_SECONDS.items() for name in names},
-    ("node", "certificate_days"): "d",
+    (group, name): "s" for group, names in _SETTINGS_IN_SECONDS.items() for name in names
 }
 """The same for durations."""
 
@@ -105,7 +103,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the judicator (the scheduler)."""
 
     name: str = "judicator"
-    """The name of the judicator in the cluster."""
+    """In a cluster, ``node.name``."""
     socket: str = ""
     """The path of the Unix socket of ``accord up``. Empty: ``run/judicator.d/socket`` in the data directory.
     Under root, its directory must be writable by the uid below ``executor.first_uid``.
@@ -119,7 +117,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Let other machines join ``accord up`` and run its tasks. ``accord up --join`` sets it."""
     lease: float = 15.0
     """Seconds without a report after which an executor is considered lost. Below 6, a judicator's restart
-    can cause running tasks to be retried.
+    can cause running tasks to be retried. If you lower it, do so on all nodes.
     """
     reconnect: float = 3.0
     """Seconds without a connection after which an executor is considered lost."""
@@ -187,7 +185,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     Under a root ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
     """
     lease: float = 15.0
-    """Must match the judicator's lease, in seconds."""
+    """``judicator.lease``, in seconds."""
     cache_bytes: int = 1 << 30
     """Bytes on disk for the cache of inputs and compiled programs. 0: no cache."""
     environment_bytes: int = 20 << 30
@@ -221,8 +219,8 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     mounts: tuple[Mount, ...] = ()
     """Additional host directories that are visible in every sandbox, such as toolchains or data."""
     network: bool = False
-    """Give network access to tasks that request it (``policy.network_allowed`` must be on too). The
-    executor starts only if a firewall protects the cluster from such tasks.
+    """Give network access to tasks that request it. The executor starts only if a firewall protects the
+    cluster from such tasks. This also turns on ``policy.network_allowed``, unless that is set.
     """
     network_unguarded: bool = False
     """Start without that firewall. A program with network access can then take over the cluster."""
@@ -389,8 +387,6 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The directory with the certificate authority from ``accord cluster init``, for judicators that start
     at the same time. Empty: it is in the data directory.
     """
-    certificate_days: float = 90.0
-    """How long certificates of nodes are valid, in days. Nodes renew them after two thirds of this time."""
     tls: bool = True
     """Use TLS between nodes. Without it, a cluster is limited to one machine, and every local user has
     full access.
@@ -529,15 +525,10 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
     if "policy" in values:  # an unset jitter must default to DEFAULT_POLICY's
         values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
-    settings = msgspec.convert(values, Settings, strict=False)
+    settings = _derive(msgspec.convert(values, Settings, strict=False), values)
     if settings.judicator.min_isolation not in ISOLATION_LEVELS:
         choices = ", ".join(ISOLATION_LEVELS)
         raise config_error(f"judicator.min_isolation must be one of {choices}.")
-    if settings.executor.lease > settings.judicator.lease:
-        raise config_error(
-            f"executor.lease ({settings.executor.lease:g}) must not be more than judicator.lease "
-            f"({settings.judicator.lease:g}), or executors would be lost between two reports."
-        )
     if settings.judicator.socket and not settings.judicator.socket.startswith("/"):
         raise config_error("judicator.socket must be a path that begins with /.")
     if settings.gateway.processes < 0:
@@ -578,6 +569,18 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     _check_toolchains(settings.executor.languages)
     _check_pools(settings)
     return settings
+
+
+def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
+    """Fill in the fields that follow from other settings."""
+    replace, node = msgspec.structs.replace, settings.node
+    judicator, policy = settings.judicator, settings.policy
+    if node.role and node.name:
+        judicator = replace(judicator, name=node.name)
+    if "network_allowed" not in given.get("policy", {}):
+        policy = replace(policy, network_allowed=settings.sandbox.network)
+    executor = replace(settings.executor, lease=judicator.lease)
+    return replace(settings, judicator=judicator, executor=executor, policy=policy)
 
 
 SCALER_MODULES = {
@@ -699,8 +702,6 @@ def _check_node(node: NodeSettings) -> None:
             raise config_error(
                 f"node.judicators: {judicator_address!r} must look like 10.0.0.1:7001."
             )
-    if not node.certificate_days > 0:
-        raise config_error("node.certificate_days must be more than 0.")
 
 
 def _check_etcd(etcd: EtcdSettings) -> None:
@@ -722,16 +723,10 @@ def _check_etcd(etcd: EtcdSettings) -> None:
 
 
 def _check_trust(settings: Settings) -> None:
-    trust, benchmark = settings.trust, settings.executor.benchmark
-    for name in ("daily_quota", "quarantine_after"):
-        if getattr(trust, name) < 1:
-            raise config_error(f"trust.{name} must be at least 1.")
-    if not 0 <= trust.min_spot_check_rate <= 1:
+    if not 0 <= settings.trust.min_spot_check_rate <= 1:
         raise config_error("trust.min_spot_check_rate must lie between 0 and 1.")
     if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
         raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
-    if not 0 <= benchmark <= MAX_BENCHMARK:
-        raise config_error(f"executor.benchmark must lie between 0 and {MAX_BENCHMARK:g}.")
 
 
 @functools.lru_cache(maxsize=64)  # called for every HTTP request
@@ -868,7 +863,10 @@ def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
     """Raise Invalid if a setting is unknown or has an invalid value. All settings are optional."""
     unknown = _find_unknown_setting(layer, Settings)
     if unknown:
-        raise config_error(f"There is no setting {unknown}, which is in {source}.")
+        raise config_error(
+            f"There is no setting {unknown}, which is in {source}. Remove it, or find the right name in "
+            "docs/reference/configuration.md."
+        )
     try:
         msgspec.convert(layer, Settings, strict=False)
     except msgspec.ValidationError as error:

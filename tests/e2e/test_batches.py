@@ -122,7 +122,7 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     assert re.search(cause, accord(server, "batch", "status", batch_id).stdout.decode())
     again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
-    assert accord(server, "batch", "wait", batch_id, "-q").returncode == 1
+    assert accord(server, "batch", "status", "--wait", batch_id, "-q").returncode == 1
     assert b"1 success, 2 run_failed" in normalize_counts(
         accord(server, "batch", "status", batch_id)
     )
@@ -153,7 +153,9 @@ def test_a_repeated_key_is_the_same_batch(server):
     again = accord(server, *argv, stdin=ndjson_tasks("echo 1", "echo 2"))
     assert first.returncode == again.returncode == 0
     assert first.stdout == again.stdout
-    shown = accord(server, "batch", "wait", first.stdout.decode().strip(), "--json").stdout
+    shown = accord(
+        server, "batch", "status", "--wait", first.stdout.decode().strip(), "--json"
+    ).stdout
     assert json.loads(shown)["total"] == 2
 
 
@@ -163,10 +165,10 @@ def test_tasks_are_added_to_an_open_batch_until_it_is_closed(server, tmp_path):
     batch_id = opened.stdout.decode().strip()
     added = accord(server, "batch", "add", batch_id, str(tmp_path / "more.json"))
     assert added.stdout.decode() == f"{batch_id} receiving\n"
-    last = accord(server, "batch", "add", batch_id, "-", "--close", stdin=ndjson_tasks("echo 3"))
+    last = accord(server, "batch", "add", batch_id, "-", stdin=ndjson_tasks("echo 3"))
     assert last.returncode == 0, last.stderr
     assert accord(server, "batch", "close", batch_id).returncode == 0
-    assert accord(server, "batch", "wait", batch_id, "-q").returncode == 0
+    assert accord(server, "batch", "status", "--wait", batch_id, "-q").returncode == 0
     lines = accord(server, "batch", "results", batch_id).stdout.splitlines()
     assert [json.loads(line)["stdout"] for line in lines] == ["1\n", "2\n", "3\n"]
     late = accord(server, "batch", "add", batch_id, "-", stdin=ndjson_tasks("echo 4"))
@@ -516,6 +518,6 @@ def test_a_batch_is_retried_with_other_cases(server, tmp_path):
     task = {"language": "python", "source": "print(2 * int(input()))"}
     wrong = {**task, "cases": [{"stdin": "2", "expected": "5"}]}
     batch = server.post("/api/v1/batches", {"tasks": [wrong, {**wrong, "name": "b"}]})[1]
-    accord(server, "batch", "wait", batch["id"])
+    accord(server, "batch", "status", "--wait", batch["id"])
     result = accord(server, "retry", batch["id"], "--cases", str(tmp_path), "--wait")
     assert result.returncode == 0, result.stderr

@@ -76,21 +76,18 @@ def test_unparsable_file_error_names_the_file(file, text):
         load(path, {}, {})
 
 
-def test_executor_lease_longer_than_judicator_lease_is_rejected():
-    with pytest.raises(Invalid, match=r"executor\.lease \(15\).*judicator\.lease \(5\)"):
-        load(None, {"ACCORD_JUDICATOR_LEASE": "5"}, {})
-    env = {"ACCORD_JUDICATOR_LEASE": "5", "ACCORD_EXECUTOR_LEASE": "5"}
-    assert load(None, env, {}).judicator.lease == 5
+def test_settings_that_must_agree_are_derived():
+    env = {"ACCORD_JUDICATOR_LEASE": "5", "ACCORD_SANDBOX_NETWORK": "true"}
+    settings = load(None, env, {"node": {"role": "judicator", "name": "j1"}})
+    assert (settings.executor.lease, settings.judicator.name) == (5, "j1")
+    assert settings.policy.network_allowed
+    assert not load(None, env, {"policy": {"network_allowed": False}}).policy.network_allowed
 
 
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("[trust]\ndaily_quota = 0", "trust.daily_quota"),
-        ("[trust]\nquarantine_after = 0", "trust.quarantine_after"),
         ("[trust]\nmin_spot_check_rate = 1.5", "trust.min_spot_check_rate"),
-        ("[executor]\nbenchmark = -1.0", "executor.benchmark"),
-        ("[executor]\nbenchmark = 5000.0", "executor.benchmark"),
     ],
 )
 def test_invalid_trust_settings_are_rejected(file, text, name):
@@ -104,8 +101,8 @@ def test_setting_one_cap_keeps_the_other_defaults(file):
 
 
 def test_setting_one_policy_field_keeps_the_default_jitter(file):
-    policy = load(file("[policy]\ninitial_retry_delay = 9.0"), {}, {}).policy
-    assert (policy.initial_retry_delay, policy.retry_jitter) == (9.0, DEFAULT_POLICY.retry_jitter)
+    policy = load(file("[policy]\nunsendable_after = 9.0"), {}, {}).policy
+    assert (policy.unsendable_after, policy.retry_jitter) == (9.0, DEFAULT_POLICY.retry_jitter)
 
 
 @pytest.mark.parametrize(
@@ -120,7 +117,7 @@ def test_internal_field_is_not_a_setting(file, group, name):
 
 
 def test_dumped_settings_load_unchanged(tmp_path):
-    settings = load(None, {"ACCORD_POLICY_INITIAL_RETRY_DELAY": "9"}, {})
+    settings = load(None, {"ACCORD_POLICY_UNSENDABLE_AFTER": "9"}, {})
     path = tmp_path / "settings.json"
     path.write_text(dump(settings))
     assert load(path, {}, {}) == settings
@@ -137,8 +134,10 @@ def test_debug_port_must_differ_from_gateway_port(file):
 
 
 def test_trust_settings_load_from_file_and_environment(file):
-    settings = load(file("[trust]\nprobation = 9\n"), {"ACCORD_TRUST_SUSPENSION": "5"}, {})
-    assert (settings.trust.probation, settings.trust.suspension) == (9, 5.0)
+    settings = load(
+        file("[trust]\nprobation = 9\n"), {"ACCORD_TRUST_MIN_SPOT_CHECK_RATE": "0.5"}, {}
+    )
+    assert (settings.trust.probation, settings.trust.min_spot_check_rate) == (9, 0.5)
 
 
 def test_extra_toolchains_load_from_an_array_of_tables(file):
@@ -236,10 +235,10 @@ def test_a_scaler_without_its_client_says_what_to_install(monkeypatch):
 
 def test_sizes_and_times_take_units_in_every_source(file):
     path = file('[policy]\ndelete_delay = "7d"\n[[scaling.pools]]\nname = "a"\ncooldown = "2m"')
-    env = {"ACCORD_MONGODB_CACHE": "512M", "ACCORD_NODE_CERTIFICATE_DAYS": "12h"}
+    env = {"ACCORD_MONGODB_CACHE": "512M", "ACCORD_EXECUTOR_DRAIN": "12h"}
     settings = load(path, env, {"caps": {"memory": "256M", "disk": "8192", "wall": "1.5h"}})
     assert (settings.policy.delete_delay, settings.scaling.pools[0].cooldown) == (7 * 86400, 120)
-    assert (settings.mongodb.cache, settings.node.certificate_days) == (0.5, 0.5)
+    assert (settings.mongodb.cache, settings.executor.drain) == (0.5, 12 * 3600)
     assert (settings.caps.memory, settings.caps.disk, settings.caps.wall) == (256 << 20, 8192, 5400)
 
 

@@ -25,6 +25,7 @@ from accord.rpc.discovery import KnownNodes
 from accord.rpc.pool import tls_dialer
 from accord.tls.authority import (
     BACKDATE_SECONDS,
+    CERTIFICATE_DAYS,
     CertificateAuthority,
     ca_fingerprint,
     certificate_peer,
@@ -136,7 +137,7 @@ class NodeCertificateManager:
             if authority.would_issue(peer, hosts, current) and now < _renewal_time(current):
                 return
         key = generate_key()
-        lifetime = self._settings.node.certificate_days * _SECONDS_PER_DAY
+        lifetime = CERTIFICATE_DAYS * _SECONDS_PER_DAY
         request = create_signing_request(key)
         certificate = authority.issue(peer, request, hosts, now, lifetime)
         files = dict(credentials.ca_files(authority.certificates))
@@ -298,7 +299,7 @@ class NodeCertificateManager:
                 self._notify(f"This node's certificate cannot be renewed: {str(error).rstrip('.')}")
             return min(
                 _MAX_RENEWAL_RETRY_SECONDS,
-                self._settings.node.certificate_days * _SECONDS_PER_DAY / 20,
+                CERTIFICATE_DAYS * _SECONDS_PER_DAY / 20,
             )
         self._last_renewal_error = ""
         _log.info("The certificate was renewed", extra={"action": "renewed"})

@@ -136,12 +136,16 @@ Data = Annotated[
     Path | None,
     Option(
         envvar="ACCORD_DATA",
+        metavar="DIR",
         help="The data directory. Default: $XDG_DATA_HOME/accord.",
         show_default=False,
     ),
 ]
 Config = Annotated[
-    Path | None, Option("--config", envvar="ACCORD_CONFIG_FILE", help="A TOML file with settings.")
+    Path | None,
+    Option(
+        "--config", envvar="ACCORD_CONFIG_FILE", metavar="FILE", help="A TOML file with settings."
+    ),
 ]
 TaskId = Annotated[str, Argument(help="The task id, an id prefix, or 'last'.")]
 TaskOrBatchId = Annotated[

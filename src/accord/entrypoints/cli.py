@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pkgutil
 import sys
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
@@ -17,6 +17,7 @@ from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_erro
 from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
+from accord.cli.short_help import with_short_help
 
 
 class Command(NamedTuple):
@@ -74,7 +75,6 @@ KERNEL_COMMANDS = (
         _SERVER, "verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
     ),
     Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
-    Command(_SERVER, "version", "accord.entrypoints.cli:show_version"),
     Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
     Command(_SERVER, "user", "accord.cli.admin.users:users_app"),
     Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
@@ -95,15 +95,22 @@ APP_COMMANDS: tuple[Command, ...] = (
     Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )
 
-
-def show_version() -> None:
-    """Show the version."""
-    print(f"accord {__version__}")
+_SHORT_HELP = {
+    "": "run submit batch show eval problem up doctor",
+    "run": "--language --arg --stdin --file --output-files --wall --memory --expected --cases",
+    "submit": "--language --arg --stdin --file --output-files --wall --memory --name --wait",
+    "map": "--jobs --output-files --wall --memory --tag --halt",
+    "batch submit": "--template --param --csv --output-files --reduce --wait",
+    "up": "--host --port --tls --slots --join --compat --data --config",
+    "eval": "--k --timeout --memory --environment --isolated --output",
+    "problem push": "--name --course --everyone --force",
+}
+"""What ``--help`` describes, for the commands whose full help would not fit on a screen."""
 
 
 def _handle_version_option(value: bool) -> None:  # typer's callback
     if value:
-        show_version()
+        print(f"accord {__version__}")
         raise typer.Exit
 
 
@@ -151,18 +158,24 @@ def build_app(only: str | None = None) -> typer.Typer:
             app.add_typer(command, name=name, rich_help_panel=panel)
         else:
             app.command(name, rich_help_panel=panel, context_settings=context)(command)
-    _use_plain_flags(app)
+    _set_help_classes(app)
     return app
 
 
-def _use_plain_flags(app: typer.Typer) -> None:
-    """Make the help of every command and group show flags without a value type."""
-    app.info.cls = PlainFlagsGroup
+def _set_help_classes(app: typer.Typer, *path: str) -> None:
+    """Make the help of every command and group show flags without a value type, and keep it short."""
+    app.info.cls = _help_class(PlainFlagsGroup, *path)
     for command in app.registered_commands:
-        command.cls = PlainFlagsCommand
+        name = command.name or str(getattr(command.callback, "__name__", ""))
+        command.cls = _help_class(PlainFlagsCommand, *path, name)
     for group in app.registered_groups:
         if group.typer_instance is not None:
-            _use_plain_flags(group.typer_instance)
+            _set_help_classes(group.typer_instance, *path, str(group.name))
+
+
+def _help_class(base: type[Any], *path: str) -> type[Any]:
+    common = _SHORT_HELP.get(" ".join(path))
+    return with_short_help(base, common.split()) if common else base
 
 
 def run() -> int:

@@ -298,7 +298,7 @@ def _start_tls(
     members: Callable[[], Sequence[str]] = lambda: (),
 ) -> _TlsComponents:
     from accord.stores.nodes import CertificateIssuer, NodeRecords, RevocationWatcher
-    from accord.tls.authority import load_authority
+    from accord.tls.authority import CERTIFICATE_DAYS, load_authority
 
     authority, clock = load_authority(credentials.directory), SystemClock()
     records = NodeRecords(entries, authority, clock)
@@ -309,5 +309,5 @@ def _start_tls(
     revocations.poll()  # load the revocations before accepting any connection
     loop = BackgroundLoop("certificates", revocations.poll, clock)
     loop.start()
-    nodes = CertificateIssuer(authority, records, clock, settings.node.certificate_days, members)
+    nodes = CertificateIssuer(authority, records, clock, CERTIFICATE_DAYS, members)
     return _TlsComponents(nodes, credentials, revocations, loop, GatewayLog(entries, clock))

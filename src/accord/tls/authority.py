@@ -25,6 +25,8 @@ from accord.core.cluster.node_identity import JUDICATOR, Peer, peer_from_certifi
 from accord.core.model.errors import Invalid
 from accord.tls.credentials import Credentials
 
+CERTIFICATE_DAYS = 90.0
+"""How long the certificate of a node is valid. Nodes renew it after two thirds of this time."""
 CA_LIFETIME_SECONDS = 20 * 365 * 86400.0
 """Long, because replacing the CA invalidates every certificate in the cluster."""
 WEBSITE_LIFETIME_SECONDS = 800 * 86400.0

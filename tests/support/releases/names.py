@@ -8,12 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import typer
 
 import accord.client
 import accord.futures
-from accord.config import Settings
+from accord.cli.settings import iter_settings
 from accord.core.model.errors import errors_by_code
 from accord.entrypoints.cli import build_app
 from tests.support.site import open_site
@@ -26,7 +25,7 @@ def list_names() -> set[str]:
         *_list_http_names(),
         *(f"error {code}" for code in errors_by_code()),
         *_list_commands(typer.main.get_command(build_app()), "accord"),
-        *_list_settings(Settings(), "setting "),
+        *(f"setting {s.group}.{s.name}".replace(" .", " ") for s in iter_settings()),
         *_list_python_names(),
     }
 
@@ -54,14 +53,6 @@ def _list_commands(command: Any, path: str) -> Iterator[str]:
         yield from (f"{path} {option}" for option in options if option.startswith("-"))
     for name, subcommand in getattr(command, "commands", {}).items():
         yield from _list_commands(subcommand, f"{path} {name}")
-
-
-def _list_settings(section: msgspec.Struct, prefix: str) -> Iterator[str]:
-    for name, value in msgspec.structs.asdict(section).items():
-        if isinstance(value, msgspec.Struct):
-            yield from _list_settings(value, f"{prefix}{name}.")
-        else:
-            yield prefix + name
 
 
 def _list_python_names() -> Iterator[str]:

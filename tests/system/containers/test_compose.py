@@ -72,7 +72,7 @@ def test_the_image_without_compilers_is_smaller_and_starts(engine):
     sizes = engine.docker("image", "inspect", "--format={{.Size}}", "accord-servers", "accord")
     small, full = map(int, sizes.split())
     assert full - small > 150e6  # the compilers
-    assert engine.docker("run", "--rm", "accord-servers", "version").startswith("accord ")
+    assert engine.docker("run", "--rm", "accord-servers", "--version").startswith("accord ")
 
 
 def test_containers_run_with_least_privilege(engine, cluster):

@@ -79,7 +79,7 @@ def server(checkout):
     export PIP_COMPILE=false  # most modules are never imported
     rm -r editor  # the client must install without it
     {CLIENT_INSTALLATION}
-    accord version
+    accord --version
     pip uninstall --yes accord
     rm -r src
     pip install '{WHEEL}[server]'

@@ -49,7 +49,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
 COMMANDS = [
     "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead-letters",
-    "attestation", "key", "verify", "executors", "judicators", "maintain", "doctor", "version", "token",
+    "attestation", "key", "verify", "executors", "judicators", "maintain", "doctor", "token",
     "node", "cluster", "leave",
 ]  # fmt: skip
 
@@ -74,7 +74,6 @@ def test_up_enables_compatible_apis_on_request(accord, monkeypatch, options, ena
 
 def test_version_is_printed(accord):
     assert accord("--version") == (0, f"accord {__version__}\n", "")
-    assert accord("version") == (0, f"accord {__version__}\n", "")
 
 
 def test_help_lists_every_command_and_hides_internal_ones(accord):
@@ -110,6 +109,20 @@ def test_commands_that_start_tasks_share_one_option_set():
     ]
     assert tuple(name for name, _, _ in declared[0]) == TASK_OPTIONS
     assert all(options == declared[0] for options in declared)
+
+
+@pytest.mark.parametrize(
+    "command", ["", "run", "submit", "map", "batch submit", "up", "eval", "problem push"]
+)
+def test_help_of_a_common_command_fits_on_a_screen(accord, monkeypatch, command):
+    monkeypatch.setenv("COLUMNS", "80")
+    lines = accord(*command.split(), "--help")[1].splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 80
+    assert "--help-all" in lines[-1]
+    everything = accord(*command.split(), "--help-all")[1]
+    for parameter in all_commands()[tuple(command.split())].params:
+        assert parameter.opts[0][:15] in everything  # a narrow column cuts long names
 
 
 def test_no_help_shows_a_type_after_a_flag(accord):
@@ -394,23 +407,29 @@ def test_table_escapes_control_codes_and_ignores_markup(capsys):
 
 def test_user_weights_are_set_without_a_server(accord):
     assert accord("token", "create", "--user", "ada")[0] == 0
-    assert accord("user", "weight", "ada", "2.5")[0] == 0
-    assert accord("user", "weight", "local", "0.5")[0] == 0
+    assert accord("user", "set", "ada", "--weight", "2.5")[0] == 0
+    assert accord("user", "set", "local", "--weight", "0.5")[0] == 0
     assert json.loads(accord("user", "list", "--json")[1]) == [
         {"user": "ada", "weight": 2.5, "storage": None},
         {"user": "local", "weight": 0.5, "storage": None},
     ]
-    assert accord("user", "storage", "ada", "50G")[1] == "ada can store 50 GiB\n"
+    assert (
+        accord("user", "set", "ada", "--storage", "50G")[1]
+        == "ada has weight 2.5, and can store 50 GiB\n"
+    )
     assert json.loads(accord("user", "list", "--json")[1])[0]["storage"] == 50 << 30
-    assert accord("user", "storage", "ada", "default")[1] == "ada can store as much as others\n"
-    code, _, err = accord("user", "weight", "ada", "0")
+    assert (
+        accord("user", "set", "ada", "--storage", "default")[1]
+        == "ada has weight 2.5, and can store as much as others\n"
+    )
+    code, _, err = accord("user", "set", "ada", "--weight", "0")
     assert (code != 0, "between 0.001 and 1000" in err) == (True, True)
 
 
-@pytest.mark.parametrize("command", [("weight", "adda", "2"), ("storage", "adda", "1G")])
+@pytest.mark.parametrize("command", [("--weight", "2"), ("--storage", "1G")])
 def test_a_misspelled_user_is_not_created(accord, command):
     accord("token", "create", "--user", "ada")
-    code, _, err = accord("user", *command)
+    code, _, err = accord("user", "set", "adda", *command)
     assert (code, "There is no user adda. Did you mean ada?" in err) == (1, True)
     assert [user["user"] for user in json.loads(accord("user", "list", "--json")[1])] == ["ada"]
 

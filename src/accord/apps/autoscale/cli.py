@@ -8,6 +8,7 @@ from typing import Annotated, Any
 from typer import Argument, Typer
 
 from accord.cli.connection import connect
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json_or_table
 
@@ -81,7 +82,9 @@ def _format_counts(counts: Mapping[str, int]) -> str:
 @app.command()
 def pin(
     name: PoolName,
-    number: Annotated[int, Argument(min=0, help="The number of executors.")],
+    number: Annotated[
+        str, Argument(help="The number of executors, or 'auto' to resume autoscaling.")
+    ],
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -89,15 +92,7 @@ def pin(
 
     Example: accord scaling pin lab 4
     """
+    if number != "auto" and not number.isdecimal():
+        raise CliError(f"{number!r} is not a number of executors, or 'auto'.", EXIT_USAGE)
     with connect(url, token) as client:
-        client.pin_pool_size(name, number)
-
-
-@app.command()
-def unpin(name: PoolName, url: Url = None, token: Token = None) -> None:
-    """Let a pool start and stop executors automatically again. Only administrators can do this.
-
-    Example: accord scaling unpin lab
-    """
-    with connect(url, token) as client:
-        client.pin_pool_size(name, None)
+        client.pin_pool_size(name, None if number == "auto" else int(number))

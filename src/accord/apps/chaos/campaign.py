@@ -37,7 +37,7 @@ def node_settings(ledgers: Path) -> dict[str, object]:
         "sandbox": {"mounts": [mount]},
         "judicator": {"lease": LEASE_SECONDS},
         # Another server on this machine may be using the default sandbox UIDs.
-        "executor": {"lease": LEASE_SECONDS, "drain": 2.0, "slots": 2, "first_uid": 300_000},
+        "executor": {"drain": 2.0, "slots": 2, "first_uid": 300_000},
     }
 
 

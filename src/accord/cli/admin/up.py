@@ -54,7 +54,9 @@ def up(
     ] = None,
     slots: Annotated[
         int | None,
-        Option(min=1, help="How many tasks run at the same time. Default: one per core."),
+        Option(
+            min=1, metavar="N", help="How many tasks run at the same time. Default: one per core."
+        ),
     ] = None,
     no_executor: Annotated[
         bool,

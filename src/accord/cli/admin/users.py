@@ -15,7 +15,7 @@ from typer import Argument, Option, Typer
 
 from accord.cli.connection import open_server_store
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Config, Data, Json, parse_duration, parse_size
+from accord.cli.options import Config, Data, Json, parse_duration, parse_size, without_none
 from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemIds
 from accord.core.cluster.join_token import is_join_token
@@ -187,43 +187,35 @@ def list_users(json: Json = False, data: Data = None, config: Config = None) -> 
     print_json_or_table(documents, ("user", "weight", "storage"), rows, json=json)
 
 
-@users_app.command()
-def weight(
+@users_app.command(name="set")
+def set_user(
     user: Annotated[str, Argument(help="The name of the user.")],
-    value: Annotated[float, Argument(metavar="WEIGHT", help="The new weight. The default is 1.")],
+    weight: Annotated[
+        float | None,
+        Option(help="Their share when users compete for executors. 2 is twice the default."),
+    ] = None,
+    storage: Annotated[
+        str | None, Option(metavar="SIZE", help="Their storage quota, such as 50G, or 'default'.")
+    ] = None,
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Set a user's fair-share weight, which applies when users compete for executors.
+    """Set a user's fair-share weight or storage quota.
 
-    A user with weight 2 gets twice as much as a user with weight 1.
-
-    Example: accord user weight ada 2
+    Example: accord user set ada --weight 2 --storage 50G
     """
-    name = _update_user(user, config, data, weight=value)
-    print(f"{name} has weight {value:g}")
+    changes = without_none(weight=weight)
+    if storage is not None:
+        changes["storage"] = None if storage == "default" else parse_size(storage)
+    if not changes:
+        raise CliError("There is nothing to set. Add --weight or --storage.", EXIT_USAGE)
+    updated = _update_user(user, config, data, **changes)
+    quota = "as much as others" if updated.storage is None else format_size(updated.storage)
+    print(f"{updated.name} has weight {updated.weight:g}, and can store {quota}")
 
 
-@users_app.command()
-def storage(
-    user: Annotated[str, Argument(help="The name of the user.")],
-    limit: Annotated[
-        str, Argument(metavar="SIZE", help="The new quota, such as 50G, or 'default'.")
-    ],
-    data: Data = None,
-    config: Config = None,
-) -> None:
-    """Set a user's storage quota.
-
-    Example: accord user storage ada 50G
-    """
-    value = None if limit == "default" else parse_size(limit)
-    name = _update_user(user, config, data, storage=value)
-    print(f"{name} can store {'as much as others' if value is None else format_size(value)}")
-
-
-def _update_user(user: str, config: Path | None, data: Path | None, **changes: object) -> str:
-    """Update a user's record, and return the validated name. Raises CliError for an unknown user."""
+def _update_user(user: str, config: Path | None, data: Path | None, **changes: object) -> User:
+    """Update a user's record, and return it. Raises CliError for an unknown user."""
     name = ids.UserName(ids.validate_name(user, "user"))
     with open_server_store(config, data) as store:
         users = {LOCAL_USER: User(name=LOCAL_USER, created=store.now())}
@@ -237,4 +229,4 @@ def _update_user(user: str, config: Path | None, data: Path | None, **changes: o
         updated = msgspec.structs.replace(users[name], **changes)
         updated.check()
         store.put_user(updated)
-    return name
+    return updated

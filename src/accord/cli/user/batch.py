@@ -93,7 +93,8 @@ def submit(
         ),
     ] = None,
     csv: Annotated[
-        Path | None, Option(help="A CSV file of parameters. The first line has their names.")
+        Path | None,
+        Option(metavar="FILE", help="A CSV file of parameters. The first line has their names."),
     ] = None,
     *,
     options: TaskOptions,
@@ -107,9 +108,6 @@ def submit(
     reduce_output_files: Annotated[
         list[str] | None,
         Option(metavar="GLOB", help="Files to collect from the reduce task. Can be repeated."),
-    ] = None,
-    cushion: Annotated[
-        int | None, Option(min=1, help="How many tasks are created in advance.")
     ] = None,
     open_: Annotated[
         bool, Option("--open", help="Keep the batch open, so that tasks can be added.")
@@ -158,7 +156,7 @@ def submit(
         key=options.idempotency_key or new_idempotency_key(),
     )
     parameters = parse_parameters(param or ()) or None
-    sweep = without_none(parameters=parameters, csv=_read_utf8(csv), cushion=cushion)
+    sweep = without_none(parameters=parameters, csv=_read_utf8(csv))
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))
         task_template = batch_params.build_template(template, options)
@@ -214,7 +212,7 @@ def _create_batch(
         return client.create_batch(**{**default, **from_file, **batch_fields, **sweep})
     if sweep:
         raise CliError(
-            "--param, --csv and --cushion need a --template. They do not work with a stream.",
+            "--param and --csv need a --template. They do not work with a stream.",
             EXIT_USAGE,
         )
     with _resume_hint_on_error(batch_fields["key"]):
@@ -298,18 +296,33 @@ def exit_with_batch_status(client: Client, *batches: Batch) -> None:
 
 
 @app.command()
-def status(batch_ids: BatchIds, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show the progress of batches, the reason for their state, and the causes of failures."""
+def status(
+    batch_ids: BatchIds,
+    wait: Wait = False,
+    quiet: Quiet = False,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Show the progress of batches, the reason for their state, and the causes of failures.
+
+    With --wait, the exit code is 0 only if all their tasks succeeded.
+    """
     with connect(url, token) as client:
-        for number, batch_id in enumerate(batch_ids):
-            batch = client.batch(batch_id)
+        batches = [
+            wait_with_progress(client, batch_id, quiet) if wait else client.batch(batch_id)
+            for batch_id in batch_ids
+        ]
+        for number, batch in enumerate(batches):
             if json:
                 print_json_lines([batch.raw])
                 continue
             if number:
                 print()
-            causes = [("failure", cause) for cause in describe_failures(client, batch)]
-            print_fields([*_batch_fields(batch), *causes])
+            causes = [] if wait else describe_failures(client, batch)  # --wait reports them below
+            print_fields([*_batch_fields(batch), *(("failure", cause) for cause in causes)])
+        if wait:
+            exit_with_batch_status(client, *batches)
 
 
 def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
@@ -380,31 +393,11 @@ def _batch_row(batch: Batch) -> tuple[object, ...]:
 
 
 @app.command()
-def wait(
-    batch_ids: BatchIds,
-    quiet: Quiet = False,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Wait until batches are done.
-
-    The exit code is 0 only if all their tasks succeeded.
-    """
-    with connect(url, token) as client:
-        done = [wait_with_progress(client, batch_id, quiet) for batch_id in batch_ids]
-        if json:
-            print_json_lines(batch.raw for batch in done)
-        exit_with_batch_status(client, *done)
-
-
-@app.command()
 def add(
     batch_id: BatchId,
     file: Annotated[
         str, Argument(help="A .json, .ndjson or .jsonl file with tasks, or - for stdin.")
     ],
-    close: Annotated[bool, Option("--close", help="Close the batch after these tasks.")] = False,
     json: Json = False,
     url: Url = None,
     token: Token = None,
@@ -416,7 +409,7 @@ def add(
     if not isinstance(tasks, Iterable):
         raise CliError(f'{file} must hold {{"tasks": [...]}}.')
     with connect(url, token) as client:
-        print_status(client.extend_batch(batch_id, tasks, close=close), json=json)
+        print_status(client.extend_batch(batch_id, tasks), json=json)
 
 
 @app.command()

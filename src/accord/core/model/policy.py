@@ -37,4 +37,4 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     comparison_attempts: int = 3
     """The maximum attempts at a comparison run. If all fail, the results count as different."""
     network_allowed: bool = False
-    """Allow tasks to ask for the network. Executors also need ``sandbox.network``."""
+    """Allow tasks to ask for the network. In a cluster, set it on judicators and gateways."""

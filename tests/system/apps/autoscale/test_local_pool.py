@@ -27,7 +27,6 @@ def dedicated_server(tmp_path):
         tmp_path / "data",
         ACCORD_SCALING_POOLS=json.dumps([POOL]),
         ACCORD_EXECUTOR_SLOTS="1",
-        ACCORD_EXECUTOR_LEASE=LEASE_SECONDS,
         ACCORD_JUDICATOR_LEASE=LEASE_SECONDS,
     )
     running.start()

@@ -139,7 +139,6 @@ def server(slurm, home, request):
         directory / request.node.name[:20],
         options,
         ACCORD_SCALING_POOLS=json.dumps([POOL]),
-        ACCORD_EXECUTOR_LEASE="8",
         ACCORD_JUDICATOR_LEASE="8",
         ACCORD_EXECUTOR_DRAIN="90",
         PATH="/usr/bin:/bin",

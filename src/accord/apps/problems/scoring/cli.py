@@ -58,23 +58,12 @@ def deadline(
         print_table(("user", "extension"), extensions)
 
 
-def extend(
+def adjust(
     name: ProblemName,
     user: Student,
-    until: Annotated[str, Argument(metavar="TIME", help=TIME_HELP)],
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Give one student a later deadline."""
-    extension = parse_time(until)
-    with connect(url, token) as client:
-        stored = client.adjust(name, user, extension=extension)["extension"]
-    print(f"{user} has until {format_time(stored)}" if stored else f"{user} has no extension")
-
-
-def grade(
-    name: ProblemName,
-    user: Student,
+    extension: Annotated[
+        str | None, Option(metavar="TIME", help=f"Their own deadline. {TIME_HELP}")
+    ] = None,
     points: Annotated[
         float | None, Option(help="Points to add to the score. May be negative.")
     ] = None,
@@ -83,17 +72,20 @@ def grade(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Give a student manual points and a comment. They replace earlier ones.
+    """Give one student a later deadline, manual points or a comment. They replace earlier ones.
 
-    Example: accord problem grade two-sum ada --points 5 --comment 'Clear names.'
+    Example: accord problem adjust two-sum ada --points 5 --comment 'Clear names.'
     """
     changes = without_none(points=points, comment=comment)
+    if extension is not None:
+        changes["extension"] = parse_time(extension)
     if bool(changes) == clear:
-        raise CliError("Give --points, --comment or both; or only --clear.", EXIT_USAGE)
+        raise CliError("Give --extension, --points or --comment; or only --clear.", EXIT_USAGE)
     with connect(url, token) as client:
-        client.adjust(name, user, **(changes or {"points": None, "comment": ""}))
+        stored = client.adjust(name, user, **(changes or {"points": None, "comment": ""}))
         score = next((entry.score for entry in client.scores(name) if entry.user == user), None)
-    print(f"{user} has no score" if score is None else f"{user} has {score:g} points")
+    until = f", and until {format_time(stored['extension'])}" if stored["extension"] else ""
+    print(f"{user} has {'no score' if score is None else f'{score:g} points'}{until}")
 
 
 def scores(name: ProblemName, json: Json = False, url: Url = None, token: Token = None) -> None:

@@ -141,9 +141,9 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     school.accord(
         "problem", "deadline", "sum", "2020-01-01 12:00", "--late-days", "9", "--late-penalty", "50"
     )
-    school.accord("problem", "extend", "sum", "ada@uni.example", "2999-01-01 12:00")
+    school.accord("problem", "adjust", "sum", "ada@uni.example", "--extension", "2999-01-01 12:00")
     school.accord(
-        "problem", "grade", "sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
+        "problem", "adjust", "sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
     )
     table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
     assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [

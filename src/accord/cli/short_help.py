@@ -1,0 +1,93 @@
+"""Help that fits on a screen. ``--help`` shows what most users need, and ``--help-all`` everything."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
+
+_FULL_HELP_OPTION = "--help-all"
+_MAX_EXAMPLES = 2
+
+
+class _ShortHelp:
+    """A mixin for Typer's command classes."""
+
+    common: ClassVar[Sequence[str]] = ()
+    """The options, or a group's commands, that the short help describes."""
+
+    def get_help_option_names(self, ctx: Any) -> list[str]:
+        return [*ctx.help_option_names, _FULL_HELP_OPTION] if ctx.help_option_names else []
+
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:
+        ctx.meta[_FULL_HELP_OPTION] = _FULL_HELP_OPTION in args
+        return super().parse_args(ctx, args)  # type: ignore[misc]  # of the command class
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        if ctx.meta.get(_FULL_HELP_OPTION):
+            super().format_help(ctx, formatter)  # type: ignore[misc]  # of the command class
+        elif isinstance(ctx.command, PlainFlagsGroup):
+            _write_group_help(ctx, formatter, self.common)
+        else:
+            _write_command_help(ctx, formatter, self.common)
+
+
+def with_short_help(base: type[Any], common: Sequence[str]) -> type[Any]:
+    """Return a command class whose ``--help`` describes only these options, or these commands."""
+    return type(base.__name__, (_ShortHelp, base), {"common": common})
+
+
+def _write_group_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None:
+    group = ctx.command
+    formatter.write_usage(ctx.command_path, "COMMAND [ARGUMENTS]")
+    _write_paragraph(formatter, group.help)
+    with formatter.section("Common commands"):
+        formatter.write_dl([(name, _first_sentence(group.commands[name].help)) for name in common])
+    others = defaultdict(list)
+    for name, command in group.commands.items():
+        if name not in common:
+            others[command.rich_help_panel].append(name)
+    with formatter.section("More commands"):
+        formatter.write_dl([(panel, " ".join(names)) for panel, names in others.items()])
+    _write_paragraph(
+        formatter, f"More: {ctx.command_path} COMMAND --help, {_FULL_HELP_OPTION} and --version"
+    )
+
+
+def _write_command_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None:
+    command: PlainFlagsCommand = ctx.command
+    arguments: list[Any] = [p for p in command.params if p.param_type_name == "argument"]
+    options: dict[str, Any] = {option.opts[0]: option for option in command.params}
+    names = [p.name.upper() if p.required else f"[{p.name.upper()}]" for p in arguments]
+    formatter.write_usage(ctx.command_path, " ".join(["[OPTIONS]", *names]))
+    description, *rest = re.split(r"\n\s*Examples?:", command.help or "")
+    _write_paragraph(formatter, _first_sentence(description))
+    formatter.write_paragraph()
+    with formatter.indentation():
+        formatter.write_dl(
+            [(p.name.upper(), _first_sentence(p.help)) for p in arguments]
+            + [(_signature(options[name]), _first_sentence(options[name].help)) for name in common]
+        )
+    examples = [text.strip() for text in "".join(rest).split("\n\n") if "\\\n" not in text]
+    with formatter.section("Examples"):
+        for example in examples[:_MAX_EXAMPLES]:
+            formatter.write_text(example)
+    _write_paragraph(formatter, f"All options and details: {ctx.command_path} {_FULL_HELP_OPTION}")
+
+
+def _write_paragraph(formatter: Any, text: str) -> None:
+    formatter.write_paragraph()
+    formatter.write_text(text)
+
+
+def _signature(option: Any) -> str:
+    """Return an option as it is typed, such as ``-l, --language NAME``."""
+    value = "" if option.is_flag else option.metavar or option.name.upper()
+    return f"{', '.join(sorted(option.opts, key=len))} {value}".rstrip()
+
+
+def _first_sentence(text: str) -> str:
+    return re.split(r"(?<=\.)\s", text.strip(), maxsplit=1)[0]
