@@ -171,7 +171,7 @@ deps-system: $(APIS) $(PYTHON_TESTS) ## Install the Debian packages for the full
 	export DEBIAN_FRONTEND=noninteractive; \
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
-clean: ## Remove .venv, caches and build output; ./data is kept
+clean: ## Remove .venv, caches and build output
 	rm -rf $(VENV) $(DOCS_SITE) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

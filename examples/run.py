@@ -36,7 +36,7 @@ from accord.cli.user.run import format_score
 from accord.cli.user.tasks import format_agreement
 from accord.client import Batch, Client, Task, spec
 from accord.clock import SystemClock
-from accord.core.model.units import format_seconds, format_size
+from accord.core.model.units import format_seconds
 
 
 class ExpectedTask(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -216,12 +216,11 @@ BATCH_TIMEOUT_SECONDS = 600.0
 SKIP_EXIT_CODE = 77
 """A client script exits with this code, after printing the reason, if it cannot run here."""
 _NETWORK_SETTINGS: Mapping[str, Mapping[str, Any]] = {
-    "policy": {"network_allowed": True},
     "sandbox": {"network": True, "network_unguarded": True},
     "executor": {"first_uid": 205_000},  # the main server's sandboxes use the default UIDs
 }
 """Settings that give tasks network access, for a server that runs only these examples."""
-_COLUMNS = ("", "example", "status", "verdict", "time", "memory", "first line of output")
+_COLUMNS = ("", "example", "time", "result")
 
 
 class ExampleResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -234,7 +233,6 @@ class ExampleResult(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     verdict: str
     seconds: float | None
-    memory: int | None = None
     first_line: str = ""
     page: str = ""
     """The URL path of a web page that shows the result, if any."""
@@ -257,7 +255,7 @@ def examples(
 ) -> None:
     """Start a server, run the examples on it, and show their results."""
     loaded = load_examples(folder)
-    server = Launcher(_server_settings(data or Path("data"), port), print_progress)
+    server = Launcher(_server_settings(data, port), print_progress)
     stop_requested = threading.Event()
 
     def request_stop() -> None:
@@ -284,7 +282,7 @@ def examples(
     raise Exit(exit_code)
 
 
-def _server_settings(data: Path, port: int) -> Any:
+def _server_settings(data: Path | None, port: int) -> Any:
     if not is_port_free("127.0.0.1", port):
         taken, port = port, find_free_ports(3)[0]  # the debug service takes the last
         print_progress(f"Port {taken} is in use, so the port is {port}")
@@ -305,9 +303,7 @@ def _run_all(
             if stop_requested.is_set():
                 return 1
             outcomes.append(wait())
-            print_progress(
-                f"{len(outcomes)}/{len(loaded)} {outcomes[-1].name}: {outcomes[-1].status}"
-            )
+            print_progress(f"{len(outcomes)}/{len(loaded)} {outcomes[-1].name}")
     _print_results(url, outcomes)
     unexpected = [outcome for outcome in outcomes if not outcome.as_expected]
     for outcome in unexpected:
@@ -361,7 +357,6 @@ def evaluate_task(example: TaskExample, task: Task) -> ExampleResult:
             word for word in (task.verdict or task.reason, agreement_text, score_text) if word
         ),
         seconds=task.wall_time,
-        memory=task.peak_memory,
         first_line=line,
     )
 
@@ -519,21 +514,30 @@ def _seconds_between(begin: str, end: str) -> float | None:
     return (last - first).total_seconds()
 
 
+def _describe(outcome: ExampleResult) -> str:
+    """Return the table's last cell. A program that fails on purpose must not look like a fault."""
+    if outcome.skip_reason:
+        return "skipped"
+    if not outcome.as_expected:
+        return f"UNEXPECTED: {outcome.status}, {outcome.verdict} {outcome.first_line}"
+    if outcome.status not in ("success", "done"):
+        return f"{outcome.verdict.replace('_', ' ')}, as intended"
+    details = outcome.verdict.removeprefix("ok").removeprefix(", ")
+    return "; ".join(filter(None, (outcome.first_line, details)))
+
+
 def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
     rows = [
         (
             "-" if outcome.skip_reason else "✓" if outcome.as_expected else "✗",
             outcome.name,
-            outcome.status,
-            outcome.verdict,
             format_seconds(outcome.seconds),
-            format_size(outcome.memory),
-            outcome.first_line[:60],
+            _describe(outcome),
         )
         for outcome in outcomes
     ]
     print()
-    print_table(_COLUMNS, rows)
+    print_table(_COLUMNS, rows, overflow="fold")
     for outcome in outcomes:
         if outcome.skip_reason:
             print(f"\n{outcome.name} was skipped. {outcome.skip_reason}")
@@ -541,7 +545,7 @@ def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
     if pages:
         print()
     for outcome in pages:
-        print(f"The result of {outcome.name} is at {url}{outcome.page}")
+        print(f"{outcome.name}: {url}{outcome.page}")
 
 
 def _keep_serving(stop_requested: threading.Event) -> None:
