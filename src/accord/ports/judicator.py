@@ -188,11 +188,15 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def dead_letters(self, user: str) -> DeadLetterGroups:
-        """Return a user's dead letters, or all users' if ``user`` is empty, in at most 200 groups.
+        """Return a user's dead letters in at most 200 groups.
 
         The largest group is first. A task stops being a dead letter once a new task names it in
         ``retry_of``.
         """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
+    def all_dead_letters(self) -> DeadLetterGroups:
+        """Like ``dead_letters``, of all users."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def counts(self) -> dict[Status, int]:
@@ -372,10 +376,11 @@ class StorageCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def storage(self, user: str) -> Storage:
-        """Return a user's storage use, or that of the top 1,000 users if ``user`` is empty.
+        """Return a user's storage use. The numbers may be a few seconds old."""
 
-        The numbers may be a few seconds old.
-        """
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def all_storage(self) -> Storage:
+        """Like ``storage``, of the 1,000 users who store most."""
 
 
 @remote(KERNEL_SERVICE)

@@ -77,6 +77,9 @@ class JudicatorStub(Judicator):
     def dead_letters(self, user: str) -> DeadLetterGroups:
         return self._channel.call(TaskCalls.dead_letters, user)
 
+    def all_dead_letters(self) -> DeadLetterGroups:
+        return self._channel.call(TaskCalls.all_dead_letters)
+
     def counts(self) -> dict[Status, int]:
         return self._channel.call(TaskCalls.counts)
 
@@ -154,6 +157,9 @@ class JudicatorStub(Judicator):
 
     def storage(self, user: str) -> Storage:
         return self._channel.call(StorageCalls.storage, user)
+
+    def all_storage(self) -> Storage:
+        return self._channel.call(StorageCalls.all_storage)
 
     def authenticate(self, token_hash: str) -> Token | None:
         return self._channel.call(AccountCalls.authenticate, token_hash)

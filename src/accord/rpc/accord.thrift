@@ -477,8 +477,11 @@ service Judicator {
   /** A TaskPage document for a TaskQuery document. */
   binary search(1: binary query) throws (1: Fault fault)
 
-  /** A DeadLetterGroups document: dead letters grouped by cause, for one user or for all (""). */
+  /** A DeadLetterGroups document: dead letters grouped by cause, for one user. */
   binary dead_letters(1: string user) throws (1: Fault fault)
+
+  /** The same, of all users. */
+  binary all_dead_letters() throws (1: Fault fault)
 
   /** Store an Environment document. */
   void put_environment(1: string user, 2: binary environment) throws (1: Fault fault)
@@ -522,8 +525,11 @@ service Judicator {
 
   map<Status, i64> counts() throws (1: Fault fault)
 
-  /** A Storage document: the storage usage of one user, or of the top users (""). */
+  /** A Storage document: the storage usage of one user. */
   binary storage(1: string user) throws (1: Fault fault)
+
+  /** The same, of all users. */
+  binary all_storage() throws (1: Fault fault)
 
   /** Waits up to `wait` seconds for the task to finish. */
   TaskView get(1: string task_id, 2: double wait) throws (1: Fault fault)

@@ -433,7 +433,7 @@ class _Listing:
             [make_task_request(user=bob), make_task_request(user=ann), make_task_request(user=ann)]
         )
         clock.advance(1)
-        report = judicator.storage("")
+        report = judicator.all_storage()
         assert [usage.user for usage in report.users] == [ann, bob]
         assert judicator.storage("bob").users == report.users[1:]
         assert 0 < report.users[1].tasks == report.users[1].used < report.users[1].limit
@@ -629,11 +629,11 @@ class _Working:
         (task,) = judicator.add([make_task_request(retry={"internal_fail": RetryRule(attempts=0)})])
         fault = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="The disk is full.")
         machine.finish(machine.take()[0], end=fault)
-        (group,) = judicator.dead_letters("").groups
+        (group,) = judicator.all_dead_letters().groups
         assert (group.count, group.latest.id) == (1, task.id)
-        assert judicator.dead_letters("nobody").groups == ()
+        assert judicator.dead_letters("nobody").groups == judicator.dead_letters("").groups == ()
         again = judicator.retry_task(task.id)
-        assert judicator.dead_letters("").groups == ()
+        assert judicator.all_dead_letters().groups == ()
         assert judicator.get(task.id).task.replayed_by == again.id
 
     def test_an_infrastructure_fault_makes_another_attempt(self, judicator: Judicator) -> None:

@@ -240,6 +240,9 @@ class Examples:
     def dead_letters(self) -> None:
         assert msgpack.decode(self.client.dead_letters("nobody")) == {"groups": []}
 
+    def all_dead_letters(self) -> None:
+        assert "groups" in msgpack.decode(self.client.all_dead_letters())
+
     def put_environment(self) -> None:
         digest = self.make_blob(b"packages").digest
         self.client.allow_blob(digest, "ada")
@@ -358,6 +361,9 @@ class Examples:
         self.make_task()
         (own,) = msgpack.decode(self.client.storage("alice"))["users"]
         assert (own["user"], own["limit"] > 0) == ("alice", True)
+
+    def all_storage(self) -> None:
+        assert "users" in msgpack.decode(self.client.all_storage())
 
     def list_courses(self) -> None:
         self.enroll()

@@ -40,9 +40,7 @@ class StandaloneExecutor:
         settings = Settings(
             data=str(self.data),
             judicator=JudicatorSettings(socket=judicator),
-            executor=ExecutorSettings(
-                name="lone", slots=slots, first_uid=first_uid, drain=1.0, benchmark=1.0
-            ),
+            executor=ExecutorSettings(name="lone", slots=slots, first_uid=first_uid, drain=1.0),
         )
         self._config = root / "accord.json"
         self._config.write_text(dump(settings))

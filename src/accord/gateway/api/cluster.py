@@ -278,7 +278,7 @@ def storage_out() -> StorageOut:
     caller, judicator = current_caller(), current_services().judicator
     caller.require_role(Role.READER)
     own_usage = judicator.storage(caller.user)
-    visible_usage = judicator.storage("") if caller.admin else own_usage
+    visible_usage = judicator.all_storage() if caller.admin else own_usage
     return StorageOut(
         user=caller.user,
         warning=own_usage.users[0].warning,

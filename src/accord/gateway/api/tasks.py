@@ -306,12 +306,11 @@ def resolve_user_filter(requested: str | None, caller: Caller) -> UserName | Non
 
     Raises Forbidden if a caller who is not an administrator names another user.
     """
-    user = requested or None
-    if not caller.admin:
-        if user not in {None, caller.user}:
-            raise Forbidden("You can list only your own items. Remove 'user'.")
-        user = caller.user
-    return UserName(user) if user else None
+    if caller.admin:
+        return UserName(requested) if requested else None
+    if requested and requested != caller.user:
+        raise Forbidden("You can list only your own items. Remove 'user'.")
+    return caller.user
 
 
 def _parse_statuses(values: list[str]) -> tuple[Status, ...]:

@@ -74,6 +74,10 @@ def _dead_letters(judicator: Judicator, user: str) -> DeadLetterGroups:
     return DeadLetterGroups(groups=tuple(map(_redact_group, judicator.dead_letters(user).groups)))
 
 
+def _all_dead_letters(judicator: Judicator) -> DeadLetterGroups:
+    return DeadLetterGroups(groups=tuple(map(_redact_group, judicator.all_dead_letters().groups)))
+
+
 def _results(judicator: Judicator, batch_id: BatchId, cursor: str, limit: int) -> ResultsPage:
     results = judicator.results(batch_id, cursor, limit)
     return _replace(results, lines=tuple(map(_redact_result_line, results.lines)))
@@ -94,6 +98,7 @@ REDACTORS: Mapping[RemoteCall, Callable[..., Any]] = {
     remote_call_of(Judicator.explain): _explain,
     remote_call_of(Judicator.search): _search,
     remote_call_of(Judicator.dead_letters): _dead_letters,
+    remote_call_of(Judicator.all_dead_letters): _all_dead_letters,
     remote_call_of(Judicator.results): _results,
     remote_call_of(Judicator.executors): _executors,
 }

@@ -325,11 +325,12 @@ class TaskHandler(TaskCalls):
         return self._store.counts()
 
     def dead_letters(self, user: str) -> DeadLetterGroups:
-        return DeadLetterGroups(
-            groups=tuple(
-                self._store.dead_letters(UserName(user) if user else None, MAX_GROUPS_PER_RESPONSE)
-            )
-        )
+        groups = self._store.dead_letters(UserName(user), MAX_GROUPS_PER_RESPONSE)
+        return DeadLetterGroups(groups=tuple(groups))
+
+    def all_dead_letters(self) -> DeadLetterGroups:
+        groups = self._store.dead_letters(None, MAX_GROUPS_PER_RESPONSE)
+        return DeadLetterGroups(groups=tuple(groups))
 
     def explain(self, task_id: TaskId) -> str:
         view = self._task_reader.build_view(self._task_reader.load_task(task_id))

@@ -183,9 +183,15 @@ class StorageQuota(StorageCalls):
 
     def storage(self, user: str) -> Storage:
         self._measure_if_stale()
+        return self._storage_of({UserName(user)})
+
+    def all_storage(self) -> Storage:
+        self._measure_if_stale()
+        uploaders = {*self.get_upload_usage()}
+        return self._storage_of(self._task_bytes.users() | self._file_bytes.users() | uploaders)
+
+    def _storage_of(self, names: set[UserName]) -> Storage:
         space, uploads = self._space or DiskSpace(free=0, size=0), self.get_upload_usage()
-        all_users = self._task_bytes.users() | self._file_bytes.users() | {*uploads}
-        names = {UserName(user)} if user else all_users
         usages = sorted(
             (self._usage_of(item, uploads) for item in names),
             key=lambda item: (-item.used, item.user),

@@ -113,7 +113,7 @@ def test_an_administrator_gives_a_user_another_limit(world: JudicatorHarness) ->
 def test_by_default_a_user_has_a_quarter_of_the_disk(tmp_path: Path) -> None:
     world = world_of(tmp_path)
     world.store.disk = DiskSpace(free=8 << 30, size=10 << 30)
-    storage = world.judicator.storage("")
+    storage = world.judicator.all_storage()
     assert storage.users == ()
     world.pass_time(7)
     report = world.judicator.storage(ADA)

@@ -28,7 +28,7 @@ def index(error: str = "") -> str:
     """Show the users who have or had a token, or have stored something."""
     judicator, search = current_services().judicator, request.args.get("search", "")
     accounts = judicator.accounts(search, _MAX_USERS_SHOWN)
-    usage_by_user = {entry.user: entry for entry in judicator.storage("").users}
+    usage_by_user = {entry.user: entry for entry in judicator.all_storage().users}
     users = {entry.name: entry for entry in accounts.users}
     if not accounts.more:
         users = {
