@@ -326,7 +326,8 @@ class EnvironmentCache:
             _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
         )
         with self._lock:
-            size, inodes = map(sum, zip(*self._reservations, strict=True))
+            size = sum(need.size for need in self._reservations)
+            inodes = sum(need.inodes for need in self._reservations)
         free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
         lacking_inodes = inodes + _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)

@@ -185,6 +185,8 @@ class Run(msgspec.Struct, kw_only=True):
     """The programs that it has run, checkers included. One for each language and command."""
     interruption: str = ""
     """What may have interfered with one of their steps from outside; see ``machine_faults``."""
+    started_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
 
     def __post_init__(self) -> None:
         self.started_at = self.context.clock.now()
