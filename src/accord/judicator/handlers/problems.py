@@ -95,8 +95,12 @@ class ProblemFinder:
         listed = [e for e in self._context.executors.all() if not e.departed]
         known = own_executors(listed) or listed  # volunteers run only public tasks
         now, reasons = store.now(), []
+        failing = self._context.recent_runs.find_failing_executors(now)
         for executor in known:
-            if not (reason := self._explain_idleness(executor, now)):
+            reason = self._explain_idleness(executor, now)
+            if not reason and executor.name in failing:
+                reason = f"fails every run: {failing[executor.name]}. See its log"
+            if not reason:
                 return []
             reasons.append(f"{executor.name} {reason}.")
         if not (known or store.queues()):

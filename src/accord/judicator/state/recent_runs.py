@@ -15,7 +15,7 @@ import msgspec
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.ids import ExecutorName
 from accord.core.model.replica import Outcome, Replica, ReplicaState
-from accord.core.model.result import Verdict
+from accord.core.model.result import ErrorClass, Verdict
 from accord.core.model.task import Task
 from accord.core.scheduling.activity import (
     ACTIVITY_WINDOW_SECONDS,
@@ -41,6 +41,13 @@ _MAX_FAULT_BARS = 200
 _PRUNE_INTERVAL_SECONDS = 5.0
 """Also the age at which an open run is checked against the store."""
 _MAX_BARS_PER_SLOT = 240
+_MIN_FAULT_STREAK = 3
+_CAUSE_BY_FAULT: Mapping[ErrorClass | None, str] = {
+    ErrorClass.TOOLCHAIN_FAIL: "a compiler or interpreter is broken, or being changed",
+    ErrorClass.INTERNAL_FAIL: "it cannot run programs",
+    ErrorClass.RESOURCE_FAIL: "it lacks memory, processes or file descriptors",
+}
+"""The failures' own messages may quote a user's task."""
 
 
 class _SlotHistory:
@@ -93,6 +100,8 @@ class RecentRunTracker:
         self._pruned_at = 0.0
         self._open_runs: dict[ReplicaKey, Run] = {}
         self._slots: dict[ExecutorName, list[_SlotHistory]] = {}
+        self._fault_streaks: dict[ExecutorName, tuple[int, float, str]] = {}
+        """The number of faults since an executor's last verdict, and the time and cause of the latest."""
 
     def observe_change(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
@@ -124,6 +133,23 @@ class RecentRunTracker:
                 self._open_runs.pop(key, None)
                 self._place_in_slot(run)
                 self._on_run_ended(run.outcome, now)
+                if replica.result is not None:
+                    self._fault_streaks.pop(run.executor, None)
+                elif cause := _CAUSE_BY_FAULT.get(replica.error_class):
+                    count = self._fault_streaks.get(run.executor, (0,))[0]
+                    self._fault_streaks[run.executor] = count + 1, now, cause
+
+    def find_failing_executors(self, now: float) -> dict[ExecutorName, str]:
+        """Return the executors whose last few runs all failed, the latest within a minute, and why."""
+        with self._lock:
+            self._fault_streaks = streaks = {
+                name: streak
+                for name, streak in self._fault_streaks.items()
+                if now - streak[1] < ACTIVITY_WINDOW_SECONDS
+            }
+            return {
+                name: cause for name, (n, _, cause) in streaks.items() if n >= _MIN_FAULT_STREAK
+            }
 
     def prune_ended(self, store: TaskStore, now: float) -> None:
         """Drop open runs that ended at another judicator. Queries the store at most every few seconds."""

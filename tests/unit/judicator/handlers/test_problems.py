@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from accord.core.model.errors import Unavailable
+from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.user import DiskSpace
 from accord.judicator.handlers.problems import ProblemFinder
 from accord.judicator.state.probe import Probe
@@ -46,6 +47,23 @@ def test_an_executor_with_a_full_disk_serves_nobody(world: JudicatorHarness) -> 
     machine.report(poll=True, disk_full=True)
     assert [p.detail for p in world.judicator.problems()] == ["e1 has a full disk."]
     machine.report(poll=True)
+    assert codes(world) == []
+
+
+@pytest.mark.parametrize(
+    ("error_class", "expected"),
+    [(ErrorClass.TOOLCHAIN_FAIL, ["no_executor"]), (ErrorClass.INTERRUPTED, [])],
+)
+def test_an_executor_that_fails_every_run_serves_nobody(world, error_class, expected) -> None:
+    machine = world.machine()
+    for _ in range(3):
+        assert codes(world) == []
+        task = world.add()
+        machine.finish(*machine.take(), end=Failure(error_class=error_class, message=""))
+        world.judicator.cancel(task.id)
+    assert codes(world) == expected
+    world.add()
+    machine.finish(*machine.take())
     assert codes(world) == []
 
 
