@@ -34,9 +34,7 @@ from accord.ports.reports import FinishedReplica
 from accord.rpc import binary
 from accord.rpc.binary import BadValue, TypeCodec, WireField
 from accord.rpc.frames import MAX_FRAME_BYTES
-from accord.rpc.parser_tables import install_parser_tables
 
-install_parser_tables()
 THRIFT_PATH = KERNEL_SERVICE.path
 THRIFT_MODULE: types.ModuleType = thriftpy2.load(str(THRIFT_PATH), module_name="accord_thrift")
 """The loaded Thrift definition, with a class for each struct."""
@@ -134,7 +132,6 @@ _INT64_RANGE = range(-(1 << 63), 1 << 63)
 
 
 def _validated_string_codec(validate: Callable[[str], Any]) -> TypeCodec:
-    @functools.lru_cache(4096)  # polls repeat the same IDs, and valid ones are short
     def from_wire(raw: bytes) -> Any:
         try:
             return validate(raw.decode())
@@ -183,7 +180,7 @@ def codec_for(hint: Any, type_id: int, element_spec: Any = None) -> TypeCodec:
     if isinstance(hint, TypeCodec):
         return hint
     if hint in (int, bool):
-        return binary.number_codec(type_id, None, int if hint is int else None)
+        return binary.number_codec(type_id, to_wire=hint)
     if hint not in _codecs:
         origin, args = typing.get_origin(hint), typing.get_args(hint)
         if origin in (typing.Annotated, typing.Union, types.UnionType):
@@ -193,11 +190,11 @@ def codec_for(hint: Any, type_id: int, element_spec: Any = None) -> TypeCodec:
                 _element_codec(args[0], element_spec[0]), _element_codec(args[1], element_spec[1])
             )
         if origin in (tuple, list, Sequence):
-            from_wire = tuple if origin is tuple else None
+            from_wire = tuple if origin is tuple else list
             return binary.list_codec(
                 _element_codec(args[0], element_spec),
                 from_wire,
-                MAX_TASKS_PER_CALL if args[0] is NewTask else 0,
+                MAX_TASKS_PER_CALL if args[0] is NewTask else None,
             )
         _codecs[hint] = (
             _enum_codec(hint, type_id) if issubclass(hint, enum.Enum) else _struct_codec(hint)
@@ -235,18 +232,32 @@ def record_codec(
 
 
 def _struct_codec(type_: type) -> TypeCodec:
+    """Return the codec of one of our structs. An optional field is not sent if it has its default."""
     spec = getattr(THRIFT_MODULE, type_.__name__).thrift_spec
     field_ids = {field[1]: field_id for field_id, field in spec.items()}
-    fields = []
-    for field in msgspec.structs.fields(type_):
-        field_id = field_ids[_THRIFT_FIELD_NAMES.get(field.name, field.name)]
+    fields = {
+        field_ids[_THRIFT_FIELD_NAMES.get(field.name, field.name)]: field
+        for field in msgspec.structs.fields(type_)
+    }
+    wire_fields: dict[str, WireField] = {}
+    defaults: dict[str, Any] = {}
+    for field_id, field in sorted(fields.items()):
         type_id, wire_name, *element_spec, required = spec[field_id]
-        factory: Any = field.default_factory
-        default = field.default if factory is msgspec.NODEFAULT else factory()
-        default = None if required or default is msgspec.NODEFAULT else default
         field_codec = codec_for(field.type, type_id, *element_spec)
-        fields.append(WireField(field_id, wire_name, field_codec, required, field.name, default))
-    return binary.struct_codec(sorted(fields), type_)
+        wire_fields[field.name] = WireField(field_id, wire_name, field_codec, required)
+        if not (required or field.required):
+            factory: Any = field.default_factory
+            defaults[field.name] = field.default if factory is msgspec.NODEFAULT else factory()
+
+    def to_fields(whole: Any) -> list[Any]:
+        values = ((name, getattr(whole, name)) for name in wire_fields)
+        return [None if value == defaults.get(name) else value for name, value in values]
+
+    def from_fields(*values: Any) -> Any:
+        named = zip(wire_fields, values, strict=True)
+        return type_(**{n: v for n, v in named if v is not None or n not in defaults})
+
+    return binary.struct_codec(list(wire_fields.values()), from_fields, to_fields)
 
 
 def _enum_codec(type_: type[enum.Enum], type_id: int) -> TypeCodec:
@@ -357,11 +368,11 @@ def _sanitize_text(text: str) -> str:
     return text[:MAX_FAULT_MESSAGE_CHARS].encode("utf-8", "replace").decode()
 
 
-FRAME_SIZED_BINARY_CODEC = binary.string_codec(None, None, MAX_FRAME_BYTES)
+FRAME_SIZED_BINARY_CODEC = binary.string_codec(max_bytes=MAX_FRAME_BYTES)
 """Binary data limited only by the frame size."""
 _codecs: dict[Any, TypeCodec] = {
     str: binary.string_codec(bytes.decode, str.encode),
-    bytes: binary.string_codec(None, None, MAX_BINARY_FIELD_BYTES),
+    bytes: binary.string_codec(max_bytes=MAX_BINARY_FIELD_BYTES),
     float: binary.number_codec(TType.DOUBLE, _check_finite),
     TaskId: _validated_string_codec(_parse_task_id),
     BatchId: _validated_string_codec(_parse_task_id),

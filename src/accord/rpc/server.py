@@ -422,8 +422,7 @@ class RpcServer:
             except WOULD_BLOCK_ERRORS:
                 break
             self._handle_frame(connection, size)
-            if not connection.frames.is_drained:
-                connection.readable = True
+            connection.readable = True  # epoll reports only new data, so read until there is none
 
     def _authenticate(self, connection: _Connection) -> Channel:
         """Return the channel for the connection's client. Raises one of WOULD_BLOCK_ERRORS during the
