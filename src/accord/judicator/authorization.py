@@ -30,7 +30,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import DEFAULT_QUOTA_DIVISOR, MIN_CHARGED_FILE_BYTES
 from accord.core.scheduling.matching import blob_contents
 from accord.judicator.scheduler.claims import make_assignment
-from accord.judicator.scheduler.reports import runs_on_executor
+from accord.judicator.scheduler.reconciliation import runs_on_executor
 from accord.ports.calls import Callers, Channel, RemoteCall, bind_handlers
 from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials, RenewalRequest
 from accord.ports.reports import ExecutorCalls, FinishedReplica, LiveInput, Report, ReportResponse

@@ -39,7 +39,8 @@ from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.handlers.tasks import TaskFactory, TaskHandler
 from accord.judicator.scheduler.claims import ReplicaClaimer
 from accord.judicator.scheduler.evaluator import Evaluator, FairShareTracker
-from accord.judicator.scheduler.reports import DropLiveOutput, ReportHandler, ReportIntake
+from accord.judicator.scheduler.intake import DropLiveOutput, ReportIntake
+from accord.judicator.scheduler.reports import ReportHandler
 from accord.judicator.state.dependencies import DependencyTracker
 from accord.judicator.state.long_poll import ChangeFeedListener
 from accord.judicator.state.storage_quota import UploadSpool

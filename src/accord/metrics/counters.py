@@ -21,7 +21,7 @@ from accord.metrics.catalog import Metric, MetricKind, Sample
 from accord.ports import method_names
 from accord.ports.calls import Channel, RemoteCall
 from accord.ports.clock import Clock
-from accord.ports.reports import ParkablePoll, ReportResponse
+from accord.ports.reports import ParkedPoll, ReportResponse
 from accord.ports.store import Store
 
 _UNTIMED_STORE_METHODS = frozenset({"now", "subscribe", "referenced_blob_digests", "close"})
@@ -76,7 +76,7 @@ class ReplicaMetrics:
         self._claims = create_counter(catalog.CLAIMS, registry)
         self._wait_seconds = create_histogram(catalog.REPLICA_WAIT_SECONDS, registry)
         self._run_seconds = create_histogram(catalog.REPLICA_RUN_SECONDS, registry)
-        self._outcomes = functools.cache(create_counter(catalog.REPLICAS, registry, Outcome).labels)
+        self._outcomes = create_counter(catalog.REPLICAS, registry, Outcome)
         self._failures = create_counter(catalog.REPLICA_FAILURES, registry, ErrorClass)
 
     def observe_change(self, before: Task, after: Task, now: float) -> None:
@@ -93,7 +93,7 @@ class ReplicaMetrics:
                 self._claims.inc()
                 self._wait_seconds.observe(now - old.ready_time)
         elif new.outcome is not None:
-            self._outcomes(new.outcome).inc()
+            self._outcomes.labels(new.outcome).inc()
             if new.result is not None:
                 self._run_seconds.observe(_run_seconds(new.result))
             elif new.error_class is not None:
@@ -112,8 +112,7 @@ class SlotMetrics:
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._run_seconds = create_histogram(catalog.EXECUTOR_RUN_SECONDS, registry)
-        verdicts = create_counter(catalog.EXECUTOR_VERDICTS, registry, Verdict)
-        self._verdicts = functools.cache(verdicts.labels)
+        self._verdicts = create_counter(catalog.EXECUTOR_VERDICTS, registry, Verdict)
         self._failures = create_counter(catalog.EXECUTOR_FAILURES, registry, ErrorClass)
 
     def observe_run(
@@ -122,7 +121,7 @@ class SlotMetrics:
         """Count a run that occupied a slot for ``seconds``. ``outcome`` is None if it was cancelled."""
         self._run_seconds.observe(seconds)
         if isinstance(outcome, Result):
-            self._verdicts("hidden" if is_submission else outcome.verdict).inc()
+            self._verdicts.labels("hidden" if is_submission else outcome.verdict).inc()
         elif outcome is not None:
             self._failures.labels(outcome.error_class).inc()
 
@@ -176,9 +175,9 @@ def _work_seconds(
     call: RemoteCall, arguments: tuple[Any, ...], result: Any, seconds: float
 ) -> float | None:
     """Return a call's duration without its long-poll wait, or None if that wait is unknown."""
+    if isinstance(result, ParkedPoll):
+        return None  # it is observed when it gets its response
     if isinstance(result, ReportResponse):
         # If held_seconds is larger, it was parked.
         return seconds - result.held_seconds if result.held_seconds <= seconds else seconds
-    if arguments and isinstance(arguments[0], ParkablePoll) and arguments[0].parking.continuation:
-        return None  # it is observed when it gets its response
     return None if call.waits and arguments[-1] else seconds

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import Protocol
 
 import msgspec
@@ -112,34 +112,27 @@ class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds for which the judicator held the poll because it had nothing to send."""
 
 
-class PollParking(msgspec.Struct, eq=False):
-    """Per-connection state that lets a poll wait without occupying a thread."""
+class ParkedPoll(ReportResponse, frozen=True, kw_only=True):
+    """Returned for a ``ParkablePoll`` that has no response yet. It is not sent to the executor."""
 
-    wake: Callable[[], None] | None
-    """The judicator calls this to have the poll resumed. Must not block. None if nothing would resume it."""
-    continuation: Generator[float, None, ReportResponse] | None = None
-    """The suspended handler of the parked poll."""
-    unread_seconds: float = 0.0
-    """How long the poll sat unread in the server. This counts as time held."""
-
-    def clear(self) -> None:
-        """Abandon the parked poll, if any."""
-        if self.continuation is not None:
-            self.continuation.close()
-            self.continuation = None
+    seconds_left: float
+    """The server repeats the call after this time, or when the poll's ``wake`` is called."""
+    resume: Callable[[], ReportResponse]
+    """For the judicator: continues to wait."""
+    close: Callable[[], None]
+    """The server calls this once it has the response, or gives up on the poll."""
 
 
 class ParkablePoll(Report, frozen=True, kw_only=True):
-    """A poll received by an RPC server. ``report`` may raise ``PollParked`` instead of blocking."""
+    """A poll from an RPC server. It needs no thread: ``report`` returns a ``ParkedPoll`` instead of blocking.
 
-    parking: PollParking
+    The server repeats the whole call, so that the executor is authorized again before it gets work.
+    """
 
-
-class PollParked(Exception):
-    """The poll has no response yet. The server repeats the call after ``PollParking.wake`` or ``seconds``."""
-
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds
+    wake: Callable[[], None]
+    """Asks the server to repeat the call. Must not block."""
+    parked: ParkedPoll | None = None
+    """What the previous call returned, if this is a repetition."""
 
 
 class ConnectionListener(Protocol):

@@ -11,7 +11,7 @@ import msgspec
 from accord import disk, logs
 from accord.core.model.errors import AccordError, DiskFull, Invalid
 from accord.ports.calls import Channel
-from accord.ports.reports import PollParked, Report
+from accord.ports.reports import ParkedPoll, Report
 from accord.rpc import binary, methods, tracing
 from accord.rpc.binary import Frame, MalformedMessage, MessageHeader, ThriftReader
 from accord.rpc.methods import MethodCodec
@@ -67,13 +67,21 @@ def _parse_observed(
     return RpcRequest(header, None, [], observed=parse_request(call, served, observed=True))
 
 
-def handle_request(channel: Channel, request: RpcRequest, observer: CallObserver) -> bytes:
-    """Run the call and return the encoded response. Every exception except Parked becomes an error
-    response.
-    """
+def handle_request(
+    channel: Channel, request: RpcRequest, observer: CallObserver
+) -> bytes | ParkedPoll:
+    """Run the call. Return the encoded response, which may be an error, or else the parked poll."""
     if (observed := request.observed) is not None:
-        return observer.observe(request.header, partial(_invoke, channel, observed))
+        return observer.observe(request.header, partial(_invoke_observed, channel, observed))
     return _invoke(channel, request, _ignore_error)
+
+
+def _invoke_observed(
+    channel: Channel, request: RpcRequest, on_error: Callable[[BaseException], None]
+) -> bytes:
+    response = _invoke(channel, request, on_error)
+    assert isinstance(response, bytes)  # noqa: S101  # a wrapped poll is never made parkable
+    return response
 
 
 def _ignore_error(error: BaseException) -> None:
@@ -82,16 +90,15 @@ def _ignore_error(error: BaseException) -> None:
 
 def _invoke(
     channel: Channel, request: RpcRequest, on_error: Callable[[BaseException], None]
-) -> bytes:
+) -> bytes | ParkedPoll:
     header, method = request.header, request.method
     if method is None or request.error_response:
         return request.error_response
     try:
-        return _encode_result(
-            method, header.sequence, channel.send(method.call, tuple(request.arguments))
-        )
-    except PollParked:
-        raise
+        result = channel.send(method.call, tuple(request.arguments))
+        if isinstance(result, ParkedPoll):
+            return result
+        return _encode_result(method, header.sequence, result)
     except AccordError as expected_error:
         on_error(expected_error)
         return method.encode_error(header.sequence, expected_error)

@@ -43,7 +43,6 @@ class FramedSocket:
         self._now = now
         self._deadline = 0.0
 
-
     def read_length(self, timeout: float) -> int:
         """Wait up to ``timeout`` seconds for a frame to start, and return its length.
 

@@ -27,7 +27,7 @@ from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock
 from accord.ports.judicator import JudicatorEndpoint
-from accord.ports.reports import ConnectionListener, ParkablePoll, PollParked, PollParking, Report
+from accord.ports.reports import ConnectionListener, ParkablePoll, ParkedPoll, Report
 from accord.rpc import dispatch
 from accord.rpc.binary import MalformedMessage
 from accord.rpc.dispatch import RpcRequest
@@ -41,7 +41,7 @@ from accord.rpc.frames import (
 from accord.rpc.methods import methods_by_name
 from accord.rpc.sockets import bound_address, has_hung_up, listen, set_tcp_options, shut_down
 from accord.rpc.tracing import CallObserver
-from accord.rpc.workers import HANG_UP, TIMER_FIRED, WOKEN, WorkerPool
+from accord.rpc.workers import HANG_UP, WOKEN, WorkerPool
 
 LISTEN_BACKLOG = 1024
 MAX_CONNECTIONS = 8192
@@ -123,13 +123,13 @@ class _Connection:
         peer: str,
         frames: FramedSocket,
         service: ConnectionListener,
-        parking: PollParking,
     ) -> None:
         self.sock = sock
         self.peer = peer
         self.frames = frames
-        self.parking = parking
         self.parked_request: RpcRequest | None = None
+        """The call to repeat when its poll is woken. No other call is read until it has its response."""
+        self.parked_poll: ParkedPoll | None = None
         self.channel: Channel | None = None
         """Authorizes and runs its calls; None until the client is identified."""
         self.calls_left = math.inf
@@ -137,10 +137,7 @@ class _Connection:
         """True while a thread is serving the connection."""
         self.has_new_events = False
         """True if the serving thread must check the connection again."""
-        self.timer_fired = False
         self.readable = False
-        self.reading_paused_at: float | None = None
-        """When (monotonic) reading was paused until the worker pool's next tick."""
         self.frame_deadline = math.inf
         """When (monotonic) the next frame must have started."""
         self.closed = False
@@ -167,6 +164,12 @@ class _Connection:
                 self._service.connection_closed(*previous, kind)
             self._executor_by_kind[kind] = executor
             self._service.connection_opened(*executor, kind)
+
+    def unpark(self) -> None:
+        """End the parked poll, if there is one."""
+        if self.parked_poll is not None:
+            self.parked_poll.close()
+        self.parked_request = self.parked_poll = None
 
     def mark_closed(self) -> None:
         """Tell the service that the connection is closed. Idempotent."""
@@ -332,8 +335,7 @@ class RpcServer:
             sock.setblocking(False)
             frames = FramedSocket(sock, self._frame_timeout, self._clock.monotonic)
             fd = sock.fileno()
-            parking = PollParking(partial(self._workers.wake, fd))
-            connection = _Connection(sock, peer, frames, self._service.connections, parking)
+            connection = _Connection(sock, peer, frames, self._service.connections)
             with self._lock:  # so that its first event finds it registered
                 self._workers.watch(sock)
                 self._connections[fd] = connection
@@ -352,9 +354,7 @@ class RpcServer:
                 return
             # The descriptor may have been reused by another connection, so verify the hang-up.
             hung_up = events & HANG_UP and not self._closing and has_hung_up(connection.sock)
-            if events == TIMER_FIRED:
-                connection.timer_fired = True
-            elif events != WOKEN:
+            if events != WOKEN:
                 connection.readable = True
             was_busy, connection.busy = connection.busy, True
             connection.has_new_events = was_busy
@@ -385,23 +385,9 @@ class RpcServer:
 
     def _process_pending(self, connection: _Connection) -> bool:
         """Handle requests until none is ready. Return False if the connection must be closed."""
-        timer_fired, connection.timer_fired = connection.timer_fired, False
-        reading_paused_at = connection.reading_paused_at
         if connection.parked_request and not connection.closed:
-            response = self._dispatch(connection, connection.parked_request)
-            # The executor is idle, so its next poll can wait for a tick.
-            if response and timer_fired:
-                connection.reading_paused_at = self._clock.monotonic()
-                self._workers.pause_reading(connection.sock)
-                self._workers.schedule(connection.sock.fileno(), 0.0)
-            self._send(connection, response)
-        if reading_paused_at is not None:
-            connection.readable, connection.reading_paused_at = True, None
-            connection.parking.unread_seconds = self._clock.monotonic() - reading_paused_at
+            self._send(connection, self._dispatch(connection, connection.parked_request))
         self._read_requests(connection)
-        if reading_paused_at is not None:
-            connection.parking.unread_seconds = 0.0
-            self._workers.resume_reading(connection.sock)
         if connection.frame_deadline <= self._clock.monotonic():
             raise TimeoutError("the client sent no request in time")
         keep_open = connection.parked_request is not None or (
@@ -483,7 +469,8 @@ class RpcServer:
             # A parked request stays in memory outside the budget for large frames, so park only small ones.
             if report.wait and size <= SMALL_FRAME_BYTES:
                 fields = msgspec.structs.asdict(report)
-                request.arguments[0] = ParkablePoll(**fields, parking=connection.parking)
+                wake = partial(self._workers.wake, connection.sock.fileno())
+                request.arguments[0] = ParkablePoll(**fields, wake=wake)
         return request
 
     def _dispatch(self, connection: _Connection, request: RpcRequest) -> bytes:
@@ -493,15 +480,14 @@ class RpcServer:
         node = connection.node
         is_trusted = self._security is None or (node is not None and node.role != EXECUTOR)
         observer = self._observer if is_trusted else self._untrusted_observer
-        try:
-            response = dispatch.handle_request(connection.channel, request, observer)
-        except PollParked as parked:
-            self._workers.schedule(connection.sock.fileno(), parked.seconds)
-            connection.parked_request = request
-            return b""
-        connection.parked_request = None
-        connection.parking.clear()  # it may have been rejected before it reached the handler
-        return response
+        response = dispatch.handle_request(connection.channel, request, observer)
+        if not isinstance(response, ParkedPoll):
+            connection.unpark()
+            return response
+        request.arguments[0] = msgspec.structs.replace(request.arguments[0], parked=response)
+        connection.parked_request, connection.parked_poll = request, response
+        self._workers.schedule(connection.sock.fileno(), response.seconds_left)
+        return b""
 
     def _send(self, connection: _Connection, response: bytes) -> None:
         if len(response) > SMALL_FRAME_BYTES:
@@ -512,7 +498,7 @@ class RpcServer:
 
     def _close_connection(self, connection: _Connection) -> None:
         connection.mark_closed()
-        connection.parking.clear()
+        connection.unpark()
         with self._changed:
             del self._connections[connection.sock.fileno()]
             connection.sock.close()

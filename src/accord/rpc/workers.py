@@ -20,8 +20,8 @@ from accord.ports.clock import Clock
 
 READABLE = select.EPOLLIN
 HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
-WOKEN, TIMER_FIRED = 0, 1 << 20
-"""Pseudo-events in addition to epoll's: see ``wake`` and ``schedule``."""
+WOKEN = 0
+"""A pseudo-event in addition to epoll's: see ``wake`` and ``schedule``."""
 TICK_SECONDS = 0.2
 """The resolution of ``schedule``. Parked polls without work time out together once per tick, so idle
 executors cost few wake-ups.
@@ -63,14 +63,6 @@ class WorkerPool:
     def watch(self, sock: socket.socket) -> None:
         """Watch a socket until it is closed."""
         self._epoll.register(sock, READABLE | HANG_UP | select.EPOLLET)
-
-    def pause_reading(self, sock: socket.socket) -> None:
-        """Report only the socket's hang-up, until ``resume_reading``."""
-        self._epoll.modify(sock, HANG_UP | select.EPOLLET)
-
-    def resume_reading(self, sock: socket.socket) -> None:
-        """Report incoming data again."""
-        self._epoll.modify(sock, READABLE | HANG_UP | select.EPOLLET)
 
     def wake(self, fd: int) -> None:
         """Handle a socket immediately."""
@@ -152,7 +144,7 @@ class WorkerPool:
         if fd != _ALL_DUE_SOCKETS:
             self._handle(fd, events)
         while fd == _ALL_DUE_SOCKETS and (due_fd := self._next_due()) is not None:
-            self._handle(due_fd, TIMER_FIRED)
+            self._handle(due_fd, WOKEN)
         return True
 
     def _handle(self, fd: int, events: int) -> None:

@@ -10,16 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import asdict
 
 from accord.clock import SystemClock
 from accord.core.model.errors import Forbidden, Superseded
 from accord.core.model.ids import ExecutorName
 from accord.judicator.state import long_poll
-from accord.ports.reports import ParkablePoll, PollParking, ReportResponse
+from accord.ports.reports import ReportResponse
 from accord.rpc.methods import RemoteError
 from accord.rpc.pool import tls_dialer
-from accord.rpc.workers import TIMER_FIRED, WorkerPool
+from accord.rpc.workers import WOKEN, WorkerPool
 from accord.tls.authority import CertificateAuthority, serial_of
 from tests.integration.rpc.test_tls import TlsJudicator
 from tests.support.clock import FakeClock
@@ -33,7 +32,7 @@ LONG_WAIT_SECONDS = 50.0
 
 
 class ParkingHarness:
-    """A judicator that parks every poll, and executors that call it over raw connections."""
+    """A judicator, and executors that call it over raw connections."""
 
     def __init__(self, directory: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = FakeClock()
@@ -49,7 +48,6 @@ class ParkingHarness:
         self._parked: set[int] = set()
         self._left: list[str] = []
         held = self.service.context.polls
-        monkeypatch.setattr(long_poll, "MAX_BLOCKING_POLLS", 0)
         monkeypatch.setattr(held, "wait", self._spy_on(held.wait, self._on_wait))
         monkeypatch.setattr(held, "unregister", self._spy_on(held.unregister, self._on_leave))
         self.service.start()
@@ -67,8 +65,8 @@ class ParkingHarness:
 
         return noted
 
-    def _on_wait(self, poll: long_poll.LongPoll, result: bool | None) -> None:
-        if result is None:
+    def _on_wait(self, poll: long_poll.LongPoll, result: long_poll.WaitOutcome) -> None:
+        if result is long_poll.WaitOutcome.PARKED:
             self._parked.add(poll.session.last_sequences["poll"])
 
     def _on_leave(self, poll: long_poll.LongPoll, _: None) -> None:
@@ -129,23 +127,13 @@ def test_parked_poll_times_out_and_connection_stays_usable(parking_harness: Park
     sock = parking_harness.connect("e1")
     for _ in range(3):
         parking_harness.park("e1", wait=1.0, on=sock)
-        parking_harness.clock.advance(1.0)
-        assert read_response(sock).assign == ()
+        parking_harness.clock.advance(1.5)
+        response = read_response(sock)
+        assert response.assign == ()
+        assert response.held_seconds >= 1.0
     parking_harness.park("e1", on=sock)
     parking_harness.service.add([make_task_request()])
     assert read_response(sock).assign
-    for _ in range(50):
-        sock.sendall(frame(METHODS["ping"].encode_request(2, [])))
-        assert receive(sock), "it is read at once again"
-
-
-def test_time_spent_unread_counts_as_hold_time(parking_harness: ParkingHarness) -> None:
-    """Otherwise the executor would overestimate the latency and prefetch too much."""
-    parking_harness.connect("e1")
-    parking = PollParking(None)
-    parking.unread_seconds = 0.25
-    poll = ParkablePoll(**asdict(make_report(poll=True, wait=0.25)), parking=parking)
-    assert parking_harness.service.report(poll).held_seconds == 0.25
 
 
 def test_pipelined_call_is_served_after_the_parked_poll(parking_harness: ParkingHarness) -> None:
@@ -202,7 +190,7 @@ def test_blocked_handlers_do_not_delay_others_due_in_the_same_tick() -> None:
     barrier, passed = threading.Barrier(13), threading.Semaphore(0)
 
     def attend(_: int, events: int) -> None:
-        assert events == TIMER_FIRED
+        assert events == WOKEN
         barrier.wait(TIMEOUT_SECONDS)
         passed.release()
 

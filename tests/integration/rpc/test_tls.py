@@ -122,9 +122,17 @@ class TestThroughTls(JudicatorSuite):
 
     @pytest.fixture
     def judicator(
-        self, clock: FakeClock, tmp_path: Path, authority: CertificateAuthority
+        self,
+        clock: FakeClock,
+        tmp_path: Path,
+        authority: CertificateAuthority,
+        monkeypatch: pytest.MonkeyPatch,
     ) -> Iterator[RemoteJudicator]:
         secured_judicator = TlsJudicator(tmp_path, authority, clock)
+        # The suite watches polls block on its clock. Parked ones are tested in test_parking.py.
+        polls = secured_judicator.service.context.polls
+        block = polls.wait
+        monkeypatch.setattr(polls, "wait", lambda poll, deadline, _wake: block(poll, deadline))
         secured_judicator.service.start()
         secured_judicator.server.start()
         with secured_judicator.node("judicator") as client:

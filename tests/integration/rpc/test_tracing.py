@@ -30,8 +30,10 @@ def wrap_observed(call: bytes) -> bytes:
 
 def dispatch(message: bytes) -> Any:
     """Dispatch the message and return the decoded result."""
+    response = handle_request(ScriptedHandler(), parse(message), OBSERVER)
+    assert isinstance(response, bytes)
     header, result = read(
-        handle_request(ScriptedHandler(), parse(message), OBSERVER),
+        response,
         THRIFT_MODULE.Observer.observe_result(),
     )
     assert header[0] == OBSERVE_METHOD

@@ -3,13 +3,11 @@
 New work is *promised* to as many polls as have capacity for it. A promise is only a hint; the claim
 decides. A poll registers *before* it reads the store and is flagged with whatever happens meanwhile, so no
 wakeup is lost.
-
-A few polls wait in their threads, which is fastest. Beyond that they are *parked*: the thread returns to
-the server, which is told when to resume the call.
 """
 
 from __future__ import annotations
 
+import enum
 import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -27,10 +25,15 @@ UNKNOWN_QUEUE = ""
 _MIN_TASK_RESOURCES = Resources(1, 0)
 PREDECESSOR_TIMEOUT_SECONDS = 10.0
 """How long a poll waits for the same executor's previous poll to finish with the store."""
-MAX_BLOCKING_POLLS = 16
-"""With more polls than this, they are parked. A blocked thread responds fastest, but thousands of
-executors cannot have one each.
-"""
+
+
+class WaitOutcome(enum.Enum):
+    """Why ``PollRegistry.wait`` returned."""
+
+    FLAGGED = enum.auto()
+    TIMED_OUT = enum.auto()
+    """The deadline has passed, or the judicator is stopping."""
+    PARKED = enum.auto()
 
 
 class LongPoll:
@@ -59,8 +62,8 @@ class LongPoll:
         """One queue key per promised replica, or ``UNKNOWN_QUEUE``."""
         self.declined_by: frozenset[ExecutorName] = frozenset()
         """Executors that have already passed over the promised work."""
-        self.needs_reconcile = False
-        """True if a task that its executor holds has changed."""
+        self.needs_reconcile = True
+        """True for a new poll, and if a task that its executor holds has changed."""
         self.error: AccordError | None = None
         """The error with which the poll must end."""
         self.finished: threading.Event | None = None
@@ -108,13 +111,14 @@ class PollRegistry:
         return poll
 
     def unregister(self, poll: LongPoll) -> None:
-        """Remove a poll, and pass its unused promises on to other polls."""
+        """Remove a poll, and pass its unused promises on to other polls. Idempotent."""
         with self._lock:
             if poll.finished is not None:
                 poll.finished.set()
             if self._polls.get(poll.executor) is poll:
                 del self._polls[poll.executor]
-            for queue_key in poll.promised_queues:
+            unused, poll.promised_queues = poll.promised_queues, []
+            for queue_key in unused:
                 self._promise(queue_key, poll.declined_by)
 
     def consume_flags(self, poll: LongPoll) -> tuple[bool, frozenset[ExecutorName]]:
@@ -132,24 +136,24 @@ class PollRegistry:
 
     def wait(
         self, poll: LongPoll, deadline: float, wake: Callable[[], None] | None = None
-    ) -> bool | None:
-        """Wait until the poll is flagged (True) or the monotonic ``deadline`` passes (False).
+    ) -> WaitOutcome:
+        """Block until the poll is flagged or the monotonic ``deadline`` passes.
 
-        If ``wake`` is given, the poll may be parked instead (None). The caller must then call again later.
+        With ``wake``, park the poll instead of blocking: ``wake`` is called when it is flagged.
         """
         with self._lock:
             poll.wake = None
             while not poll.is_flagged:
                 remaining = deadline - self._clock.monotonic()
                 if remaining <= 0 or self._closed:
-                    return False
-                if wake is not None and len(self._polls) > MAX_BLOCKING_POLLS:
+                    return WaitOutcome.TIMED_OUT
+                if wake is not None:
                     poll.wake = wake
-                    return None
+                    return WaitOutcome.PARKED
                 changed = threading.Condition(self._lock)
                 poll.wake = changed.notify_all
                 self._clock.wait(changed, remaining)
-            return True
+            return WaitOutcome.FLAGGED
 
     # -- for other threads ---------------------------------------------------------------
 

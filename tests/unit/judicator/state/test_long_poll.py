@@ -10,7 +10,7 @@ from accord.core.model.errors import NotRegistered, Superseded
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.scheduling.matching import Resources
 from accord.judicator.state.executor_sessions import ExecutorSession
-from accord.judicator.state.long_poll import LongPoll, PollRegistry, WatchRegistry
+from accord.judicator.state.long_poll import LongPoll, PollRegistry, WaitOutcome, WatchRegistry
 from tests.support.clock import FakeClock
 
 NOW = 0.0
@@ -23,7 +23,9 @@ def make_session(name: str = "e1") -> ExecutorSession:
 
 def enter(polls: PollRegistry, name: str = "e1", vacant: int = 1, fits: str = "c") -> LongPoll:
     sizes = {class_: Resources(len(class_), 0) for class_ in fits.split()}
-    return polls.register(make_session(name), Resources(vacant, 0), sizes.get)
+    poll = polls.register(make_session(name), Resources(vacant, 0), sizes.get)
+    polls.consume_flags(poll)  # its first check
+    return poll
 
 
 @pytest.fixture
@@ -35,14 +37,13 @@ def polls(monkeypatch: pytest.MonkeyPatch) -> PollRegistry:
 
 def test_wake_up_before_the_wait_is_not_lost(polls: PollRegistry) -> None:
     poll = enter(polls)
-    polls.consume_flags(poll)
-    assert not polls.wait(poll, NOW)
+    assert polls.wait(poll, NOW) is WaitOutcome.TIMED_OUT
     polls.offer("c")
-    assert polls.wait(poll, NOW)
+    assert polls.wait(poll, NOW) is WaitOutcome.FLAGGED
     polls.consume_flags(poll)
-    assert not polls.wait(poll, NOW)
+    assert polls.wait(poll, NOW) is WaitOutcome.TIMED_OUT
     polls.request_reconcile([ExecutorName("e1")])
-    assert polls.wait(poll, NOW)
+    assert polls.wait(poll, NOW) is WaitOutcome.FLAGGED
 
 
 def test_work_is_offered_to_matching_polls_up_to_their_vacancy(polls: PollRegistry) -> None:
@@ -113,7 +114,7 @@ def test_leaving_does_not_remove_the_successor(polls: PollRegistry) -> None:
 
 def test_close_ends_current_and_future_polls(polls: PollRegistry) -> None:
     polls.close()
-    assert not polls.wait(enter(polls), 100.0)
+    assert polls.wait(enter(polls), 100.0) is WaitOutcome.TIMED_OUT
 
 
 def test_update_wakes_only_the_watchers_of_that_task() -> None:
