@@ -157,8 +157,10 @@ class ThriftReader:
             for field_type, _ in self.iter_fields():
                 self.skip(field_type, depth - 1)
         elif type_id in (TType.LIST, TType.SET, TType.MAP):
-            is_map = type_id == TType.MAP
-            *types, count = (protocol.read_map_begin if is_map else protocol.read_list_begin)(self)
+            if type_id == TType.MAP:
+                *types, count = protocol.read_map_begin(self)
+            else:
+                *types, count = protocol.read_list_begin(self)
             self.consume_elements(count)
             for element_type in types * count:
                 self.skip(element_type, depth - 1)
