@@ -18,7 +18,6 @@ from accord.core.model.ids import (
     Digest,
     ExecutorName,
     RegistrationId,
-    TaskId,
     UserName,
     batch_task_id,
 )
@@ -28,14 +27,11 @@ from accord.core.model.serialization import encode
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import ChangeNotice, Chunk, ReplicaProgress
-from accord.stores.common import task_notices
 from accord.stores.mongodb import schema, tasks
 from accord.stores.mongodb.backup import RestoreMarker
 from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.output import REPLICAS_PER_DELETE
-from accord.stores.mongodb.reservations import MIN_RESERVATION_SECONDS
 from accord.stores.mongodb.store import MongoStore
-from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
 from tests.support.feeds import FeedRecorder, read_feed_until
 from tests.support.mongodb_server import ReplicaSet
@@ -85,89 +81,6 @@ def test_feed_delivers_other_writers_changes_in_order_once(stores):
     ]
     assert [n.task for n in notices].count(task_id(3)) == 1
     feed.close()
-
-
-QUEUE = index_of(task()).ready or ""
-
-
-@pytest.fixture
-def rivals(replica_set: ReplicaSet) -> Iterator[tuple[FakeClock, list[MongoStore]]]:
-    """Three stores that have each seen another one claim a task. Their time stands still."""
-    replica_set.empty(NAME)
-    clock = FakeClock()
-    opened = [
-        MongoStore(replica_set.client, clock, database=NAME, server_time=clock.now)
-        for _ in range(3)
-    ]
-    feeds = [FeedRecorder(store) for store in opened]
-    claimed = [task(100 + n, replicas=(running(),)) for n in range(3)]
-    for store, claimed_task in zip(opened, claimed, strict=True):
-        store.add([claimed_task])
-    for feed in feeds:
-        read_feed_until(feed, {task_notices(t, index_of(t))[0] for t in claimed})
-    yield clock, opened
-    for store in opened:
-        store.close()
-
-
-def claimable_ids(store: MongoStore, limit: int) -> list[TaskId]:
-    return [claimable.id for claimable in store.claimable_tasks([QUEUE], limit)]
-
-
-def test_judicators_that_claim_together_divide_the_head_of_the_queue(rivals):
-    _, stores = rivals
-    stores[0].add([task(n) for n in range(20)])
-    shares = run_concurrently([partial(claimable_ids, store, 5) for store in stores])
-    assert sorted(id_ for share in shares for id_ in share) == [task_id(n) for n in range(15)]
-
-
-def test_tasks_that_a_failed_judicator_reserved_are_offered_again(rivals):
-    clock, (failed, survivor, _) = rivals
-    survivor.add([task(1)])
-    assert claimable_ids(failed, 5) == [task_id(1)]
-    feed = FeedRecorder(survivor)
-    assert claimable_ids(survivor, 5) == []
-
-    def is_queue_reported() -> bool:
-        clock.advance(MIN_RESERVATION_SECONDS)
-        return any(notice.ready == QUEUE for notice in feed.take())
-
-    poll_until(is_queue_reported)
-    assert claimable_ids(survivor, 5) == [task_id(1)]
-
-
-def test_a_judicator_that_keeps_declining_a_task_cannot_hide_it(rivals):
-    clock, (declining, other, _) = rivals
-    other.add([task(1)])
-    for _ in range(2):
-        assert claimable_ids(declining, 5) == [task_id(1)]
-        clock.advance(0.6 * MIN_RESERVATION_SECONDS)
-    assert claimable_ids(other, 5) == [task_id(1)]
-
-
-def test_reservations_outlast_slow_commits(rivals, monkeypatch):
-    clock, (slow, other, _) = rivals
-    slow.add([task(1), task(2)])
-    transact = Database.transact
-
-    def transact_slowly(*arguments, **options):
-        clock.advance(1.0)
-        return transact(*arguments, **options)
-
-    monkeypatch.setattr(Database, "transact", transact_slowly)
-    assert slow.apply([succeeded(1)]) == [True]
-    assert claimable_ids(slow, 5) == [task_id(2)]
-    clock.advance(2.0)
-    assert claimable_ids(other, 5) == []
-    clock.advance(2.0)
-    assert claimable_ids(other, 5) == [task_id(2)]
-
-
-def test_the_next_replica_of_a_reserved_task_is_available_at_once(rivals):
-    _, (first, second, _) = rivals
-    first.add([task(1)])
-    assert first.apply(first.claimable_tasks([QUEUE], 5)) == [True]
-    assert claimable_ids(second, 5) == [task_id(1)]
 
 
 def test_all_judicators_are_notified_when_a_batch_is_due(stores):

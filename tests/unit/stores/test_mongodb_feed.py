@@ -19,7 +19,7 @@ def test_unreadable_notice_triggers_a_full_rescan():
     notices: list[ChangeNotice] = []
     feeds.subscribe(notices.extend)
     database: Any = {"notices": None}
-    remote_feed = ChangeStreamRelay(database, feeds, ObjectId(), lambda _: None)
+    remote_feed = ChangeStreamRelay(database, feeds, ObjectId())
     valid = (ChangeNotice(task=task_id(1)),)
     for payload in (encode(valid), encode([{"task": 7}]), b"", encode(valid)):
         change = {"fullDocument": {"notices": payload}}

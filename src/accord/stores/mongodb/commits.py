@@ -346,16 +346,8 @@ class ChangeStreamRelay:
     again.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        feeds: FeedPublisher,
-        store_id: ObjectId,
-        observe: Callable[[Sequence[ChangeNotice]], None],
-    ) -> None:
+    def __init__(self, database: Database, feeds: FeedPublisher, store_id: ObjectId) -> None:
         self._notices = database["notices"]
-        self._observe = observe
-        """Gets the notices before the subscribers do."""
         self._feeds = feeds
         self._pipeline = [{"$match": {"fullDocument.store_id": {"$exists": True, "$ne": store_id}}}]
         self._lock = threading.Lock()
@@ -402,9 +394,7 @@ class ChangeStreamRelay:
             return False
         self._resume_token = stream.resume_token
         if change is not None:
-            notices = _decode_notices(change["fullDocument"])
-            self._observe(notices)
-            self._feeds.publish(notices)
+            self._feeds.publish(_decode_notices(change["fullDocument"]))
         return stream.alive
 
     def _reopen(self) -> ChangeStream | None:

@@ -6,7 +6,6 @@ Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` c
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from functools import partial
 
 import msgspec
 from pymongo.errors import OperationFailure
@@ -21,7 +20,6 @@ from accord.stores.mongodb.database import (
     Database,
     Document,
 )
-from accord.stores.mongodb.reservations import ClaimReservations
 from accord.stores.mongodb.tasks import decode_task
 
 MAX_QUEUES_PER_QUERY = 200
@@ -60,9 +58,8 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
 class MongoQueueStore(QueueStore):
     """Queue queries on MongoDB."""
 
-    def __init__(self, database: Database, reservations: ClaimReservations) -> None:
+    def __init__(self, database: Database) -> None:
         self._database = database
-        self._reservations = reservations
 
     def queues(self) -> dict[str, TaskId]:
         return self._database.read(lambda: read_queue_heads(self._database))
@@ -72,8 +69,8 @@ class MongoQueueStore(QueueStore):
     ) -> list[Task]:
         if not queues or limit <= 0:
             return []
-        find = partial(read_claimable, self._database, queues, skip)
-        return list(map(decode_task, self._reservations.find_candidates(find, queues, limit)))
+        documents = self._database.read(lambda: read_claimable(self._database, queues, skip, limit))
+        return [decode_task(document) for document in documents]
 
     def count_queued(
         self, queue: str, before: TaskId | None = None, limit: int | None = None
@@ -142,29 +139,19 @@ def status_values(statuses: Sequence[Status]) -> list[str]:
 
 
 def read_claimable(
-    database: Database,
-    keys: Collection[str],
-    skip: Sequence[TaskId],
-    limit: int,
-    excluded: Sequence[Document],
+    database: Database, keys: Collection[str], skip: Sequence[TaskId], limit: int
 ) -> list[Document]:
-    """Return ready tasks that match none of the ``excluded`` filters, by priority and then age."""
-    exclusion = {"$nor": list(excluded)} if excluded else {}
+    """Return ready tasks, by priority and then age."""
     unique_keys = list(dict.fromkeys(keys))
     documents: list[Document] = []
     for start in range(0, len(unique_keys), MAX_QUEUES_PER_QUERY):
         queue_filter = {"$in": unique_keys[start : start + MAX_QUEUES_PER_QUERY]}
         documents += IndexQuery(
-            where={
-                "is_ready": True,
-                "ready": queue_filter,
-                "_id": {"$nin": list(skip)},
-                **exclusion,
-            },
+            where={"is_ready": True, "ready": queue_filter, "_id": {"$nin": list(skip)}},
             index="ready",
             order=(("priority", -1), ("_id", 1)),
             limit=limit,
-            fields=("priority", "ready", "version", "document"),
+            fields=("priority", "document"),
         ).run(database)
     documents.sort(key=lambda document: (-document["priority"], document["_id"]))
     return documents[:limit]

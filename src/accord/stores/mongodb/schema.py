@@ -77,7 +77,6 @@ COLLECTIONS: Mapping[str, tuple[IndexModel, ...]] = {
     "batches": BATCH_INDEXES,
     "counters": COUNTER_INDEXES,
     "notices": (),
-    "reservations": (),
     "executors": (),
     "reliability": (_index("executor", "executor"),),
     "credit": (),

@@ -27,7 +27,6 @@ from accord.stores.mongodb.database import DATABASE_NAME, Database, GroupCommit
 from accord.stores.mongodb.output import MongoOutputStore, ProgressBuffer
 from accord.stores.mongodb.queues import MongoQueueStore
 from accord.stores.mongodb.records import MongoRecordStore
-from accord.stores.mongodb.reservations import ClaimReservations
 from accord.stores.mongodb.schema import migrate_schema
 from accord.stores.mongodb.search import MongoSearchStore
 from accord.stores.mongodb.server_time import ClusterClock, create_cluster_clock
@@ -81,17 +80,14 @@ class MongoStore(
         MongoBatchStore.__init__(
             self, db, tasks, runner, create_cluster_clock(db, clock, server_time)
         )
-        reservations = ClaimReservations(db, clock, self.now, self._feeds.publish)
-        self._relay = ChangeStreamRelay(
-            db, self._feeds, store_id, reservations.observe_foreign_changes
-        )
+        self._relay = ChangeStreamRelay(db, self._feeds, store_id)
         self._insert_commits = GroupCommit(tasks.add, _row_count, MAX_TASKS_PER_COMMIT)
         self._update_commits = GroupCommit(tasks.apply, _row_count, MAX_TASKS_PER_COMMIT)
         progress = ProgressBuffer(db)
         self._maintenance = _MaintenanceThread(db, progress, self._time)
         MongoOutputStore.__init__(self, db, progress, self._maintenance.wake)
         MongoSearchStore.__init__(self, db, progress)
-        MongoQueueStore.__init__(self, db, reservations)
+        MongoQueueStore.__init__(self, db)
 
     def now(self) -> float:
         return self._time.now()
@@ -107,10 +103,7 @@ class MongoStore(
         if not changed:
             return []
         rows = [prepare_task(next_version(task)) for task in changed]
-        started_at = self.now()
-        applied = self._update_commits.execute((rows, started_at))
-        self._reservations.observe_commit(self.now() - started_at)
-        return applied
+        return self._update_commits.execute((rows, self.now()))
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         deleted = self._tasks.purge(ids, self.now()) if ids else []
@@ -145,7 +138,6 @@ class MongoStore(
 
     def close(self) -> None:
         self._relay.stop()
-        self._reservations.stop()
         self._insert_commits.close()
         self._update_commits.close()
         self._maintenance.stop()

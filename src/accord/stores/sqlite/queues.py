@@ -14,14 +14,11 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 
-import msgspec
-
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.task import Task
 from accord.ports.clock import Clock
 from accord.ports.store import QueueStore
 from accord.stores.common import StoreClock
-from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import TASK_DOCUMENT, ReaderPool, json_array
 from accord.stores.sqlite.rows import decode_task, read_tasks
 from accord.stores.sqlite.writer import GroupCommitWriter
@@ -50,14 +47,10 @@ WITH RECURSIVE heads (head) AS (
 SELECT head FROM heads WHERE head IS NOT NULL
 """
 """Returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``, with one index seek each."""
-_FROM_READY_TASKS = (
-    "FROM tasks AS t INDEXED BY tasks_ready "
+READY_TASKS_SQL = (
+    f"SELECT -priority, id, {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_ready "
     f"WHERE queue = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
     "ORDER BY priority DESC, id LIMIT ?"
-)
-READY_TASKS_SQL = f"SELECT -priority, id, {TASK_DOCUMENT} {_FROM_READY_TASKS}"
-READY_VERSIONS_SQL = (
-    f"SELECT json_group_object(id, version) FROM (SELECT id, version {_FROM_READY_TASKS})"
 )
 QUEUE_HEAD_SQL = (
     "SELECT id FROM tasks INDEXED BY tasks_ready WHERE queue = ? ORDER BY priority DESC, id LIMIT 1"
@@ -81,11 +74,6 @@ HELD_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
     "ON t.id = assignments.task WHERE assignments.executor = ? ORDER BY assignments.task LIMIT ?"
 )
-HELD_VERSIONS_SQL = (
-    "SELECT json_group_object(t.id, t.version) FROM assignments CROSS JOIN tasks AS t "
-    "INDEXED BY tasks_id ON t.id = assignments.task WHERE assignments.executor = ?"
-)
-"""Returns one row, because each row releases the GIL and must wait to get it back."""
 TASK_BLOBS_SQL = (
     "SELECT seq, blobs FROM tasks INDEXED BY tasks_blobs WHERE blobs IS NOT NULL AND seq > ? "
     "ORDER BY seq LIMIT 1000"
@@ -95,9 +83,8 @@ TASK_BLOBS_SQL = (
 class SqliteQueueStore(QueueStore):
     """Queue queries on SQLite. Code that commits tasks must invalidate the changed queues in ``_heads``."""
 
-    def __init__(self, readers: ReaderPool, time: StoreClock, cache: TaskCache) -> None:
+    def __init__(self, readers: ReaderPool, time: StoreClock) -> None:
         self._readers = readers
-        self._cache = cache
         self._time = time
         self._heads = QueueHeadCache(readers)
 
@@ -107,12 +94,6 @@ class SqliteQueueStore(QueueStore):
     def claimable_tasks(
         self, queues: Collection[str], limit: int, skip: Sequence[TaskId] = ()
     ) -> list[Task]:
-        if len(queues) == 1:  # one statement needs no transaction
-            values = (*queues, json_array(skip), limit)
-            if (cached := self._find_cached(READY_VERSIONS_SQL, *values)) is not None:
-                return cached
-            rows = self._readers.fetch_all(READY_TASKS_SQL, *values)
-            return [decode_task(document) for _, _, document in rows]
         with self._readers.snapshot() as db:
             documents = read_claimable(db, queues, limit, skip)
         return [decode_task(document) for document in documents]
@@ -135,17 +116,7 @@ class SqliteQueueStore(QueueStore):
         return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        # Without a limit it is a poll, for which nearly all tasks are cached.
-        if not limit and (cached := self._find_cached(HELD_VERSIONS_SQL, holder)) is not None:
-            return sorted(cached, key=lambda task: task.id)
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
-
-    def _find_cached(self, versions_query: str, *values: object) -> list[Task] | None:
-        """Return the tasks that a query lists with their versions, or None unless all are cached."""
-        versions = msgspec.json.decode(self._readers.fetch_all(versions_query, *values)[0][0])
-        cached = self._cache.get(versions)
-        is_complete = {task.id: task.version for task in cached.values()} == versions
-        return list(cached.values()) if is_complete else None
 
 
 class QueueHeadCache:

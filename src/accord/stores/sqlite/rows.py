@@ -79,11 +79,6 @@ def encode_document(task: Task) -> tuple[bytes, Spec | None]:
     return document.replace(_SPEC_KEY + encode(None), b"", 1) + _SPEC_KEY, task.spec
 
 
-def document_bytes(row: TaskRow) -> int:
-    """Return the approximate size of a row's whole document."""
-    return len(row[_DOCUMENT_COLUMN]) + (_inline_bytes(row[-1]) if row[-1] else 0)
-
-
 def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
     """Return a task's row. Runs in the caller's thread, to keep this work off the writer."""
     document, large_spec = encode_document(task)

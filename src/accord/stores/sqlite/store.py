@@ -1,8 +1,7 @@
 """The store, in one SQLite file.
 
 Writes share one connection (see ``writer``); reads use a pool. Other processes, such as the CLI, may write
-to the file, but only the judicator changes tasks, because the change feed and the task cache cover only
-its own process.
+to the file, but only the judicator changes tasks, because the change feed covers only its own process.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from msgspec.structs import replace
 
 from accord import disk
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
-from accord.core.lifecycle.status import OPEN_STATUSES, Status, TaskIndex
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.serialization import Decoder
@@ -42,7 +41,6 @@ from accord.stores.common import (
 from accord.stores.directory import Ballast
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
-from accord.stores.sqlite.cache import TaskCache
 from accord.stores.sqlite.database import (
     TASK_DOCUMENT,
     ReaderPool,
@@ -61,8 +59,6 @@ from accord.stores.sqlite.search import SqliteSearchStore
 from accord.stores.sqlite.writer import GroupCommitWriter
 
 _read_batch = Decoder(Batch)
-_WriteCalls = Sequence[tuple[Sequence[rows.TaskRow], float]]
-"""Each caller's rows, and the time of its call."""
 _FREE_SPACE_PRAGMAS = ("freelist_count", "page_size")
 
 ALL_TASKS_SQL = f"SELECT {TASK_DOCUMENT} FROM tasks AS t ORDER BY seq"
@@ -91,7 +87,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         SqliteRecordStore.__init__(self, writer, readers)
         SqliteOutputStore.__init__(self, writer, readers)
         SqliteSearchStore.__init__(self, readers, self._progress)
-        SqliteQueueStore.__init__(self, readers, self._time, TaskCache())
+        SqliteQueueStore.__init__(self, readers, self._time)
         self._queue_ids = QueueIdCache(self._writer, clock)
         self._resume_time()
 
@@ -116,40 +112,16 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         notices = [task_notices(task, index) for task, index, _ in prepared]
 
         def on_commit(result: rows.CommitResult) -> None:
-            self._remember(prepared, [existing is None for existing in result.outcomes])
             self._publish(
                 [n for n, t in zip(notices, result.outcomes, strict=True) if t is None], result
             )
 
         call = ([row for _, _, row in prepared], self.now())
-        existing = self._writer.execute_batched(self._insert_tasks, call, on_commit).outcomes
+        existing = self._writer.execute_batched(rows.insert_tasks, call, on_commit).outcomes
         return [
             task if document is None else rows.decode_task(document)
             for task, document in zip(tasks, existing, strict=True)
         ]
-
-    def _remember(
-        self, prepared: Sequence[tuple[Task, TaskIndex, rows.TaskRow]], written: Sequence[bool]
-    ) -> None:
-        self._cache.put(
-            (task, rows.document_bytes(row))
-            for (task, _, row), was_written in zip(prepared, written, strict=True)
-            if was_written
-        )
-
-    def _insert_tasks(self, db: sqlite3.Connection, calls: _WriteCalls) -> list[rows.CommitResult]:
-        results = rows.insert_tasks(db, calls)
-        self._cache.record_writes(
-            row[:2] for row, existing in _zip_outcomes(calls, results) if existing is None
-        )
-        return results
-
-    def _update_tasks(self, db: sqlite3.Connection, calls: _WriteCalls) -> list[rows.CommitResult]:
-        results = rows.update_tasks(db, calls)
-        self._cache.record_writes(
-            row[:2] for row, was_written in _zip_outcomes(calls, results) if was_written
-        )
-        return results
 
     def _publish(
         self, notice_groups: Sequence[tuple[ChangeNotice, ...]], result: rows.CommitResult
@@ -162,9 +134,6 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         )
 
     def get(self, ids: Sequence[TaskId]) -> dict[TaskId, Task]:
-        cached = self._cache.get(ids)
-        if len(cached) == len(ids):
-            return cached
         tasks = rows.read_tasks(self._readers.fetch_all(queues.GET_TASKS_SQL, json_array(ids)))
         return {task.id: task for task in tasks}
 
@@ -175,12 +144,11 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         notices = [task_notices(task, index) for task, index, _ in prepared]
 
         def on_commit(result: rows.CommitResult) -> None:
-            self._remember(prepared, result.outcomes)
             self._publish([n for n, w in zip(notices, result.outcomes, strict=True) if w], result)
 
         call = ([row for _, _, row in prepared], self.now())
         applied: list[bool] = self._writer.execute_batched(
-            self._update_tasks, call, on_commit
+            rows.update_tasks, call, on_commit
         ).outcomes
         return applied
 
@@ -188,7 +156,6 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         now = self.now()
 
         def delete(db: sqlite3.Connection) -> rows.CommitResult:
-            self._cache.record_writes((task_id, None) for task_id in ids)
             return rows.delete_tasks(db, ids, now)
 
         def on_commit(result: rows.CommitResult) -> None:
@@ -224,19 +191,16 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         prepared = rows.prepare_rows(tasks, self._queue_ids.get_id)
         notices = [task_notices(task, index) for task, index, _ in prepared]
         call = ([row for _, _, row in prepared], self.now())
-        # The end of a long batch must not evict the tasks that are claimed next.
-        should_cache = self._cache.is_half_empty
-        insert = self._insert_tasks if should_cache else rows.insert_tasks
 
         def add(db: sqlite3.Connection) -> rows.CommitResult | None:
             if not batches.update_batch(db, batch):
                 return None
-            return insert(db, [call])[0] if prepared else rows.CommitResult([], [], set())
+            return (
+                rows.insert_tasks(db, [call])[0] if prepared else rows.CommitResult([], [], set())
+            )
 
         def on_commit(result: rows.CommitResult | None) -> None:
             if result is not None:
-                if should_cache:
-                    self._remember(prepared, [existing is None for existing in result.outcomes])
                 inserted = [n for n, t in zip(notices, result.outcomes, strict=True) if t is None]
                 self._publish([*inserted, (ChangeNotice(batch=batch.id),)], result)
 
@@ -346,13 +310,6 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def close(self) -> None:
         self._writer.close()
         self._readers.close()
-
-
-def _zip_outcomes(
-    calls: _WriteCalls, results: Sequence[rows.CommitResult]
-) -> Iterator[tuple[rows.TaskRow, object]]:
-    for (call_rows, _), result in zip(calls, results, strict=True):
-        yield from zip(call_rows, result.outcomes, strict=True)
 
 
 def _open_and_migrate(path: Path, clock: Clock) -> sqlite3.Connection:
