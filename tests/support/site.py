@@ -5,13 +5,15 @@ No program runs. A test plays the executor with ``take`` and ``finish``, which s
 
 from __future__ import annotations
 
+import functools
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from flask.testing import FlaskClient
+from werkzeug.routing import Rule
 from werkzeug.test import TestResponse
 from werkzeug.wsgi import ClosingIterator
 
@@ -25,7 +27,7 @@ from accord.core.model.result import Failure, Result
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.entrypoints.gateway_apps import APPS
-from accord.gateway.app import make_app
+from accord.gateway.app import GatewayApp, make_app
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.service import JudicatorService
 from accord.judicator.signing import StoreSigner
@@ -133,6 +135,19 @@ class ClosingClient(FlaskClient):
             with closing(body):
                 return list(body), status, headers
         return body, status, headers
+
+
+class _LazyRule(Rule):
+    """Compiles its code for ``url_for`` on first use. That is 0.11 of the 0.14 s that an app takes to build,
+    and hundreds of tests build one.
+    """
+
+    def _compile_builder(self, append_unknown: bool = True) -> Callable[..., tuple[str, str]]:
+        compile_once = functools.cache(functools.partial(super()._compile_builder, append_unknown))
+        return lambda rule, /, *args, **values: compile_once()(rule, *args, **values)
+
+
+GatewayApp.url_rule_class = _LazyRule
 
 
 class Site:

@@ -8,13 +8,12 @@ import threading
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from flask import Response, request
 from flask_bootstrap import Bootstrap5
 from flask_openapi3.models.info import Info
 from flask_openapi3.models.server import Server
-from flask_openapi3.models.tag import Tag
 from flask_openapi3.openapi import OpenAPI
 from jinja2 import StrictUndefined
 from pydantic import ValidationError
@@ -43,7 +42,6 @@ from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
 from accord.gateway.http import auth, errors, middleware, parsing, status, urls
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
-from accord.gateway.http.routing import LazyApiBlueprint, LazyRule
 from accord.gateway.web import docs, site
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator
@@ -92,23 +90,10 @@ class GatewayApp(OpenAPI):
     """The Flask application, with strict request parsing."""
 
     request_class = parsing.Request
-    url_rule_class = LazyRule
     jinja_options = {"undefined": StrictUndefined}  # noqa: RUF012  # Flask declares it so
-
-    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
-        """Skip Flask's inspection of every view and hook on every request: none is a coroutine."""
-        return func
 
     def generate_spec_json(self) -> None:
         """Build the schemas on the first request for the OpenAPI document, to keep startup fast."""
-        tags: dict[str, Tag] = {}
-        for api in self.blueprints.values():
-            if isinstance(api, LazyApiBlueprint):
-                api.describe_operations()
-                tags |= {tag.name: tag for tag in api.tags}
-                self.paths.update(api.paths)
-                self.components_schemas.update(api.components_schemas)
-        self.tags = list(tags.values())
         self.components_schemas = (
             request_schemas(self.extensions[EXTENSIONS_KEY]) | self.components_schemas
         )

@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 from flask import Blueprint, current_app
+from flask_openapi3.blueprint import APIBlueprint
 
 from accord.gateway.http.auth import Caller, TaskPolicy
-from accord.gateway.http.routing import LazyApiBlueprint
 from accord.metrics.catalog import Sample
 
 EXTENSIONS_KEY = "accord.extensions"
@@ -33,7 +33,7 @@ class MenuItem(msgspec.Struct, frozen=True):
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of one app that run in the gateway."""
 
-    apis: Sequence[LazyApiBlueprint] = ()
+    apis: Sequence[APIBlueprint] = ()
     """Served by the gateway and its debug service, and described in the OpenAPI document."""
     compat_apis: Sequence[Blueprint] = ()
     """Compatible APIs. Each is served only if the setting ``gateway.compat_apis`` lists its name."""

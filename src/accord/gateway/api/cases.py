@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import Response
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
@@ -14,11 +15,10 @@ from accord.gateway.api.tasks import TaskPath, get_task
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import QueryModel
-from accord.gateway.http.routing import LazyApiBlueprint
 
 _PAGE_SIZE = 100
 
-api = LazyApiBlueprint(
+api = APIBlueprint(
     "cases",
     __name__,
     url_prefix=f"{API_PREFIX}/tasks",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import Response
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from pydantic import BaseModel, Field
 
@@ -17,9 +18,8 @@ from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
-from accord.gateway.http.routing import LazyApiBlueprint
 
-api = LazyApiBlueprint(
+api = APIBlueprint(
     "environments",
     __name__,
     url_prefix=f"{API_PREFIX}/environments",

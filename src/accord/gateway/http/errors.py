@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from flask import Flask, Response, current_app, make_response, render_template, request
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.types import ResponseDict
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -21,7 +22,6 @@ from werkzeug.exceptions import (
 from accord import disk, logs
 from accord.core.model.errors import AccordError, DiskFull, Invalid, NotSupported, errors_by_code
 from accord.gateway.http.auth import current_services
-from accord.gateway.http.routing import LazyApiBlueprint
 from accord.gateway.http.urls import site_path
 
 _log = logs.get_logger("gateway")
@@ -92,9 +92,9 @@ ERROR_RESPONSES: ResponseDict = {"422": _ERROR_RESPONSE_SPEC, "default": _ERROR_
 """The OpenAPI responses that every operation can also return."""
 
 
-def api_blueprint(name: str, tag: str, url_prefix: str) -> LazyApiBlueprint:
+def api_blueprint(name: str, tag: str, url_prefix: str) -> APIBlueprint:
     """Create an API blueprint whose operations the OpenAPI document lists under ``tag``."""
-    return LazyApiBlueprint(
+    return APIBlueprint(
         name,
         __name__,
         url_prefix=url_prefix,

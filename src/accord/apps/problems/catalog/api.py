@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from flask import Response, request
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.types import ResponseDict
 
@@ -39,7 +40,6 @@ from accord.gateway.api.responses import API_PREFIX, json_response, read_content
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
-from accord.gateway.http.routing import LazyApiBlueprint
 
 _DISPLAYED_TYPES = {
     "gif": "image/gif",
@@ -58,7 +58,7 @@ _FILE_RESPONSES: ResponseDict = BINARY_RESPONSES | {
     }
 }
 
-api = LazyApiBlueprint(
+api = APIBlueprint(
     "problems",
     __name__,
     url_prefix=f"{API_PREFIX}/problems",

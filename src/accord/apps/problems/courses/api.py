@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from flask import Response
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.client import problem_client
@@ -31,9 +32,8 @@ from accord.apps.problems.courses.services import (
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
-from accord.gateway.http.routing import LazyApiBlueprint
 
-api = LazyApiBlueprint(
+api = APIBlueprint(
     "courses",
     __name__,
     url_prefix=f"{API_PREFIX}/courses",

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 from flask import Response, stream_with_context
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.catalog.model import ProblemEntry
@@ -51,16 +52,15 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import NoQuery
-from accord.gateway.http.routing import LazyApiBlueprint
 
-courses_api = LazyApiBlueprint(
+courses_api = APIBlueprint(
     "scores",
     __name__,
     url_prefix=f"{API_PREFIX}/courses",
     abp_tags=[Tag(name="Courses")],
     abp_responses=ERROR_RESPONSES,
 )
-problems_api = LazyApiBlueprint(
+problems_api = APIBlueprint(
     "grading",
     __name__,
     url_prefix=f"{API_PREFIX}/problems",

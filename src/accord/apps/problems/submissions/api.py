@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from flask import Response, request
+from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.catalog.schemas import ProblemPath
@@ -25,9 +26,8 @@ from accord.gateway.api.responses import API_PREFIX, BatchOut, PageOut, TaskOut,
 from accord.gateway.api.tasks import task_created_response
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery
-from accord.gateway.http.routing import LazyApiBlueprint
 
-api = LazyApiBlueprint(
+api = APIBlueprint(
     "submissions",
     __name__,
     url_prefix=f"{API_PREFIX}/problems",
