@@ -66,7 +66,6 @@ def make_result() -> Result:
 
 def run_slot(dispatcher: Dispatcher, result: Result) -> None:
     while (activity := dispatcher.take()) is not None:
-        dispatcher.record_start(activity)
         time.sleep(RUN_SECONDS)
         (task, number), registration = activity.job.key, activity.job.registration
         finished = FinishedReplica(task=task, number=number, registration=registration, end=result)

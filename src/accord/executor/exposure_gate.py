@@ -48,13 +48,8 @@ class ExposureGate:
     def enter(self, holder: GatePass, exposure: Exposure, stop: threading.Event) -> bool:
         """Give up the holder's admission, and wait for a new one. Return False on a stop or a timeout."""
         with self._changed:
-            now = self._clock.monotonic()
-            if holder.exposure is None and self._try_claim_at_once(exposure, now):
-                self._admitted[exposure] += 1
-                holder.exposure = exposure
-                return True
             self._revoke(holder)
-            self._waiting[holder] = exposure, now
+            self._waiting[holder] = exposure, self._clock.monotonic()
             self._admit_waiting()
             deadline = self._clock.monotonic() + MAX_WAIT_SECONDS
             while holder in self._waiting:
@@ -70,20 +65,8 @@ class ExposureGate:
     def leave(self, holder: GatePass) -> None:
         """Give up the holder's admission, if it has one. Its programs must have ended."""
         with self._changed:
-            exposure = holder.exposure
             self._revoke(holder)
-            if exposure not in self._admitted:  # otherwise nothing has changed for the others
-                self._admit_waiting()
-
-    def _try_claim_at_once(self, exposure: Exposure, now: float) -> bool:
-        """Return whether nobody waits and nothing conflicts. If not, ``_publish`` must withdraw the claim."""
-        if self._waiting or self._is_board_failing:  # an admitted run's claim may be missing
-            return False
-        if exposure not in self._admitted:
-            if any(are_conflicting(exposure, other) for other in self._admitted):
-                return False
-            self._publish(exposure)
-        return not self._conflicts_elsewhere(exposure, now)
+            self._admit_waiting()
 
     def is_in_the_way(self, holder: GatePass) -> bool:
         """Return whether a waiting run conflicts with the holder's admission."""

@@ -24,8 +24,6 @@ class Activity:
         self.stop_reason: StopReason | None = None
         self.worker: WorkerHandle | None = None
         """Set while a worker runs it."""
-        self.has_started = False
-        """True once a worker has been given it."""
         self._case_cutoff = NO_CASE_CUTOFF
 
     @property

@@ -158,7 +158,9 @@ class JobTable:
             if self.queue.has_backlog or (
                 self.queue.waiting and (preempted or self._spool_was_full)
             ):
-                self.schedule_push(self.queue.waiting[0].since + self.demand.prefetch_timeout)
+                self.schedule_push(
+                    self.queue.waiting[0].since + self.demand.prefetch.prefetch_timeout
+                )
         return new_count
 
     def _assign(self, assignment: Assignment) -> bool:
@@ -213,7 +215,7 @@ class JobTable:
         with self.lock:
             if not self.queue.waiting:
                 return
-            cutoff = self._clock.monotonic() - self.demand.prefetch_timeout
+            cutoff = self._clock.monotonic() - self.demand.prefetch.prefetch_timeout
             while self.queue.waiting and self.queue.waiting[0].since <= cutoff:
                 self._stop(self.queue.waiting[0], StopReason.HANDED_BACK)
 

@@ -34,10 +34,6 @@ POLLER_THREADS = 2
 """While one thread waits in a held poll, the other can replace that poll with a newer one."""
 BUSY_POLL_DELAY_SECONDS = 0.1
 """Polling pauses this long once all slots are busy, because short programs finish by then."""
-MAX_DISPATCH_DELAY_SECONDS = 0.002
-"""The next poll waits up to this long until free slots have passed new jobs to their workers. It would take
-the GIL from them.
-"""
 NO_CHANGE_BACKOFF_MIN_SECONDS, NO_CHANGE_BACKOFF_MAX_SECONDS = 0.02, 0.25
 """Backoff after early responses that only repeat known assignments or cancellations."""
 _CPU_COUNT = os.cpu_count() or 1
@@ -122,7 +118,6 @@ class Poller:
         """The most recently sent poll, while it is in flight."""
         self._not_before = 0.0
         self._busy_until = 0.0
-        self._dispatch_until = 0.0
 
     def run(self) -> None:
         while (report := self._wait_for_next_poll()) is not None:
@@ -161,8 +156,6 @@ class Poller:
         now = self._clock.monotonic()
         if now < self._not_before:
             return self._not_before - now
-        if now < self._dispatch_until and self._jobs.queue.is_dispatching:
-            return self._dispatch_until - now
         if self._latest_poll is not None:
             return 0.0 if self._is_outdated(self._latest_poll) else None
         if not self._jobs.demand.needs_work() and now < self._busy_until:
@@ -234,7 +227,6 @@ class Poller:
         now = self._clock.monotonic()
         with self._jobs.changed:
             self._busy_until = now + BUSY_POLL_DELAY_SECONDS
-            self._dispatch_until = now + MAX_DISPATCH_DELAY_SECONDS
             if changes or not (response.assign or response.cancel):
                 self._no_change_backoff.reset()
             else:
@@ -366,7 +358,7 @@ class Outbox:
         with self._jobs.lock:
             due_times = [at for job in self._jobs.outgoing.values() for at in _due_times(job)]
             if waiting := self._jobs.queue.waiting:
-                due_times.append(waiting[0].since + self._jobs.demand.prefetch_timeout)
+                due_times.append(waiting[0].since + self._jobs.demand.prefetch.prefetch_timeout)
         return min(due_times, default=None)
 
     def collect(self) -> Push:

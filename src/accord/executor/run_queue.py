@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 from collections import deque
 from collections.abc import Callable
 
-from accord.core.model.ids import BatchId
-from accord.core.scheduling.executor import MAX_BULK_PREFETCH_SECONDS, PrefetchController
+from accord.core.scheduling.executor import PrefetchController
 from accord.core.scheduling.matching import ExecutorResources, Resources
 from accord.executor.job import Activity, Job
 from accord.ports.clock import Clock
@@ -33,34 +31,14 @@ class RunQueue:
         """Resources of running jobs and helpers."""
         self._helpers: list[Activity] = []
         """These use otherwise idle slots, which count as free: a waiting job preempts them."""
-        self._last_batch: BatchId | None = None
-        self._last_batch_count = 0
-        """How many jobs in a row came from that batch."""
-
-    @property
-    def holds_only_one_batch(self) -> bool:
-        """True if there are jobs, and as many in a row have come from the same batch."""
-        held = len(self.waiting) + len(self.running)
-        return self._last_batch is not None and 0 < held <= self._last_batch_count
 
     @property
     def has_backlog(self) -> bool:
         """True if a job has to wait for others to end."""
         return bool(self.waiting) and not self._fits(self.reserved)
 
-    @property
-    def is_dispatching(self) -> bool:
-        """True if the last job has a free slot, but has not reached that slot's worker yet."""
-        if self.waiting:
-            return not self.has_backlog
-        last = next(reversed(self.running), None)
-        return last is not None and last.activity is not None and not last.activity.has_started
-
     def add(self, job: Job) -> None:
-        task = job.required_assignment.task
-        self._last_batch_count = self._last_batch_count + 1 if task.batch == self._last_batch else 1
-        self._last_batch = task.batch
-        job.resources = self.machine.required_by(task.spec)
+        job.resources = self.machine.required_by(job.required_assignment.task.spec)
         self.reserved = self.reserved.plus(job.resources)
         self.waiting.append(job)
 
@@ -143,31 +121,7 @@ class Demand:
 
     def tasks_to_request(self) -> int:
         """Return the number of vacant slots, plus the tasks to prefetch if runs are short."""
-        if self.is_bulk and not self.needs_work():  # wait, and then ask for many at once
-            return 0
         return max(0, self._free_slots() + self._prefetch_count())
-
-    @property
-    def is_bulk(self) -> bool:
-        """True if the executor fetches and reports tasks in larger groups, because no others compete."""
-        return self._bulk_count() > 0
-
-    @property
-    def prefetch_timeout(self) -> float:
-        """Seconds that a job may wait for a slot before it is handed back."""
-        is_bulk_possible = self.prefetch.bulk_prefetch_count(self._queue.slots) > 0
-        waits_in_batch = any(
-            job.required_assignment.task.batch for job in itertools.islice(self._queue.waiting, 1)
-        )
-        extra = MAX_BULK_PREFETCH_SECONDS if is_bulk_possible and waits_in_batch else 0.0
-        return self.prefetch.prefetch_timeout + extra
-
-    def _bulk_count(self) -> int:
-        queue = self._queue
-        count = self.prefetch.bulk_prefetch_count(queue.slots) if queue.holds_only_one_batch else 0
-        oldest = next(iter(queue.running), None)
-        has_long_run = oldest and self._clock.monotonic() - oldest.since > MAX_BULK_PREFETCH_SECONDS
-        return 0 if has_long_run else count
 
     def memory_to_offer(self) -> int:
         """Return the total bytes of memory available to new tasks."""
@@ -189,10 +143,8 @@ class Demand:
 
     def _prefetch_count(self) -> int:
         per_slot = self.prefetch.prefetch_per_slot
-        if self._is_paused():
+        if not per_slot or self._is_paused():
             return 0
-        if (bulk_count := self._bulk_count()) or not per_slot:
-            return bulk_count
         # Do not prefetch for slots that are busy with a long run.
         slots, cutoff = self._queue.slots, self._clock.monotonic() - self.prefetch.short_run_seconds
         for job in self._queue.running:

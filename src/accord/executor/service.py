@@ -507,7 +507,6 @@ class ExecutorService:
         )
         for thread in self._threads:
             thread.join(join_timeout)
-        self._spool.close()
         still_alive = [thread.name for thread in self._threads if thread.is_alive()]
         _log.info(
             "The executor has stopped",

@@ -2,13 +2,12 @@
 
 A stream (``OutputCapture``) starts in memory and spills to a file. A result's entry has a SHA-256
 checksum, and is written after its blob files are synced. If a crash leaves it torn, the replica runs again.
-Small entries share the file ``results``; a large one has its own, ``TASK.NUMBER.result``.
+Each entry is a file, ``TASK.NUMBER.result``.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import hashlib
 import os
 import shutil
@@ -26,7 +25,6 @@ from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.disk import sync_directory
-from accord.executor.record_file import RecordFile
 from accord.ports.reports import FinishedReplica
 from accord.sandbox.guest.unzip import write_all
 
@@ -34,9 +32,6 @@ _MAGIC = b"ACCORD-RESULT-2\n"
 _HEADER = struct.Struct(f"!{len(_MAGIC)}s32sQ")
 """The magic, and the SHA-256 digest and size of the encoded entry that follows."""
 _ENTRY_SUFFIX = ".result"
-_RECORD_FILE_NAME = "results"
-_RECORD_BYTES = 16 << 10
-"""Creating and deleting a file for each smaller entry would take a twentieth of a short task's CPU time."""
 _DISK_SIZE_DIVISOR = 16
 """The spool is full at 1/N of its disk. On a single machine, storing a result needs twice its size again."""
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -71,9 +66,6 @@ class Spool:
         self._root = root
         self._max_entries = max_entries
         self._lock = threading.Lock()
-        self._records = RecordFile(root / _RECORD_FILE_NAME, _RECORD_BYTES)
-        self._record_numbers: dict[ReplicaKey, int] = {}
-        """Of the entries that have no file of their own."""
         self._sizes: dict[ReplicaKey, int] = {}
         """Bytes of the files of each entry."""
         self._total_bytes = 0
@@ -115,9 +107,6 @@ class Spool:
         data = _HEADER.pack(_MAGIC, hashlib.sha256(encoded).digest(), len(encoded)) + encoded
         with self._lock:
             self._track(key, entry.blob_bytes)
-            if len(data) <= _RECORD_BYTES:
-                self._record_numbers[key] = self._records.add(data)
-                return
         with os.fdopen(os.open(self._entry_path(key), _CREATE_FLAGS, 0o600), "wb") as file:
             file.write(data)
 
@@ -129,11 +118,6 @@ class Spool:
         """Return the entries left by an earlier process, oldest task first. Call once, at startup."""
         entries = {entry.key: entry for entry in self._restore_files()}
         with self._lock:
-            for number, entry in self._restore_records():
-                if entries.setdefault(entry.key, entry) is entry:
-                    self._record_numbers[entry.key] = number
-                else:  # a crash undid the removal of an earlier entry
-                    self._records.remove(number)
             for key, entry in entries.items():
                 self._track(key, entry.blob_bytes)
         live_stems = set(map(_file_stem, entries))
@@ -152,26 +136,9 @@ class Spool:
                     path.unlink()
 
     def _read_file(self, path: Path) -> SpoolEntry:
-        entry = self._decode(path.read_bytes())
+        entry = decode_entry(path.read_bytes())
         if self._entry_path(entry.key) != path:
             raise Corrupt("The entry does not belong to the replica in its file name.")
-        return entry
-
-    def _restore_records(self) -> Iterator[tuple[int, SpoolEntry]]:
-        try:
-            records = self._records.load()
-        except OSError as error:
-            _log_corrupt(_RECORD_FILE_NAME, error)
-            return
-        for number, data in records.items():
-            try:
-                yield number, self._decode(data)
-            except (Corrupt, OSError) as error:
-                _log_corrupt(f"{_RECORD_FILE_NAME}[{number}]", error)
-                self._records.remove(number)
-
-    def _decode(self, data: bytes) -> SpoolEntry:
-        entry = decode_entry(data)
         for name in entry.blob_files.values():
             if not self.file_path(entry.key, name).is_file():
                 raise Corrupt(f"Its file {name} is missing.")
@@ -184,22 +151,14 @@ class Spool:
         """Delete an entry and its files. If a crash undoes the deletion, the result is reported again."""
         with self._lock:
             self._total_bytes -= self._sizes.pop(key, 0)
-            if (number := self._record_numbers.pop(key, None)) is not None:
-                self._records.remove(number)
-        if number is None:
-            self._entry_path(key).unlink(missing_ok=True)
+        self._entry_path(key).unlink(missing_ok=True)
         self.drop_files(key)
 
     def drop_files(self, key: ReplicaKey) -> None:
         """Remove the files of a replica that will not be spooled, or was removed."""
-        directory = f"{self._root}/{_file_stem(key)}"
+        directory = self.replica_directory(key)
         if os.access(directory, os.F_OK):
-            _remove_tree(Path(directory))
-
-    def close(self) -> None:
-        """Release the open file. A spool without entries leaves no file behind."""
-        with self._lock:
-            self._records.close()
+            _remove_tree(directory)
 
     def _entry_path(self, key: ReplicaKey) -> Path:
         return self._root / f"{_file_stem(key)}{_ENTRY_SUFFIX}"
@@ -216,7 +175,7 @@ _entry_reader = serialization.Decoder(SpoolEntry)
 
 
 def decode_entry(data: bytes) -> SpoolEntry:
-    """Decode a written entry, which may be padded. Raises Corrupt for anything else.
+    """Decode a written entry. Raises Corrupt for anything else.
 
     >>> decode_entry(b"")
     Traceback (most recent call last):
@@ -241,7 +200,6 @@ def read_file_chunks(path: Path, size: int) -> Iterator[bytes]:
             yield chunk
 
 
-@functools.lru_cache(1024)  # called several times per replica
 def _file_stem(key: ReplicaKey) -> str:
     checked = parse_task_id(key[0])
     if checked is None:

@@ -112,18 +112,8 @@ def test_a_full_spool_asks_for_no_work():
     assert [*vacancies, jobs.demand.vacant_slots()] == [0, 2]
 
 
-def test_dispatch_lasts_until_a_worker_has_the_job(jobs, dispatcher):
-    jobs.assign([make_assignment(1)])
-    states = [jobs.queue.is_dispatching]
-    activity = take(dispatcher)
-    states.append(jobs.queue.is_dispatching)
-    dispatcher.record_start(activity)
-    assert [*states, jobs.queue.is_dispatching] == [True, True, False]
-
-
 def test_only_a_job_without_a_free_slot_schedules_its_hand_back(jobs):
     jobs.assign([make_assignment(1), make_assignment(2)])
     assert jobs.push_at == math.inf
     jobs.assign([make_assignment(3)])
     assert jobs.push_at < math.inf
-    assert not jobs.queue.is_dispatching

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import hashlib
-from contextlib import closing
 from pathlib import Path
-from unittest.mock import patch
 
-import msgspec
 import pytest
 
 from accord.core.model.errors import Invalid
@@ -35,15 +31,8 @@ def make_finished_replica(number: int = 1, replica: int = 0) -> FinishedReplica:
     )
 
 
-def make_large_replica(number: int = 1) -> FinishedReplica:
-    """Return one whose entry needs a file of its own."""
-    result = msgspec.structs.replace(make_result(), dropped_output_files=("x" * 100,) * 200)
-    return msgspec.structs.replace(make_finished_replica(number), end=result)
-
-
 def restore(root: Path) -> list[FinishedReplica]:
-    with closing(Spool(root)) as spool:
-        return [entry.finished for entry in spool.restore()]
+    return [entry.finished for entry in Spool(root).restore()]
 
 
 def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, Path]]:
@@ -63,13 +52,13 @@ def with_file(spool: Spool, data: bytes) -> tuple[FinishedReplica, dict[Digest, 
 def test_entries_survive_a_restart(tmp_path):
     spool = Spool(tmp_path / "spool")
     put(spool, make_finished_replica(2), {})
-    put(spool, make_large_replica(3), {})
+    put(spool, make_finished_replica(3), {})
     put(spool, make_finished_replica(1), {})
     restored = Spool(tmp_path / "spool").restore()
     assert [entry.finished for entry in restored] == [
         make_finished_replica(1),
         make_finished_replica(2),
-        make_large_replica(3),
+        make_finished_replica(3),
     ]
 
 
@@ -79,48 +68,7 @@ def test_removed_entry_leaves_no_files(tmp_path):
     entry = put(spool, finished, files)
     spool.remove(entry.key)
     spool.remove(entry.key)
-    spool.remove(put(spool, make_large_replica(2), {}).key)
-    assert [path.name for path in (tmp_path / "spool").iterdir()] == ["results"]
-    assert not (tmp_path / "spool" / "results").read_bytes().strip(b"\0")
-    spool.close()
     assert list((tmp_path / "spool").iterdir()) == []
-
-
-def test_space_of_removed_entries_is_reused(tmp_path):
-    spool = Spool(tmp_path)
-    kept = put(spool, make_finished_replica(1), {})
-    for number in range(2, 100):
-        spool.remove(put(spool, make_finished_replica(number), {}).key)
-    assert (tmp_path / "results").stat().st_size < 64 << 10
-    assert restore(tmp_path) == [kept.finished]
-
-
-def test_new_entries_do_not_overwrite_restored_ones(tmp_path):
-    spool = Spool(tmp_path)
-    first, *_ = (put(spool, make_finished_replica(number), {}) for number in (1, 2, 3))
-    spool.remove(first.key)
-    reopened = Spool(tmp_path)
-    reopened.restore()
-    for number in (4, 5):
-        put(reopened, make_finished_replica(number), {})
-    assert restore(tmp_path) == [make_finished_replica(number) for number in (2, 3, 4, 5)]
-
-
-def test_closing_before_a_restore_deletes_nothing(tmp_path):
-    put(Spool(tmp_path), make_finished_replica(), {})
-    Spool(tmp_path).close()
-    assert restore(tmp_path) == [make_finished_replica()]
-
-
-def test_failed_write_harms_no_other_entry(tmp_path):
-    spool = Spool(tmp_path)
-    put(spool, make_finished_replica(1), {})
-    disk_full = OSError(errno.ENOSPC, "No space left")
-    with patch("os.pwrite", side_effect=disk_full), pytest.raises(OSError, match="No space"):
-        put(spool, make_finished_replica(2), {})
-    put(spool, make_finished_replica(3), {})
-    spool.remove((make_task_id(2), 0))
-    assert restore(tmp_path) == [make_finished_replica(1), make_finished_replica(3)]
 
 
 def test_long_outputs_are_kept_with_their_result(tmp_path):
@@ -133,19 +81,17 @@ def test_long_outputs_are_kept_with_their_result(tmp_path):
     assert reopened.file_path(entry.key, name).read_bytes() == b"y" * 100_000
 
 
-@pytest.mark.parametrize("make_last", [make_finished_replica, make_large_replica])
-def test_torn_entry_is_dropped_and_the_rest_is_delivered(tmp_path, make_last):
+def test_torn_entry_is_dropped_and_the_rest_is_delivered(tmp_path):
     spool = Spool(tmp_path)
     put(spool, make_finished_replica(1), {})
-    put(spool, make_last(2), {})
-    path = next(tmp_path.glob("*.result"), tmp_path / "results")
+    put(spool, make_finished_replica(2), {})
+    path = max(tmp_path.iterdir())
     whole = path.read_bytes()
-    start = whole.rindex(b"ACCORD-RESULT")
     flipped = whole[:-3] + bytes([whole[-3] ^ 1]) + whole[-2:]
-    for damaged in (*(whole[: start + n] for n in (0, 5, 40, 100)), whole[:-2], flipped):
+    for damaged in (*(whole[:n] for n in (0, 5, 40, 100)), whole[:-2], flipped):
         path.write_bytes(damaged)
         assert restore(tmp_path) == [make_finished_replica(1)]
-        assert [path.name for path in tmp_path.iterdir()] == ["results"]
+        assert not path.exists()
 
 
 def test_an_entry_whose_file_is_missing_is_dropped(tmp_path):

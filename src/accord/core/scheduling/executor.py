@@ -10,8 +10,6 @@ from __future__ import annotations
 import enum
 import math
 import re
-import statistics
-from collections import deque
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -346,18 +344,6 @@ their slots would otherwise spend much of their time waiting for the next poll.
 MIN_PREFETCH_SECONDS = 0.06
 """The least amount of work to prefetch. A poll for many tasks costs little more than a poll for one."""
 
-BULK_PREFETCH_TASKS = 16
-"""What an executor that runs nothing but one batch asks for in one poll. A poll and a push cost the
-judicator as much as several tasks, and an executor with few slots would otherwise make both for each task.
-"""
-MAX_BULK_PREFETCH_SECONDS = 1.0
-"""The most work per slot to prefetch for this reason. A newly submitted task may wait behind it, once."""
-
-MIN_NEXT_TASK_SECONDS, MAX_NEXT_TASK_SECONDS = 0.1, 2.0
-"""The bounds of ``next_task_seconds``."""
-RECENT_ROUND_TRIPS = 5
-"""How many round trips ``next_task_seconds`` takes the median of."""
-
 
 class PrefetchController:
     """Decides how many tasks to prefetch beyond the free slots. Not thread-safe: the caller holds a lock."""
@@ -365,7 +351,6 @@ class PrefetchController:
     def __init__(self) -> None:
         self._mean_run_seconds: float | None = None
         self._mean_round_trip: float | None = None
-        self._recent_round_trips: deque[float] = deque([0.0], maxlen=RECENT_ROUND_TRIPS)
 
     def record_run(self, seconds: float) -> None:
         """Record how long a run that reached a verdict occupied its slot."""
@@ -374,7 +359,6 @@ class PrefetchController:
     def record_round_trip(self, seconds: float) -> None:
         """Record the duration of a poll, excluding the time that the judicator held it."""
         self._mean_round_trip = _moving_average(self._mean_round_trip, max(0.0, seconds))
-        self._recent_round_trips.append(seconds)
 
     @property
     def short_run_seconds(self) -> float:
@@ -386,17 +370,6 @@ class PrefetchController:
         )
 
     @property
-    def next_task_seconds(self) -> float:
-        """How long free slots wait for the next task before they help with another task's test cases.
-
-        A task that arrives later preempts the helper, which loses its test case and its sandbox. The poll
-        that is in flight may have to return first, and round trips vary. With the mean, one stalled poll
-        would keep slots from helping for a dozen tasks.
-        """
-        seconds = 4 * statistics.median_low(self._recent_round_trips)
-        return min(MAX_NEXT_TASK_SECONDS, max(MIN_NEXT_TASK_SECONDS, seconds))
-
-    @property
     def prefetch_per_slot(self) -> int:
         """The number of tasks to prefetch for each slot. 0 unless runs are short."""
         return self._runs_within(max(MIN_PREFETCH_SECONDS, 4 * (self._mean_round_trip or 0.0)))
@@ -405,17 +378,6 @@ class PrefetchController:
     def low_watermark(self) -> float:
         """Poll again when the prefetched tasks per slot fall to this number."""
         return self._runs_within(4 * (self._mean_round_trip or 0.0)) / 2
-
-    def bulk_prefetch_count(self, slots: int) -> int:
-        """Return how many tasks of one batch to prefetch for all slots together.
-
-        0 if runs are too long, or if ``prefetch_per_slot`` already gives as many.
-        """
-        if not self._mean_run_seconds or 2 * self._mean_run_seconds > MAX_BULK_PREFETCH_SECONDS:
-            return 0
-        per_slot = int(MAX_BULK_PREFETCH_SECONDS / self._mean_run_seconds)
-        count = min(BULK_PREFETCH_TASKS, slots * per_slot)
-        return count if count > slots * max(1, self.prefetch_per_slot) else 0
 
     def _runs_within(self, seconds: float) -> int:
         if self._mean_run_seconds is None or self._mean_run_seconds >= self.short_run_seconds:

@@ -12,7 +12,7 @@ import functools
 import statistics
 import zlib
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -316,8 +316,6 @@ def blamed_users(record: Reliability) -> set[UserName]:
     >>> blame("eve"), blame("ada", "eve", "eve"), blame("ada", "bob", "eve", "eve")
     ({'eve'}, {'eve'}, set())
     """
-    if not record.suspects:  # hot path
-        return set()
     counts = Counter(user for users in record.suspects for user in users)
     top = max(counts.values(), default=0)
     if top < len(record.suspects) - 1 or 2 * top <= len(record.suspects):
@@ -436,8 +434,6 @@ class ReputationEvent(msgspec.Struct, frozen=True, kw_only=True):
 def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
     """Return the reputation events caused by a task's change from ``before`` to ``after``, each once."""
     old, new = before.replicas, after.replicas
-    if len(old) == len(new) == 1 and old[0].number == new[0].number:  # hot path
-        return _replica_events(after, old[0], new[0])
     old_by_number = {r.number: r for r in old}
     events: list[ReputationEvent] = []
     for replica in new:
@@ -641,8 +637,6 @@ def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
     single owner can raise it. A replica validated later gets the same as the others (V1). An unknown
     benchmark counts as 1.
     """
-    if len(task.replicas) == 1:  # hot path
-        return _grant_single_credit(task, task.replicas[0], benchmarks)
     valid = [r for r in task.replicas if r.validity is Validity.VALID]
     if not valid:
         return task
@@ -651,26 +645,13 @@ def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
         claimed_credit(r, benchmarks.get(r.executor, 1.0) if r.executor else 1.0)
         for r in own or valid
     ]
-    credit = max(r.credit for r in valid) or (_median if own else statistics.median_low)(claims)
+    credit = max(r.credit for r in valid) or (statistics.median if own else statistics.median_low)(
+        claims
+    )
     if all(r.credit == credit for r in valid):
         return task
     credited = {r.number: replace(r, credit=credit) for r in valid}
     return replace(task, replicas=tuple(credited.get(r.number, r) for r in task.replicas))
-
-
-def _grant_single_credit(
-    task: Task, replica: Replica, benchmarks: Mapping[ExecutorName, float]
-) -> Task:
-    """Grant a task's only replica the credit that it claims."""
-    if replica.validity is not Validity.VALID or replica.credit:
-        return task
-    benchmark = benchmarks.get(replica.executor, 1.0) if replica.executor else 1.0
-    credit = claimed_credit(replica, benchmark)
-    return replace(task, replicas=(replace(replica, credit=credit),)) if credit else task
-
-
-def _median(claims: Sequence[float]) -> float:
-    return claims[0] if len(claims) == 1 else statistics.median(claims)
 
 
 AuditResults = Mapping[ExecutorName, str]

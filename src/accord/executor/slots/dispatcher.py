@@ -10,7 +10,6 @@ from prometheus_client import CollectorRegistry
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.replica import Phase
 from accord.core.model.result import Result
-from accord.core.scheduling.executor import MAX_BULK_PREFETCH_SECONDS
 from accord.executor.job import Activity, Job
 from accord.executor.job_table import JobTable
 from accord.executor.run.context import StopReason
@@ -24,6 +23,10 @@ from accord.ports.reports import FinishedReplica
 
 RESULT_DELAY_SECONDS = 0.03
 """While more jobs are queued, a result waits this long to share a push with theirs."""
+HELP_DELAY_SECONDS = 0.1
+"""After a task ends, free slots wait this long for the next one before they help with another task's test
+cases. A task that arrives later preempts the helper, which loses its test case and its sandbox.
+"""
 
 
 class Dispatcher:
@@ -51,7 +54,7 @@ class Dispatcher:
                     return self._start_next()
                 now, wake_at = self._clock.monotonic(), deadline
                 if self._offers:
-                    help_at = self._last_finished_at + self._jobs.demand.prefetch.next_task_seconds
+                    help_at = self._last_finished_at + HELP_DELAY_SECONDS
                     if help_at > now:
                         wake_at = min(wake_at, help_at)
                     elif (helper := self._start_helper()) is not None:
@@ -68,15 +71,10 @@ class Dispatcher:
         # The finished job may have freed capacity for several, or this slot was woken to help.
         if self._queue.can_start_next() or self._offers:
             self._jobs.idle_slots.wake()
+        if not self._jobs.is_refill_requested and self._jobs.demand.is_queue_low():
+            self._jobs.is_refill_requested = True
+            self._jobs.changed.notify_all()
         return activity
-
-    def record_start(self, activity: Activity) -> None:
-        """Note that a worker has its work. Only then are the pollers woken, which would delay it."""
-        with self._jobs.lock:
-            activity.has_started = True
-            if not self._jobs.is_refill_requested and self._jobs.demand.is_queue_low():
-                self._jobs.is_refill_requested = True
-                self._jobs.changed.notify_all()
 
     def _start_helper(self) -> Activity | None:
         job = next(filter(self._queue.can_help, self._offers), None)
@@ -151,10 +149,7 @@ class Dispatcher:
             if isinstance(finished.end, Result):
                 self._jobs.demand.prefetch.record_run(now - job.since)
             if self._queue.waiting:  # more results will follow: batch them into one push
-                is_bulk = self._jobs.demand.is_bulk
-                job.retry_at = now + (
-                    MAX_BULK_PREFETCH_SECONDS if is_bulk else RESULT_DELAY_SECONDS
-                )
+                job.retry_at = now + RESULT_DELAY_SECONDS
             job.streams.clear()
             self._jobs.record_outcome(job, finished, spooled)
             if self._jobs.demand.vacant_slots() > self._jobs.requested_count:

@@ -37,7 +37,6 @@ from accord.executor.workers.messages import (
     Progress,
     Work,
     WorkDone,
-    send,
 )
 from accord.executor.workers.progress import progress_delay
 from accord.executor.workers.shared import SharedCalls, SharedParts
@@ -243,7 +242,6 @@ class Slot:
         job = activity.job
         with self._jobs.lock:
             activity.bind(worker)
-            self._dispatcher.record_start(activity)
         try:
             while not isinstance(message := worker.receive(), WorkDone):
                 if isinstance(message, Progress):
@@ -273,5 +271,5 @@ class Slot:
 
 def _start_work(worker: WorkerHandle, work: Work) -> WorkerHandle:
     worker.sequence += 1
-    send(worker.work, Work(worker.sequence, *work[1:]))
+    worker.work.send(Work(worker.sequence, *work[1:]))
     return worker

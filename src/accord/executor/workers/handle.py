@@ -19,9 +19,6 @@ from accord.executor.workers.messages import (
     Interrupt,
     Loan,
     StopWarmWorker,
-    WorkDone,
-    receive,
-    send,
 )
 
 STOP_TIMEOUT_SECONDS = 75.0
@@ -63,7 +60,7 @@ class WorkerHandle:
             self.request_loan(_PING)
             if self._is_hung:
                 raise TimeoutError("it does not respond")
-        return receive(self.work, WorkDone)
+        return self.work.recv()
 
     def interrupt(self, message: Interrupt) -> None:
         """Send an interrupt for the current work. Never blocks."""
@@ -90,7 +87,7 @@ class WorkerHandle:
     def stop_warm_worker(self) -> bool:
         """Kill the program that the last work left alive. Return False if that cannot be confirmed."""
         with suppress(EOFError, OSError):
-            send(self.work, StopWarmWorker())
+            self.work.send(StopWarmWorker())
             self._start_deadline()
             is_stopped = bool(self.receive().value)
             self.end_work()

@@ -10,8 +10,6 @@ and which the executor passes on without decoding if it can.
 
 from __future__ import annotations
 
-import os
-import pickle
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,37 +18,6 @@ from accord.config import Settings
 from accord.core.model.replica import Phase
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.toolchains import Toolchains
-from accord.sandbox.guest.unzip import write_all
-
-_LENGTH_BYTES = 8
-
-
-def send(connection: Connection, message: object) -> None:
-    """Send a message on a ``work`` connection. Raises OSError.
-
-    Every task costs two messages, so this bypasses the layers of ``Connection.send``, and sends those two
-    as plain tuples: unpickling a class is slow.
-    """
-    data = pickle.dumps(tuple(message) if isinstance(message, (Work, WorkDone)) else message)
-    write_all(connection.fileno(), len(data).to_bytes(_LENGTH_BYTES) + data)
-
-
-def receive(connection: Connection, plain_type: type[Work | WorkDone] | None = None) -> Any:
-    """Return the next message of ``send``. A plain tuple is a ``plain_type``. Raises EOFError or OSError."""
-    fd = connection.fileno()
-    data = _read_exactly(fd, int.from_bytes(_read_exactly(fd, _LENGTH_BYTES)))
-    message = pickle.loads(data)  # noqa: S301 - see the module
-    return plain_type._make(message) if plain_type and type(message) is tuple else message
-
-
-def _read_exactly(fd: int, size: int) -> bytes:
-    chunks = []
-    while size:
-        if not (chunk := os.read(fd, size)):
-            raise EOFError
-        chunks.append(chunk)
-        size -= len(chunk)
-    return b"".join(chunks)
 
 
 class Connections(NamedTuple):

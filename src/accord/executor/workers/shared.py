@@ -22,7 +22,7 @@ from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
 from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
 from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
-from accord.executor.workers.messages import Call, Reply, receive, send
+from accord.executor.workers.messages import Call, Reply
 
 
 class SharedParts(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ class SharedCalls:
         except Exception as error:  # noqa: BLE001 - it is raised in the worker
             cause = error.__cause__
             reply = Reply(error=error, cause=cause if isinstance(cause, OSError) else None)
-        send(self._connection, reply)
+        self._connection.send(reply)
         if call.method == "open_live_input" and reply.error is None:
             reduction.send_handle(self._connection, reply.value, os.getpid())
 
@@ -136,12 +136,12 @@ class ExecutorLink:
 
     def send(self, message: object) -> None:
         with self._send_lock:
-            send(self._connection, message)
+            self._connection.send(message)
 
     def _call(self, method: str, *args: Any) -> Any:
         with self._call_lock:
             self.send(Call(method, args))
-            reply: Reply = receive(self._connection)
+            reply: Reply = self._connection.recv()
         if reply.error is not None:
             raise reply.error from reply.cause
         return reply.value

@@ -35,7 +35,6 @@ from accord.executor.workers.messages import (
     Work,
     WorkDone,
     WorkerSetup,
-    receive,
 )
 from accord.executor.workers.progress import ProgressSender
 from accord.executor.workers.shared import ExecutorLink
@@ -122,7 +121,7 @@ class Worker:
 
     def _run_works(self) -> None:
         while True:
-            message = receive(self._connections.work, Work)
+            message = self._connections.work.recv()
             is_stop = isinstance(message, StopWarmWorker)
             self._link.send(Reply(self._warm.stop()) if is_stop else self._run_work(message))
 

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
-from accord.core.model.ids import BatchId
 from accord.core.scheduling.executor import (
-    BULK_PREFETCH_TASKS,
     MAX_PREFETCH_PER_SLOT,
     PrefetchController,
 )
@@ -144,46 +141,6 @@ def test_results_are_batched_while_more_jobs_are_queued(jobs, dispatcher, clock,
         first.job.key[0],
         second.job.key[0],
     ]
-
-
-def batch_assignments(numbers, batch=BatchId("A")):
-    assignments = map(make_assignment, numbers)
-    return [replace(a, task=replace(a.task, batch=batch)) for a in assignments]
-
-
-@pytest.fixture
-def bulk(table, dispatcher, clock):
-    """A job table with two slots, each running a task of one batch, whose tasks take 0.1 seconds."""
-    table.demand.prefetch.record_round_trip(0.002)
-    table.demand.prefetch.record_run(0.1)
-    table.assign(batch_assignments([1, 2]))
-    return table, [take(dispatcher), take(dispatcher)]
-
-
-def test_a_lone_batch_is_fetched_and_reported_in_groups(bulk, dispatcher, clock, tmp_path):
-    jobs, running = bulk
-    assert jobs.demand.tasks_to_request() == BULK_PREFETCH_TASKS
-    jobs.assign(batch_assignments(range(3, 3 + BULK_PREFETCH_TASKS)))
-    clock.advance(0.1)
-    dispatcher.finish(running[0], finished(1))
-    take(dispatcher)
-    assert jobs.demand.tasks_to_request() == 0
-    assert Outbox(jobs, Spool(tmp_path), clock).next_due_at() == clock.monotonic() + 1.0
-
-
-@pytest.mark.parametrize("other_batch", [None, BatchId("B")])
-def test_competing_tasks_end_the_prefetching_of_groups(bulk, other_batch):
-    jobs, _ = bulk
-    jobs.assign(batch_assignments([3], other_batch))
-    assert jobs.demand.tasks_to_request() == 1
-
-
-@pytest.mark.parametrize(("run", "slots", "count"), [(0.25, 2, 8), (0.6, 2, 0), (0.1, 16, 0)])
-def test_groups_are_for_few_slots_and_hold_a_second_of_work_at_most(run, slots, count):
-    controller = PrefetchController()
-    controller.record_round_trip(0.002)
-    controller.record_run(run)
-    assert controller.bulk_prefetch_count(slots) == count
 
 
 def test_a_draining_or_full_executor_asks_for_nothing(jobs):

@@ -22,7 +22,7 @@ from accord.core.model.spec import Case, ExpectedLines, Source
 from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
 from accord.executor.run.case import module_to_preload
-from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.dispatcher import HELP_DELAY_SECONDS, Dispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -182,15 +182,7 @@ def test_new_task_preempts_a_case_which_is_rerun(slots: Slots) -> None:
     assert slots.provider.runs.count(("cat",)) == 4
 
 
-@pytest.mark.parametrize(
-    ("round_trips", "wait"),
-    [([0.001] * 5, 0.1), ([0.25] * 5, 1.0), ([30.0] * 5, 2.0), ([0.001] * 4 + [30.0], 0.1)],
-)
-def test_a_slot_that_has_just_ended_a_task_waits_a_few_round_trips_for_the_next(
-    slots: Slots, round_trips: list[float], wait: float
-) -> None:
-    for seconds in round_trips:
-        slots.jobs.demand.prefetch.record_round_trip(seconds)
+def test_a_slot_that_has_just_ended_a_task_waits_for_the_next(slots: Slots) -> None:
     ready = threading.Event()
     slots.assign(2)
     slots.end(2)
@@ -198,9 +190,9 @@ def test_a_slot_that_has_just_ended_a_task_waits_a_few_round_trips_for_the_next(
         {name: ScriptedProgram(echo_stdin=True, until=ready) for name in (b"1", b"2", b"3")}
     )
     slots.running("cat")
-    slots.bench.clock.wait_for_wait(wait)
+    slots.bench.clock.wait_for_wait(HELP_DELAY_SECONDS)
     slots.running("cat")
-    slots.bench.clock.advance(wait)
+    slots.bench.clock.advance(HELP_DELAY_SECONDS)
     slots.running("cat", "cat", "cat")
     ready.set()
     slots.end()
