@@ -9,6 +9,9 @@ the gateway has authenticated and that is still connected, and it shares its cap
 
 Each such request gets an idempotency key, so that its retries join one task. A new request gets a new key
 and runs again, unless it repeats one whose client left before the response.
+
+Clients also give up after a silence. So a response that is late starts before its result is known, with
+spaces in front of its JSON. Every client reads those, whereas some fail on "100 Continue".
 """
 
 from __future__ import annotations
@@ -29,11 +32,21 @@ from gevent import socket, ssl
 from gevent.lock import BoundedSemaphore
 from gevent.pool import Pool
 from gevent.server import StreamServer
+from msgspec.structs import replace
 
 from accord import logs
 from accord.clock import SystemIds
 from accord.config import Settings, is_loopback
 from accord.gateway.fair_slots import FairSlots
+from accord.gateway.proxy_messages import (
+    END_OF_HEAD,
+    LAST_CHUNK,
+    Request,
+    Response,
+    encode_chunk,
+    parse_request,
+    parse_response,
+)
 from accord.tls.credentials import (
     GATEWAY_SOCKET_NAME,
     PROXY_LOAD_HEADER,
@@ -55,17 +68,13 @@ _RETRY_DELAY_SECONDS = 0.2
 """Between attempts to connect to the gateway, or to repeat a request."""
 _MAX_RETRY_DELAY_SECONDS = 2.0
 _TLS_HANDSHAKE_BYTE = b"\x16"
-_HOST_PATTERN = re.compile(rb"\r\nHost: *([\w.:\[\]-]+)", re.IGNORECASE)
-_CONTENT_LENGTH_PATTERN = re.compile(rb"\r\nContent-Length: *(\d{1,18})\b", re.IGNORECASE)
 _MIN_UPLOAD_BYTES_PER_SECOND = 256 << 10
 
 _MAX_TOTAL_BUFFERED_BYTES = 1 << 30
 """Further requests are passed on unread to the gateway, and are not retried."""
 _GUARANTEED_BUFFERED_BYTES, _GUARANTEED_REQUESTS = 16 << 20, 16
 """What each user gets even if others have taken the whole capacity."""
-_HEALTH_REQUEST_PREFIX = b"GET /api/v1/health "
-_USER_PATTERN = re.compile(rb"\r\n%s: ([^\r]+)" % PROXY_USER_HEADER.encode())
-_BODY_HEADER_PATTERN = re.compile(rb"\r\n(Content-Length|Expect):[^\r]*", re.IGNORECASE)
+_HEALTH_PATH = b"/api/v1/health"
 _IDENTIFY_TIMEOUT_SECONDS = 2.0
 """For the gateway to authenticate a request before its body is read. It takes longer only in an outage."""
 _MAX_DROPPED_PROBES = 3
@@ -83,12 +92,6 @@ _DEADLINE_MARGIN_SECONDS = 2.0
 _MAX_SILENCE_SECONDS = 50.0
 """Also for clients whose timeout is not in their request."""
 _KEEPALIVE_INTERVAL_SECONDS = 4.0
-_CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_KEEPALIVE_CLIENT_PATTERN = re.compile(
-    rb"[^\r]* HTTP/1\.1(?:\r\n[^\r]+)*?\r\nUser-Agent: *python", re.IGNORECASE
-)
-"""Python's HTTP clients skip any number of "100 Continue" responses. Those of Node.js and Go fail."""
-_IDEMPOTENCY_KEY_PATTERN = re.compile(rb"\r\nIdempotency-Key:", re.IGNORECASE)
 _RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
 """These describe the state of the server, never the outcome of the program."""
 _MAX_TRACKED_REQUESTS = 100_000
@@ -161,14 +164,10 @@ class Proxy:
     def __init__(self, settings: Settings, retried_paths: Sequence[bytes]) -> None:
         self._settings = settings.gateway
         path_prefixes = {b"", settings.gateway.path_prefix.encode()}
-        self._health_prefixes = tuple(
-            _HEALTH_REQUEST_PREFIX.replace(b"/", prefix + b"/", 1) for prefix in path_prefixes
-        )
-        self._retried_prefixes = tuple(
-            b"POST %s%s HTTP/1.%d\r\n" % parts
-            for parts in itertools.product(path_prefixes, retried_paths, (0, 1))
-        )
-        """Whole lines: uWSGI echoes any version, so "HTTP/1.1 503" would forge a retryable status."""
+        self._health_targets = {prefix + _HEALTH_PATH for prefix in path_prefixes}
+        self._retried_targets = {
+            prefix + path for prefix in path_prefixes for path in retried_paths
+        }
         self._tls_files = website_files(settings) if settings.gateway.uses_https else ()
         self._tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -219,15 +218,28 @@ class Proxy:
                 if (connection := self._negotiate(client, host)) is None:
                     return
                 received = _read_headers(stack.enter_context(connection))
-            if self._settings.compat_apis and received.startswith(self._retried_prefixes):
-                received = self._serve_with_retries(connection, host, received)
-            elif received.startswith(self._health_prefixes):
-                received = self._add_load_header(received)
-            if received:
+            if (request := parse_request(received)) is None:  # the gateway may be more lenient
+                self._forward(connection, host, received)
+            elif request.target in self._health_targets:
+                self._forward(connection, host, self._add_load_header(request).encode())
+            elif self._is_retried(request):
+                self._serve_with_retries(connection, host, request)
+            else:
                 self._forward(connection, host, received)
             if isinstance(connection, ssl.SSLSocket):
                 with self._slow_clients.wait_for_client(host, _TLS_SHUTDOWN_TIMEOUT_SECONDS):
                     connection.unwrap()
+
+    def _is_retried(self, request: Request) -> bool:
+        length = request.header("Content-Length")
+        return (
+            bool(self._settings.compat_apis)
+            and request.method == b"POST"
+            and request.target in self._retried_targets
+            and request.header("Transfer-Encoding") is None
+            and length is not None
+            and int(length) <= self._settings.max_body_bytes
+        )
 
     def _forward(self, client: socket.socket, host: str, received: bytes) -> None:
         """Send ``received`` to the gateway, then relay in both directions until the gateway closes."""
@@ -252,39 +264,32 @@ class Proxy:
             return self._tls_context.wrap_socket(client, server_side=True)
         if is_loopback(host) or host == client.getsockname()[0]:
             return client
-        client.sendall(_https_redirect(client.recv(_CHUNK_BYTES)))
+        client.sendall(_https_redirect(_read_headers(client)))
         return None
 
-    def _serve_with_retries(self, client: socket.socket, host: str, received: bytes) -> bytes:
-        """Buffer a request, and respond once there is a result.
-
-        Returns b"" if nothing is left to do, or the bytes read so far if the request cannot be buffered.
-        """
-        head = received.partition(b"\r\n\r\n")[0]
-        length = _CONTENT_LENGTH_PATTERN.search(head)
-        if length is None or int(length[1]) > self._settings.max_body_bytes:
-            return received
-        size = len(head) + 4 + int(length[1])
+    def _serve_with_retries(self, client: socket.socket, host: str, request: Request) -> None:
+        """Buffer a request, and respond once there is a result. If it cannot be buffered, forward it."""
+        length = int(request.header("Content-Length") or 0)
+        size = len(replace(request, body=b"").encode()) + length
         user = None
         with (
             suppress(TimeoutError),
             self._slow_clients.wait_for_client(host, _IDENTIFY_TIMEOUT_SECONDS),
         ):
-            user = self._identify(head, host)
+            user = self._identify(request, host)
         if user == "" or (user and not self._has_buffer_space(user, size)):
-            return received
+            self._forward(client, host, request.encode())
+            return
         with self._charge_buffer(user, size):
-            request = bytearray(received)  # appending does not copy
+            body = bytearray(request.body)  # appending does not copy
             seconds = _SETUP_TIMEOUT_SECONDS + size / _MIN_UPLOAD_BYTES_PER_SECOND
             with self._slow_clients.wait_for_client(host, seconds, 0 if user else size):
-                while len(request) < size:
-                    if not (chunk := client.recv(_CHUNK_BYTES)):
-                        return b""
-                    request += chunk
-            response = self.fetch_response(request, client_timeout(request), client, host)
+                while len(body) < length:
+                    body += _receive(client)
+            request = replace(request, body=body)
+            response = self.fetch_response(request, client_timeout(body), client, host)
         with self._slow_clients.wait_for_client(host, _SEND_TIMEOUT_SECONDS, len(response)):
             client.sendall(response)
-        return b""
 
     def _has_buffer_space(self, user: str, size: int) -> bool:
         has_bytes = (
@@ -309,20 +314,20 @@ class Proxy:
             self._buffered_bytes -= charged_bytes
             self._buffered_requests -= charged_requests
 
-    def _add_load_header(self, request: bytes) -> bytes:
+    def _add_load_header(self, request: Request) -> Request:
         """Tell the gateway's health check how many requests are running and pending, and the capacity."""
         slots = self._in_flight
         load = f"{slots.taken_count} {slots.waiting_count} {slots.capacity}"
-        return request.replace(b"\r\n", f"\r\n{PROXY_LOAD_HEADER}: {load}\r\n".encode(), 1)
+        return request.with_header(PROXY_LOAD_HEADER, load)
 
-    def _identify(self, head: bytes | bytearray, host: str) -> str:
-        """Return the user of a request with these headers, or "" if the gateway rejects them.
+    def _identify(self, request: Request, host: str) -> str:
+        """Return the user of a request, or "" if the gateway rejects its headers.
 
         Blocks while the gateway cannot tell. The result is remembered without a time limit: it grants
         nothing, because the gateway authenticates every request again.
         """
-        probe = _probe_for(head)
-        digest = hashlib.sha256(probe).digest()
+        probe = _probe_for(request)
+        digest = _digest(probe)
         lock = self._probe_locks.setdefault(digest, BoundedSemaphore())
         with lock:  # a burst from one client needs one probe
             user = self._users.get(digest) or _probe_user(self._add_load_header(probe), host)
@@ -333,25 +338,27 @@ class Proxy:
         return user
 
     def fetch_response(
-        self, request: bytes | bytearray, timeout: float, client: socket.socket, host: str
+        self, request: Request, timeout: float, client: socket.socket, host: str
     ) -> bytes:
-        """Return the gateway's response, however long it takes.
+        """Wait for the gateway's response, however long it takes, and return what is left to send.
 
-        After ``timeout`` seconds, the client is kept waiting with "100 Continue". Raises ConnectionError
-        as soon as it disconnects.
+        After ``timeout`` seconds, the response is started. Raises ConnectionError as soon as the client
+        disconnects.
         """
-        digest = hashlib.sha256(request).digest()
+        digest = _digest(request)
         key = self._unanswered.pop(digest, None) or _ids.random_string()
-        silence = timeout if _KEEPALIVE_CLIENT_PATTERN.match(request) else None
+        can_start_early = request.version == b"1.1"  # older clients know no chunks
         retrier = gevent.spawn(self._retry_until_result, request, key, host)
         watcher = gevent.spawn(_wait_for_disconnect, client)
         try:
-            while not gevent.wait([retrier, watcher], silence, count=1):
-                client.sendall(_CONTINUE_RESPONSE)
-                silence = _KEEPALIVE_INTERVAL_SECONDS
-            if isinstance(retrier.value, bytes):  # not if the slow-client budget killed it
-                return retrier.value
-            raise ConnectionError("The client has disconnected.")  # as sendall would
+            is_late = not gevent.wait([retrier, watcher], timeout if can_start_early else None, 1)
+            if is_late:
+                client.sendall(self._start_late_response(request))
+                while not gevent.wait([retrier, watcher], _KEEPALIVE_INTERVAL_SECONDS, 1):
+                    client.sendall(encode_chunk(b" "))
+            if not isinstance(retrier.value, bytes):  # or the slow-client budget killed it
+                raise ConnectionError("The client has disconnected.")  # as sendall would
+            return _finish_late_response(retrier.value) if is_late else retrier.value
         except OSError:
             if len(self._unanswered) >= _MAX_TRACKED_REQUESTS:
                 self._unanswered.clear()
@@ -360,27 +367,34 @@ class Proxy:
         finally:
             gevent.killall([retrier, watcher])
 
-    def _retry_until_result(self, request: bytes, key: str, host: str) -> bytes:
-        head = request[: request.index(b"\r\n\r\n")]
-        user = self._users.get(hashlib.sha256(_probe_for(head)).digest())
+    def _start_late_response(self, request: Request) -> bytes:
+        head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked"
+        origin = request.header("Origin")
+        if origin and origin.decode("latin-1") in self._settings.origins:
+            head += b"\r\nAccess-Control-Allow-Origin: " + origin
+        return head + b"\r\nConnection: close" + END_OF_HEAD
+
+    def _retry_until_result(self, request: Request, key: str, host: str) -> bytes:
+        probe_digest = _digest(_probe_for(request))
+        user = self._users.get(probe_digest)
         if user is None:  # it arrived during an outage
-            with self._slow_clients.wait_for_client(host, None, len(request)):
-                user = self._identify(head, host)
+            with self._slow_clients.wait_for_client(host, None, len(request.body)):
+                user = self._identify(request, host)
         if not user:
             return _exchange(request, host) or _BAD_REQUEST_RESPONSE
-        if not _IDEMPOTENCY_KEY_PATTERN.search(head):
-            request = request.replace(b"\r\n", f"\r\nIdempotency-Key: {key}\r\n".encode(), 1)
+        if request.header("Idempotency-Key") is None:
+            request = request.with_header("Idempotency-Key", key)
         self._in_flight.acquire(user)
         try:
             self._throttle(user)
             delays = _retry_delays()
-            while not _is_result(response := _exchange(request, host) or b""):
+            while (result := _parse_result(received := _exchange(request, host) or b"")) is None:
                 gevent.sleep(next(delays))
         finally:
             self._in_flight.release(user)
-        if _status_of(response) == HTTPStatus.UNAUTHORIZED:  # the token was revoked
-            self._users.pop(hashlib.sha256(_probe_for(head)).digest(), None)
-        return response
+        if result.status == HTTPStatus.UNAUTHORIZED:  # the token was revoked
+            self._users.pop(probe_digest, None)
+        return received
 
     def _throttle(self, user: str) -> None:
         """Wait for the rate limit, so that a burst does not delay other users' page loads."""
@@ -396,27 +410,47 @@ def _retry_delays() -> Iterator[float]:
         delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
 
 
-def _probe_for(head: bytes | bytearray) -> bytes:
+def _digest(request: Request) -> bytes:
+    return hashlib.sha256(request.encode()).digest()
+
+
+def _finish_late_response(received: bytes) -> bytes:
+    """Return the rest of a response that was started with status 200.
+
+    If the gateway has refused the request after all, the body says why, but it is left unfinished, so that no
+    client takes it for a result.
+    """
+    response = parse_response(received)
+    if response is None or not response.body:
+        return b""
+    return encode_chunk(response.body) + (LAST_CHUNK if response.status == HTTPStatus.OK else b"")
+
+
+def _probe_for(request: Request) -> Request:
     """Return a health check with a request's headers. The response names the user."""
-    headers = _BODY_HEADER_PATTERN.sub(b"", head).split(b" ", 2)[2]  # from the HTTP version on
-    return _HEALTH_REQUEST_PREFIX + headers + b"\r\n\r\n"
+    headers = tuple(
+        h for h in request.headers if h[0].lower() not in (b"content-length", b"expect")
+    )
+    return Request(method=b"GET", target=_HEALTH_PATH, version=request.version, headers=headers)
 
 
-def _probe_user(probe: bytes, host: str) -> str:
+def _probe_user(probe: Request, host: str) -> str:
     """Send the probe until the gateway decides. Return the user, or "" if there is none."""
     dropped_count, delays = 0, _retry_delays()
-    while not _is_result((response := _exchange(probe, host)) or b""):
-        dropped_count = dropped_count + 1 if _is_rejection(response) else 0
+    while (result := _parse_result((received := _exchange(probe, host)) or b"")) is None:
+        dropped_count = dropped_count + 1 if _is_rejection(received) else 0
         if dropped_count >= _MAX_DROPPED_PROBES:
             return ""
         gevent.sleep(next(delays))
-    user = _USER_PATTERN.search((response or b"").partition(b"\r\n\r\n")[0])
-    return user[1].decode() if user else ""
+    return (result.header(PROXY_USER_HEADER) or b"").decode()
 
 
-def _is_rejection(response: bytes | None) -> bool:
+def _is_rejection(received: bytes | None) -> bool:
     """Return whether the probe's own headers may have made it fail, and not an outage."""
-    return response is not None and (not response or response.startswith(b" 500 ", len("HTTP/1.1")))
+    if received is None:
+        return False
+    response = parse_response(received)
+    return response is None or response.status == HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def _open_upstream(host: str) -> socket.socket:
@@ -426,31 +460,22 @@ def _open_upstream(host: str) -> socket.socket:
     return upstream
 
 
-def _exchange(request: bytes, host: str) -> bytes | None:
+def _exchange(request: Request, host: str) -> bytes | None:
     """Return what the gateway sends before it closes the connection, or None if it does not listen."""
     received = None
     with suppress(OSError), _open_upstream(host) as upstream:
         upstream.connect(GATEWAY_SOCKET_NAME)
         received = bytearray()
-        upstream.sendall(request)
+        upstream.sendall(request.encode())
         while chunk := upstream.recv(_CHUNK_BYTES):
             received += chunk
     return None if received is None else bytes(received)
 
 
-def _is_result(response: bytes) -> bool:
-    """Return whether a response is complete and its status is not retryable."""
-    head, _, body = response.partition(b"\r\n\r\n")
-    length = _CONTENT_LENGTH_PATTERN.search(head)
-    return (
-        length is not None
-        and len(body) >= int(length[1])
-        and _status_of(head) not in _RETRYABLE_STATUSES
-    )
-
-
-def _status_of(response: bytes) -> int:
-    return int(response.split(maxsplit=2)[1])
+def _parse_result(received: bytes) -> Response | None:
+    """Return the response, unless it is incomplete or its status is retryable."""
+    response = parse_response(received)
+    return None if response is None or response.status in _RETRYABLE_STATUSES else response
 
 
 def _wait_for_disconnect(client: socket.socket) -> None:
@@ -459,29 +484,33 @@ def _wait_for_disconnect(client: socket.socket) -> None:
             gevent.sleep(_RETRY_DELAY_SECONDS)  # bytes after the request are discarded, slowly
 
 
+def _receive(client: socket.socket) -> bytes:
+    chunk: bytes = client.recv(_CHUNK_BYTES)
+    if not chunk:
+        raise ConnectionError("The client has disconnected.")
+    return chunk
+
+
 def _read_headers(client: socket.socket) -> bytes:
-    """Read at least to the end of the headers, or one chunk. Returns b"" if the client disconnected."""
+    """Read at least to the end of the headers, or one chunk. Raises ConnectionError."""
     received = b""
-    while b"\r\n\r\n" not in received and len(received) < _CHUNK_BYTES:
-        if not (chunk := client.recv(_CHUNK_BYTES)):
-            return b""
-        received += chunk
+    while END_OF_HEAD not in received and len(received) < _CHUNK_BYTES:
+        received += _receive(client)
     return received
 
 
-def _https_redirect(request: bytes) -> bytes:
+def _https_redirect(received: bytes) -> bytes:
     r"""Return the response that redirects a plain HTTP request to the same URL with ``https``.
 
     >>> _https_redirect(b"GET /problems HTTP/1.1\r\nHost: lab:7000\r\n\r\n").split(b"\r\n")[1]
     b'Location: https://lab:7000/problems'
     """
-    host = _HOST_PATTERN.search(request)
-    words = request.split(maxsplit=2)
-    if host is None or len(words) < 3 or not words[1].startswith(b"/"):
+    request = parse_request(received)
+    if request is None or not request.header("Host") or not request.target.startswith(b"/"):
         return _BAD_REQUEST_RESPONSE
     return (
         b"HTTP/1.1 308 Permanent Redirect\r\nLocation: https://%s%s\r\n"
-        b"Content-Length: 0\r\nConnection: close\r\n\r\n" % (host[1], words[1])
+        b"Content-Length: 0\r\nConnection: close\r\n\r\n" % (request.header("Host"), request.target)
     )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import http.client
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,9 +18,17 @@ from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
 from accord.gateway import proxy
 from accord.gateway.fair_slots import FairSlots
+from accord.gateway.proxy_messages import Request, parse_request
 from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
-REQUEST = b"POST /run_code HTTP/1.1\r\nUser-Agent: python-requests\r\nContent-Length: 2\r\n\r\n{}"
+RAW_REQUEST = b"POST /run_code HTTP/1.1\r\nHost: lab\r\nContent-Length: 2\r\n\r\n{}"
+REQUEST = Request(
+    method=b"POST",
+    target=b"/run_code",
+    version=b"1.1",
+    headers=((b"Host", b"lab"), (b"Content-Length", b"2")),
+    body=b"{}",
+)
 AUTHENTICATED = b"HTTP/1.1 200 OK\r\nAccord-User: ann\r\nContent-Length: 0\r\n\r\n"
 KEY_PATTERN = re.compile(rb"\r\nIdempotency-Key: \w+")
 Ends = tuple[socket.socket, socket.socket]
@@ -89,7 +99,7 @@ def test_proxy_retries_until_it_gets_a_complete_result(
     gateway.respond_with(b"", make_response(503), make_response(429), result[:-5], result)
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == result
     assert gateway.requests[1:] == [gateway.requests[1]] * 5
-    assert KEY_PATTERN.sub(b"", gateway.requests[1]) == REQUEST
+    assert KEY_PATTERN.sub(b"", gateway.requests[1]) == RAW_REQUEST
 
 
 def test_client_error_is_returned_without_retry(
@@ -99,13 +109,54 @@ def test_client_error_is_returned_without_retry(
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == make_response(422)
 
 
+def start_late_response(compat_proxy: proxy.Proxy, ends: Ends) -> http.client.HTTPResponse:
+    """Return the response that a client gets while the gateway is down, once it has begun its body."""
+
+    def serve() -> None:
+        with ends[0]:
+            ends[0].sendall(compat_proxy.fetch_response(REQUEST, 0.01, ends[0], "lab"))
+
+    gevent.spawn(serve)
+    response = http.client.HTTPResponse(ends[1])
+    response.begin()
+    assert response.read(1) == b" "
+    return response
+
+
 def test_waiting_client_is_kept_alive_until_there_is_a_result(
-    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    waiting = gevent.spawn(compat_proxy.fetch_response, REQUEST, 0.01, ends[0], "lab")
-    assert ends[1].recv(1000).startswith(b"HTTP/1.1 100 Continue\r\n\r\n")
-    gateway.respond_with(make_response(200))
-    assert waiting.get(timeout=30) == make_response(200)
+    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
+    with start_late_response(compat_proxy, ends) as response:
+        gateway.respond_with(make_response(200, b'{"status": "Success"}'))
+        assert (response.status, json.load(response)) == (200, {"status": "Success"})
+
+
+@pytest.mark.parametrize("body", [b'{"detail": "wrong"}', b""])
+def test_late_refusal_cannot_be_taken_for_a_result(
+    gateway: Gateway,
+    compat_proxy: proxy.Proxy,
+    ends: Ends,
+    monkeypatch: pytest.MonkeyPatch,
+    body: bytes,
+) -> None:
+    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
+    with start_late_response(compat_proxy, ends) as response:
+        gateway.respond_with(make_response(422, body))
+        with pytest.raises(http.client.IncompleteRead) as raised:
+            response.read()
+    assert raised.value.partial.strip() == body
+
+
+@pytest.mark.timeout(20)
+@pytest.mark.parametrize(
+    "header",
+    [b"X:" + b" " * 120_000 + bytes([illegal]) + b"x" for illegal in b"\0\v\f\r"]
+    + [b"Content-Length: " + b"1" * 5000],
+    ids=["NUL", "VT", "FF", "CR", "long number"],
+)
+def test_hostile_header_is_rejected_quickly(header: bytes) -> None:
+    assert parse_request(b"GET / HTTP/1.1\r\nHost: lab\r\n" + header + b"\r\n\r\n") is None
 
 
 def test_only_the_retry_of_an_unanswered_request_has_its_key(
@@ -139,13 +190,13 @@ def test_request_of_an_unknown_caller_is_not_retried(
 ) -> None:
     gateway.respond_with(*probes[1:], b"", probe=probes[0])
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab").startswith(b"HTTP/1.1 400 ")
-    assert gateway.requests.count(REQUEST) == 1
+    assert gateway.requests.count(RAW_REQUEST) == 1
 
 
 def test_request_that_forges_a_retryable_status_is_not_retried(
     gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
-    request = REQUEST.replace(b"HTTP/1.1", b"HTTP/1.1 503")
+    request = RAW_REQUEST.replace(b"HTTP/1.1", b"HTTP/1.1 503")
     echo = make_response(401).replace(b"HTTP/1.1", b"HTTP/1.1 503")
     gateway.respond_with(probe=echo)
     ends[1].sendall(request)
@@ -157,7 +208,7 @@ def test_client_that_disconnects_frees_its_slot(
     gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
     def load() -> bytes:
-        return compat_proxy._add_load_header(b"\r\n").split(b": ")[1].split()[0]
+        return compat_proxy._add_load_header(REQUEST).headers[0][1].split()[0]
 
     def hang_up() -> bytes:
         while len(gateway.requests) < 2:
@@ -177,9 +228,10 @@ def test_user_beyond_the_buffer_limit_is_passed_on_unbuffered(
     gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "_IDENTIFY_TIMEOUT_SECONDS", 60)
-    gateway.respond_with()
+    gateway.respond_with(make_response(503))
     with compat_proxy._charge_buffer("ann", 1 << 30):
-        assert compat_proxy._serve_with_retries(ends[0], "lab", REQUEST) == REQUEST
+        gevent.spawn(compat_proxy._serve_with_retries, ends[0], "lab", REQUEST).get(timeout=30)
+        assert ends[1].recv(1000) == make_response(503)
         assert compat_proxy._has_buffer_space("bob", 4 << 20)
 
 
