@@ -179,16 +179,19 @@ def is_responding(
 
     Pass ``unix_socket`` to bypass the proxy.
     """
-    import http.client  # slow, and the services import this module too
+    # Slow, and the services import this module too.
+    from urllib3.connection import HTTPConnection, HTTPException
+    from urllib3.exceptions import HTTPError
 
     host = local_connect_host(settings.host)
-    connection = http.client.HTTPConnection(host, settings.port, timeout=timeout)
+    connection = HTTPConnection(host, settings.port, timeout=timeout)
     try:
         if unix_socket:
             connection.sock = dial(str(unix_socket), timeout)
-        connection.request("GET", path)
-        return connection.getresponse().status > 0
-    except (OSError, http.client.HTTPException):
+        connection.request("GET", path, preload_content=False)
+        with connection.getresponse() as response:
+            return response.status > 0
+    except (OSError, HTTPError, HTTPException):
         return False
     finally:
         connection.close()

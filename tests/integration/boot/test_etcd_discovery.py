@@ -2,8 +2,8 @@
 
 import socket
 
+import httpx
 import pytest
-import requests
 
 from accord.boot.etcd import discovery
 from accord.boot.etcd.discovery import BOOTSTRAP_PROMISE_SECONDS, ProbeServer
@@ -64,7 +64,12 @@ def test_sealed_node_stops_responding_no_cluster(waiting, location):
 def test_cluster_members_get_503(waiting, location):
     """Some other status codes would make them think they were removed."""
     for path in ("/raft/stream/message/1", "/members", "/raft"):
-        assert requests.post(location.peer_url + path, data=b"x", timeout=5).status_code == 503
+        assert (
+            httpx.post(
+                location.peer_url + path, trust_env=False, content=b"x", timeout=5
+            ).status_code
+            == 503
+        )
 
 
 def test_port_in_use_error_names_the_setting(waiting, location, clock):

@@ -4,6 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import httpx
 import pytest
 
 from accord.stores.etcd.client import (
@@ -99,10 +100,10 @@ class LossyProxy(BaseHTTPRequestHandler):
     behind = ""
 
     def do_POST(self):
-        import requests
-
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        response = requests.post(f"http://{self.behind}{self.path}", data=body, timeout=10)
+        response = httpx.post(
+            f"http://{self.behind}{self.path}", trust_env=False, content=body, timeout=10
+        )
         if self.path not in self.lost:
             self.lost.add(self.path)
             self.close_connection = True

@@ -6,17 +6,15 @@ A program that lacks one fails like a wrong one, so a training run would silentl
 from __future__ import annotations
 
 import contextlib
-import http.client
-import json
 import os
 import threading
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 from accord.apps.compat.runner import read_script
 from accord.cli.admin.doctor import MachineCheck
+from accord.client.errors import AccordClientError
+from accord.client.transport import Transport
 from accord.config import Settings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
@@ -34,8 +32,8 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
     url = os.environ.get("ACCORD_URL") or f"http://127.0.0.1:{settings.gateway.port}"
     place = "in the server's SandboxFusion API"
     try:
-        output = _run_on_server(url.rstrip("/"))
-    except (OSError, ValueError, http.client.HTTPException) as error:
+        output = _run_on_server(url)
+    except (AccordClientError, ValueError) as error:
         if name := settings.gateway.compat_environment("sandboxfusion"):
             remedy = (
                 "Start the server, create the environment, and set ACCORD_URL and ACCORD_TOKEN."
@@ -55,18 +53,11 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
 
 
 def _run_on_server(url: str) -> str:
-    """Return the script's output. Raises OSError, HTTPException or ValueError."""
+    """Return the script's output. Raises AccordClientError or ValueError."""
     body = {"language": "bash", "code": read_script(_SCRIPT), "run_timeout": _TIMEOUT_SECONDS}
-    headers = {"Content-Type": "application/json", "User-Agent": "accord-doctor"}
-    if token := os.environ.get("ACCORD_TOKEN"):
-        headers["Authorization"] = f"Bearer {token}"
-    request = urllib.request.Request(f"{url}/run_code", json.dumps(body).encode(), headers)  # noqa: S310 - the user's URL
-    try:
-        with urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS) as response:  # noqa: S310
-            result = json.load(response)
-    except urllib.error.HTTPError as error:
-        with error:
-            raise ValueError(json.load(error).get("detail")) from error
+    transport = Transport(url, os.environ.get("ACCORD_TOKEN"), _TIMEOUT_SECONDS)
+    with contextlib.closing(transport):
+        result = transport.json("POST", "/run_code", json=body)
     if result.get("status") != "Success":
         raise ValueError(result.get("message") or result.get("run_result"))
     return str(result["run_result"]["stdout"])

@@ -7,12 +7,13 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from typing import Any
 
 import msgspec
-import requests
+import urllib3
 
 from accord import logs
 from accord.boot.etcd.paths import EtcdLocation, address_of, host_of, voter_addresses
@@ -32,7 +33,7 @@ from accord.core.cluster.etcd_bootstrap import (
 )
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
-from accord.stores.etcd.client import EtcdClient, EtcdRefused, new_session, parse_member
+from accord.stores.etcd.client import EtcdClient, EtcdRefused, create_pool_manager, parse_member
 from accord.tls.credentials import Credentials
 
 BOOTSTRAP_PROMISE_SECONDS = 30.0
@@ -129,7 +130,7 @@ class _ProbeHandler(BaseHTTPRequestHandler):
             if is_probe
             else b""
         )
-        self.send_response(requests.codes.unavailable)
+        self.send_response(HTTPStatus.SERVICE_UNAVAILABLE)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -167,13 +168,13 @@ def probe_peer(location: EtcdLocation, peer: str, *, bootstrapping: bool = False
     """Probe a peer URL. Return None if it is unreachable. ``bootstrapping`` asks the peer not to
     bootstrap.
     """
-    with new_session(location.credentials) as session:
+    with create_pool_manager(location.credentials) as http:
         try:
             headers = {_BOOTSTRAP_HEADER: "1"} if bootstrapping else {}
-            response = session.get(
-                peer + _MEMBERS_PATH, headers=headers, timeout=PROBE_TIMEOUT_SECONDS
+            response = http.request(
+                "GET", peer + _MEMBERS_PATH, headers=headers, timeout=PROBE_TIMEOUT_SECONDS
             )
-        except requests.RequestException:
+        except urllib3.exceptions.HTTPError:
             return None
     return _parse_probe_response(response)
 
@@ -181,11 +182,11 @@ def probe_peer(location: EtcdLocation, peer: str, *, bootstrapping: bool = False
 _no_cluster_decoder = msgspec.json.Decoder(NoCluster)
 
 
-def _parse_probe_response(response: requests.Response) -> ProbeResponse:
+def _parse_probe_response(response: urllib3.BaseHTTPResponse) -> ProbeResponse:
     try:
-        if response.status_code != requests.codes.ok:
-            return _no_cluster_decoder.decode(response.content)
-        members = msgspec.json.decode(response.content, type=list[dict[str, Any]])
+        if response.status != HTTPStatus.OK:
+            return _no_cluster_decoder.decode(response.data)
+        members = msgspec.json.decode(response.data, type=list[dict[str, Any]])
     except (msgspec.DecodeError, msgspec.ValidationError):
         return None
     cluster_id = response.headers.get("X-Etcd-Cluster-Id", "")

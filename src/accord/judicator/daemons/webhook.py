@@ -12,7 +12,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 
+import certifi
 import msgspec
+import urllib3
 
 from accord import __version__, logs
 from accord.clock import format_timestamp
@@ -99,19 +101,19 @@ class WebhookAssimilator:
         }
 
     def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        import requests  # a tenth of a judicator's start, and most never call a webhook
-
-        with requests.Session() as session:
-            session.trust_env = False  # ignore this host's proxy settings and .netrc
-            response = session.post(
+        with urllib3.PoolManager(ca_certs=certifi.where()) as http:
+            response = http.request(
+                "POST",
                 url,
-                data=body,
+                body=body,
                 headers=headers,
                 timeout=HTTP_TIMEOUT_SECONDS,
-                allow_redirects=False,  # a redirect could bypass the allowlist
-                stream=True,  # do not download the response body
+                retries=False,
+                redirect=False,  # a redirect could bypass the allowlist
+                preload_content=False,  # do not download the response body
             )
-        return response.status_code
+            response.close()
+        return response.status
 
 
 def _is_under_prefix(url: SplitResult, prefix: SplitResult) -> bool:

@@ -7,13 +7,14 @@ zero-valued fields are omitted and integers are encoded as strings.
 from __future__ import annotations
 
 import math
-import threading
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
 from typing import Any
 
 import msgspec
-import requests
+import urllib3
 
 from accord.core.cluster.etcd_bootstrap import EtcdMember
 from accord.core.model.errors import Unavailable
@@ -27,6 +28,7 @@ GRPC_UNAVAILABLE = 14
 
 _CONNECT_TIMEOUT_SECONDS = 1.0
 """Short, because a reachable host accepts at once."""
+_MAX_IDLE_CONNECTIONS = 10
 
 
 class EtcdRefused(Unavailable):
@@ -84,11 +86,10 @@ class EtcdClient:
         self.address = address
         self.credentials = credentials
         self._timeout = timeout
-        self._lock = threading.Lock()
-        self._session = new_session(credentials)
+        self._http = create_pool_manager(credentials)
 
     def close(self) -> None:
-        self._session.close()
+        self._http.clear()
 
     def get(self, key: str) -> bytes | None:
         entry = self.get_entry(key)
@@ -195,60 +196,55 @@ class EtcdClient:
         return {b64decode(kv["key"]).decode(): _parse_entry(kv) for kv in kvs}
 
     def _call(self, path: str, request: Mapping[str, Any]) -> _Response:
-        session = self._session
+        with suppress(urllib3.exceptions.HTTPError):  # the second attempt reports its error
+            return _Response(self._post(path, request), retried=False)
         try:
-            return _Response(self._post(session, path, request), retried=False)
-        except requests.RequestException:
-            self._replace_session(session)
-        try:
-            return _Response(self._post(self._session, path, request), retried=True)
-        except requests.RequestException as error:
-            self._replace_session(self._session)
-            raise self._unreachable_error(error) from error
+            return _Response(self._post(path, request), retried=True)
+        except urllib3.exceptions.HTTPError as error:
+            raise Unavailable(
+                f"etcd at {self.address} does not respond ({type(error).__name__}). Is it running?"
+            ) from error
 
-    def _post(
-        self, session: requests.Session, path: str, request: Mapping[str, Any]
-    ) -> Mapping[str, Any]:
-        timeouts = (min(_CONNECT_TIMEOUT_SECONDS, self._timeout), self._timeout)
-        response = session.post(self._url(path), json=request, timeout=timeouts)
-        if response.status_code != requests.codes.ok:
+    def _post(self, path: str, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        timeout = urllib3.Timeout(
+            connect=min(_CONNECT_TIMEOUT_SECONDS, self._timeout), read=self._timeout
+        )
+        try:
+            response = self._http.request("POST", self._url(path), json=request, timeout=timeout)
+        except urllib3.exceptions.HTTPError:
+            self._http.clear()  # the other connections may lead to the same hung member
+            raise
+        if response.status != HTTPStatus.OK:
             raise _parse_error(response)
-        body: Mapping[str, Any] = response.json()
+        try:
+            body: Mapping[str, Any] = response.json()
+        except ValueError as error:
+            raise urllib3.exceptions.ProtocolError("The response is not JSON.") from error
         return body
-
-    def _replace_session(self, failed: requests.Session) -> None:
-        """Discard the whole session: its other connections may lead to the same hung member."""
-        with self._lock:
-            if self._session is failed:
-                self._session = new_session(self.credentials)
-        failed.close()
 
     def _url(self, path: str) -> str:
         return f"{'https' if self.credentials else 'http'}://{self.address}/v3/{path}"
 
-    def _unreachable_error(self, error: requests.RequestException) -> Unavailable:
-        kind = type(error).__name__
-        return Unavailable(f"etcd at {self.address} does not respond ({kind}). Is it running?")
+
+def create_pool_manager(credentials: Credentials | None) -> urllib3.PoolManager:
+    """Return an HTTP client for etcd that does not retry. Each connection rereads the certificate files."""
+    return urllib3.PoolManager(
+        maxsize=_MAX_IDLE_CONNECTIONS,
+        retries=False,
+        cert_file=str(credentials.node_pem) if credentials else None,
+        ca_certs=str(credentials.nodes_ca_pem) if credentials else None,
+    )
 
 
-def new_session(credentials: Credentials | None) -> requests.Session:
-    """Return an HTTP session for etcd. Certificate files are reread for each connection."""
-    session = requests.Session()
-    session.trust_env = False  # ignore proxy variables: nodes connect directly
-    if credentials:
-        session.cert, session.verify = str(credentials.node_pem), str(credentials.nodes_ca_pem)
-    return session
-
-
-def _parse_error(response: requests.Response) -> EtcdRefused:
+def _parse_error(response: urllib3.BaseHTTPResponse) -> EtcdRefused:
     try:
         body = response.json()
-    except requests.JSONDecodeError:
-        return EtcdRefused(f"HTTP {response.status_code}", 0)
+    except ValueError:
+        return EtcdRefused(f"HTTP {response.status}", 0)
     error = body.get("error")
     if isinstance(error, dict):  # streaming calls nest the error
         body = error
-    message = body.get("message") or error or f"HTTP {response.status_code}"
+    message = body.get("message") or error or f"HTTP {response.status}"
     return EtcdRefused(str(message), int(body.get("code") or body.get("grpc_code") or 0))
 
 

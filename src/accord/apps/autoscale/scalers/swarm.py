@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from typing import Any
 
 import docker
-import requests
 
 from accord.config import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
@@ -44,7 +43,7 @@ class SwarmScaler:
             raise Unavailable(
                 f"Docker refuses to scale pool {self._pool.name}: {reason}."
             ) from error
-        except (docker.errors.DockerException, requests.RequestException) as error:
+        except (docker.errors.DockerException, OSError) as error:
             raise Unavailable(f"Docker does not respond: {type(error).__name__}.") from error
 
     def list_machines(self) -> list[ExecutorName]:
