@@ -88,7 +88,8 @@ _SEND_TIMEOUT_SECONDS = 60.0
 # Reward clients (RL training) give up after a silence of 10 seconds more than the sum of both timeouts.
 _TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
 _DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
-_DEADLINE_MARGIN_SECONDS = 2.0
+_DEADLINE_MARGIN_SECONDS = _IDENTIFY_TIMEOUT_SECONDS + 2.0
+"""The client has already waited while the proxy tried to identify it."""
 _MAX_SILENCE_SECONDS = 50.0
 """Also for clients whose timeout is not in their request."""
 _KEEPALIVE_INTERVAL_SECONDS = 4.0
@@ -107,7 +108,7 @@ def client_timeout(body: bytes | bytearray) -> float:
     """Return the seconds for which the sender of a run request will wait, minus a safety margin.
 
     >>> client_timeout(b'{"code": "1", "compile_timeout": 5, "run_timeout": 2.5}'), client_timeout(b"{}")
-    (15.5, 28.0)
+    (13.5, 26.0)
     """
     timeouts = {name: float(seconds) for name, seconds in _TIMEOUT_FIELD_PATTERN.findall(body)}
     step_timeouts = (
