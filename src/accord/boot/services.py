@@ -249,8 +249,10 @@ def node_services(
         return _gateway_services(settings, layout)
     judicator_spec = judicator_service(layout, judicator, depends_on=("mongodb",))
     return [
-        _database_service("etcd", layout, lambda: _etcd_ready(settings)),
-        _database_service("mongodb", layout, lambda: _mongodb_ready(settings), "etcd"),
+        _database_service("etcd", layout, lambda: _is_database_ready("etcd", settings)),
+        _database_service(
+            "mongodb", layout, lambda: _is_database_ready("mongodb", settings), "etcd"
+        ),
         _without_start_timeout(
             _replace(judicator_spec, healthy=lambda: responds_without_store(judicator()))
         ),
@@ -278,16 +280,9 @@ def _without_start_timeout(service: ServiceSpec) -> ServiceSpec:
     return _replace(service, start_timeout=math.inf)
 
 
-# Imported lazily: these modules load the etcd and MongoDB clients, which ``accord up`` does not need.
+def _is_database_ready(name: str, settings: Settings) -> bool:
+    # Lazily, because ``accord up`` needs neither. Both at once, because threads that import the same
+    # packages in different orders can fail.
+    from accord.boot import etcd, mongodb
 
-
-def _etcd_ready(settings: Settings) -> bool:
-    from accord.boot import etcd
-
-    return etcd.is_ready(settings)
-
-
-def _mongodb_ready(settings: Settings) -> bool:
-    from accord.boot import mongodb
-
-    return mongodb.is_ready(settings)
+    return etcd.is_ready(settings) if name == "etcd" else mongodb.is_ready(settings)

@@ -180,18 +180,18 @@ def is_responding(
     Pass ``unix_socket`` to bypass the proxy.
     """
     # Slow, and the services import this module too.
-    from urllib3.connection import HTTPConnection, HTTPException
-    from urllib3.exceptions import HTTPError
+    # Importing a submodule first can fail while another thread imports the package.
+    import urllib3
 
     host = local_connect_host(settings.host)
-    connection = HTTPConnection(host, settings.port, timeout=timeout)
+    connection = urllib3.connection.HTTPConnection(host, settings.port, timeout=timeout)
     try:
         if unix_socket:
             connection.sock = dial(str(unix_socket), timeout)
         connection.request("GET", path, preload_content=False)
         with connection.getresponse() as response:
             return response.status > 0
-    except (OSError, HTTPError, HTTPException):
+    except (OSError, urllib3.exceptions.HTTPError, urllib3.connection.HTTPException):
         return False
     finally:
         connection.close()
