@@ -146,8 +146,11 @@ class SlowClientBudget:
             self._release(heaviest_host, oldest)
             oldest.kill(block=False)
         try:
-            with gevent.Timeout(timeout, TimeoutError):
+            # Not TimeoutError yet: that is an OSError, which code in the block may take for a failed socket.
+            with gevent.Timeout(timeout, False):
                 yield
+                return
+            raise TimeoutError
         finally:
             self._release(host, current)
 

@@ -132,6 +132,20 @@ def test_waiting_client_is_kept_alive_until_there_is_a_result(
         assert (response.status, json.load(response)) == (200, {"status": "Success"})
 
 
+@pytest.mark.timeout(30)
+def test_client_is_kept_alive_while_the_gateway_hangs(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxy, "_IDENTIFY_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(proxy, "_MAX_SILENCE_SECONDS", 0.01)
+    gateway.respond_with()
+    gateway.responses.get()  # not even the probe gets a response
+    ends[1].sendall(RAW_REQUEST)
+    serving = gevent.spawn(compat_proxy._handle_connection, ends[0], ("lab", 1))
+    assert ends[1].recv(1000).startswith(b"HTTP/1.1 200 ")
+    serving.kill()
+
+
 @pytest.mark.parametrize("body", [b'{"detail": "wrong"}', b""])
 def test_late_refusal_cannot_be_taken_for_a_result(
     gateway: Gateway,
