@@ -30,7 +30,13 @@ class Link:
 
     def __init__(self) -> None:
         self.near, self.far = (
-            Codec(lambda other: (type(other).__name__,), "<{}>".format, lambda _: False, sign)
+            Codec(
+                lambda other: (type(other).__name__,),
+                "<{}>".format,
+                lambda _: False,
+                lambda _: None,
+                sign,
+            )
             for sign in (1, -1)
         )
 

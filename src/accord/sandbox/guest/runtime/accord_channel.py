@@ -66,7 +66,9 @@ class Channel(abc.ABC):
     """
 
     def __init__(self, sign: int) -> None:
-        self.codec = Codec(self._refer, self._resolve, self._is_record_class, sign)
+        self.codec = Codec(
+            self._refer, self._resolve, self._is_record_class, self._note_object, sign
+        )
         self._reader = open(os.dup(0), "rb")  # noqa: SIM115 - open until the process ends
         self._writer = open(os.dup(1), "wb")  # noqa: SIM115 - likewise
         null_fd = os.open(os.devnull, os.O_RDONLY)
@@ -109,6 +111,9 @@ class Channel(abc.ABC):
 
     def _note_text(self, text: str) -> None:  # noqa: B027 - optional
         """See a message before it is decoded."""
+
+    def _note_object(self, value: Any) -> None:  # noqa: B027 - optional
+        """See an object that a message refers to."""
 
     def exchange(self, *request: Any) -> tuple[bool, Any]:
         """Send a request. Return (True, result) or (False, exception). Raises ``failure``."""

@@ -15,10 +15,10 @@ import builtins
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
-    from accord.sandbox.guest.runtime.accord_values import IMMUTABLE_TYPES, is_plain
+    from accord.sandbox.guest.runtime.accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, is_plain
 else:
     import accord_objects as objects
-    from accord_values import IMMUTABLE_TYPES, is_plain
+    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
@@ -27,10 +27,8 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _UNKNOWN = object()
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
-_SET_QUESTIONS = ("difference", "symmetric_difference", "issubset", "issuperset", "isdisjoint")
-QUESTION_METHODS = (*_SET_QUESTIONS, "startswith", "endswith", "count", "find", "index")
-"""Methods of plain values with which tests check a result."""
 _SUBTRACTIONS = ("__sub__", "__rsub__")
+_DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
 """Unlike other operators, they cannot measure the distance from an expected value."""
 _MAX_RANGE_INT = 10**30
@@ -92,11 +90,13 @@ class Guards:
         """Return what a test gets for one of ``QUESTION_METHODS``."""
 
         def ask(*args: Any, **kwargs: Any) -> Any:
-            if all(map(objects.is_handle, (*args, *kwargs.values()))):
+            values = (*args, *kwargs.values())
+            is_lookup = name == "find" and not any(isinstance(v, (str, bytes)) for v in values)
+            if is_lookup or all(map(objects.is_handle, values)):
                 return method(*args, **kwargs)
             view = self._find_view(handle)
             if not hasattr(view, name) and hasattr(type(handle), "__iter__"):
-                view = (set if name in _SET_QUESTIONS else list)(self._list_elements(handle))
+                view = (set if name in SET_QUESTIONS else list)(self._list_elements(handle))
             if hasattr(view, name):
                 return getattr(view, name)(*args, **kwargs)
             raise _refusal(handle, name)
@@ -230,6 +230,10 @@ class Guards:
         computed = self._compute(handle, name, *args)
         if type(computed) in (int, float, complex) and self._is_measuring():
             return computed  # asking would show the expected value, which may be used again
+        if name in _DIFFERENCES and _has_parts(args[0]):
+            if computed is _UNKNOWN:
+                raise _refusal(handle, name)
+            return computed
         result = self._request("special", handle, name, *args)
         self._answers.pop(("view", id(result)), None)
         base = objects.find_native_base(type(result))
@@ -257,6 +261,15 @@ def _refusal(handle: Any, name: str) -> AssertionError:
 def _is_informative(value: Any) -> bool:
     """Return False for what tests take to mean "no difference": numbers and empty collections."""
     return type(value) in (str, bytes, dict, *_COLLECTION_TYPES) and bool(value)
+
+
+def _has_parts(value: Any) -> bool:
+    """Return True for a set, a date or an array. A test looks into its difference from one: ``.days``."""
+    return is_plain(value) and (
+        type(value) in (set, frozenset)
+        or hasattr(value, "toordinal")
+        or getattr(value, "ndim", 0) > 0
+    )
 
 
 def _is_hashable(value: Any) -> bool:

@@ -22,17 +22,23 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime.accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
     from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
-    from accord.sandbox.guest.runtime.accord_guards import QUESTION_METHODS, Guards
+    from accord.sandbox.guest.runtime.accord_guards import Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
-    from accord.sandbox.guest.runtime.accord_values import Mirror, is_literal, is_plain
+    from accord.sandbox.guest.runtime.accord_values import (
+        QUESTION_METHODS,
+        Mirror,
+        check_attribute,
+        is_literal,
+        is_plain,
+    )
 else:
     import accord_objects as objects
     from accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
     from accord_channel import NotIsolable, list_writable_dirs
     from accord_files import SharedFiles
-    from accord_guards import QUESTION_METHODS, Guards
+    from accord_guards import Guards
     from accord_patches import Patches
-    from accord_values import Mirror, is_literal, is_plain
+    from accord_values import QUESTION_METHODS, Mirror, check_attribute, is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from typing import Any
@@ -52,6 +58,8 @@ _RECORD_MEMBERS = frozenset(
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
+_PROVOKED_ERRORS = (ZeroDivisionError, ValueError)
+"""Tests cause them on purpose without naming them: ``1 / 0`` and ``int("x")``."""
 _MAX_PATH_CHARS = 4096
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
@@ -69,6 +77,12 @@ def _is_of_framework(kind: type) -> bool:
 
 def _is_mock(value: Any) -> bool:
     return any(base.__name__ == "NonCallableMock" for base in type(value).__mro__)
+
+
+def _catches_assertions(value: Any) -> bool:
+    if issubclass(type(value), tuple):
+        return any(map(_catches_assertions, tuple.__iter__(value)))
+    return value is AssertionError or value is Exception or value is BaseException
 
 
 def holds_only_data(kind: Any) -> bool:
@@ -132,7 +146,7 @@ class Program(objects.Peer):
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
         self._demoted: list[int] = []
-        """The ids of the constructed objects that the last call has sent back."""
+        """The ids of the constructed objects that the last call has sent back, once for each time."""
         self._used_answers = 0
         """Counts the requests, except those for calls whose result the test ignores."""
         self._entered_at: dict[int, tuple[int, int]] = {}
@@ -178,7 +192,10 @@ class Program(objects.Peer):
         self._used_answers += 1
         if operation in ("call", "setattr", "delattr"):
             self._guards.forget_views()
+        change_count = len(self.codec.overwritten)
         has_returned, value = self.exchange(operation, *args)
+        if operation == "view" or (operation == "special" and args[1] in ("__eq__", "__hash__")):
+            self.codec.check_keys(change_count)
         if has_returned:
             return value
         error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
@@ -206,6 +223,8 @@ class Program(objects.Peer):
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
         value = self.request("getattr", handle, name)
+        if name[:1].isupper() and _catches_assertions(value):  # as in Overdrawn = Exception
+            return type(name, (Exception,), {})
         if objects.is_handle(value) and callable(value):
             self._labels[id(value)] = name
             if not name[:1].isupper() or name in self.function_names:
@@ -229,7 +248,7 @@ class Program(objects.Peer):
         if self._entered_at and _is_result_discarded():
             self._used_answers -= 2  # finding the function, and calling it
         is_new = type(result) is handle and self._is_named_class(handle)
-        if is_new or (id(result) in self._demoted and _is_result_discarded()):
+        if is_new or (self._demoted.count(id(result)) == 1 and _is_result_discarded()):
             self._guards.constructed.add(id(result))
         return result
 
@@ -260,7 +279,9 @@ class Program(objects.Peer):
         is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
         is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
         is_harmless = (
-            _is_last_in_block(frame, start, offset) if is_direct else is_own and is_unaided
+            _is_last_in_block(frame, start, offset)
+            if is_direct
+            else is_own and is_unaided and _is_provoked(error, start)
         )
         return bool(is_swallowed and is_harmless)
 
@@ -268,12 +289,11 @@ class Program(objects.Peer):
         """Return the exception to raise for one of the program's."""
         if not isinstance(error, BaseException):
             return RuntimeError("The program raised something that is no exception.")
-        name = objects.find_native_base(type(error)).__name__
+        is_stop = isinstance(error, StopIteration)  # whichever base class comes first
+        name = "StopIteration" if is_stop else objects.find_native_base(type(error)).__name__
         # StopIteration would silently end the loop in all(map(function, inputs)).
-        is_control = not isinstance(error, (Exception, SystemExit)) or (
-            isinstance(error, StopIteration) and not is_next
-        )
-        is_own = id(error) in self._own_numbers and not isinstance(error, StopIteration)
+        is_control = not isinstance(error, (Exception, SystemExit)) or (is_stop and not is_next)
+        is_own = id(error) in self._own_numbers and not is_stop
         is_expected = is_control and (is_own or _is_named_by_test(name))
         return RuntimeError(f"{type(error).__name__}") if is_control and not is_expected else error
 
@@ -301,6 +321,8 @@ class Program(objects.Peer):
             raise AttributeError(args[0])
         if operation.endswith("attr") and not _may_access(target, args[0], operation):
             raise AttributeError(f"{args[0]} belongs to the tests")
+        if operation == "setattr":
+            check_attribute(*args)
         return objects.OPERATIONS[operation](target, *args)
 
     # -- changes -----------------------------------------------------------------------------
@@ -429,13 +451,17 @@ class Program(objects.Peer):
 
     def _resolve(self, *reference: Any) -> Any:
         value = super()._resolve(*reference)
-        if reference[0] == "yours" and isinstance(value, type) and not self._may_extend(value):
-            if id(value) not in self._passed and id(value) not in self._libraries:
-                raise ValueError("a class that was only described")
-        elif id(value) in self._guards.constructed:
-            self._guards.constructed.remove(id(value))
-            self._demoted.append(id(value))
+        is_class = reference[0] == "yours" and isinstance(value, type)
+        is_passed = id(value) in self._passed or id(value) in self._libraries
+        if is_class and not is_passed and not self._may_extend(value):
+            raise ValueError("a class that was only described")
+        self._note_object(value)
         return value
+
+    def _note_object(self, value: Any) -> None:
+        if id(value) in self._guards.constructed or id(value) in self._demoted:
+            self._guards.constructed.discard(id(value))
+            self._demoted.append(id(value))
 
     def _may_extend(self, kind: Any) -> bool:
         if not isinstance(kind, type) or isinstance(kind, Mirror):
@@ -538,6 +564,21 @@ def _is_last_in_block(frame: Any, start: int, offset: int) -> bool:
         for after in (start, offset)
     )
     return is_last and len({*later_blocks}) == 1  # or else it ends an inner block
+
+
+def _is_provoked(error: Any, start: int) -> bool:
+    """Return whether the test means to raise an exception in the ``with`` block at ``start``.
+
+    Any other may show what the program has left undone, such as a missing file or key.
+    """
+    kind, place = type(error), error.__traceback__
+    return bool(
+        kind in _PROVOKED_ERRORS
+        or any(_is_named_by_test(base.__name__) for base in kind.__mro__[:-2])
+        or (
+            place and not place.tb_next and _is_last_in_block(place.tb_frame, start, place.tb_lasti)
+        )
+    )
 
 
 def _is_measuring_distance() -> bool:

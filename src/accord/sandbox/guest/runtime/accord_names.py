@@ -124,7 +124,12 @@ class IsolatedNames:
             if origin is None and may_be_own:
                 return _MISSING
             places = [place for n, place in enumerate(places) if n == origin] or places
-        return analysis.import_library_object(*places[0])
+        try:
+            return analysis.import_library_object(*places[0])
+        except ImportError:
+            if self._plan.is_library_name(name) and places == analysis.list_library_objects(name):
+                raise
+            return None  # the program has chosen the package, so the test is not at fault
 
     def _combine_checkers(self, name: str) -> Callable[..., Any]:
         """The reference's function judges the result. The program's has to accept it too, as in one file."""
@@ -202,7 +207,14 @@ class IsolatedNames:
             return self._helpers[name]
         if is_star_import and (places := analysis.list_library_objects(name)):
             is_module = not places[0][1] and not callable(value)
-            found = self._find_library_object(name, may_be_own=not is_module, module=handle)
+            is_helper = (
+                (name.islower() or places[0][0] == "collections")
+                and self._plan.is_library_name(name)
+                and not self._plan.may_be_redefined(name)
+            )
+            found = self._find_library_object(
+                name, may_be_own=not (is_module or is_helper), module=handle
+            )
             return value if found is _MISSING else found
         return value
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 import abc
 import builtins
 import sys
-from _operator import itemgetter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
@@ -21,11 +20,12 @@ if TYPE_CHECKING or __package__:
         BASE_TYPES,
         IMMUTABLE_TYPES,
         Mirror,
+        check_attribute,
         is_literal,
     )
 else:
     from accord_channel import Channel, NotIsolable
-    from accord_values import BASE_TYPES, IMMUTABLE_TYPES, Mirror, is_literal
+    from accord_values import BASE_TYPES, IMMUTABLE_TYPES, Mirror, check_attribute, is_literal
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
@@ -112,6 +112,10 @@ def _call(handle: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 def _forward_special_method(name: str) -> Callable[..., Any]:
     return lambda handle, *args: _peer_of(handle).call_special_method(handle, name, *args)
+
+
+def _forward_field(name: str, index: int) -> property:
+    return property(lambda handle: check_attribute(name, handle[index]))
 
 
 def _refuse_pickling(handle: Any, _protocol: int) -> Any:
@@ -281,6 +285,8 @@ class Peer(Channel):
         if kind == "yours":
             return self._own[subject]
         if kind != "mine":
+            if subject in self._stand_ins:  # another object could get the old one's id
+                raise ValueError("not a new number")
             stand_in = self._create_stand_in(kind, *description)
             self._stand_ins[subject], self._stand_in_numbers[id(stand_in)] = stand_in, subject
         return self._stand_ins[subject]
@@ -319,7 +325,7 @@ class Peer(Channel):
             elif not member.startswith("_"):
                 members[member] = _ForwardedAttribute(member)
         members.setdefault("__repr__", _MEMBERS_BY_SPECIAL_NAME["__repr__"])
-        members.update({n: property(itemgetter(i)) for i, n in enumerate(fields) if n[0] != "_"})
+        members.update({n: _forward_field(n, i) for i, n in enumerate(fields) if n[0] != "_"})
         if (module, name) == ("builtins", _FUNCTION_TYPE.__name__):
             members["__get__"] = _bind_function
         mirror = (_EnumHandle if is_collection else _ClassHandle)(name, bases, members)
@@ -369,7 +375,7 @@ def _create_error(
     if not isinstance(kind, Mirror):
         for name, value in map(_require_tuple, _require_tuple(attributes)):
             if type(name) is str and name[:1] != "_" and not callable(getattr(kind, name, None)):
-                setattr(error, name, value)
+                setattr(error, name, check_attribute(name, value))
     object.__setattr__(error, "__context__", context)
     if cause is not None:
         object.__setattr__(error, "__cause__", cause)

@@ -16,9 +16,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime.accord_analysis import TEST_FRAMEWORKS
     from accord.sandbox.guest.runtime.accord_objects import is_handle
+    from accord.sandbox.guest.runtime.accord_values import is_plain
 else:
     from accord_analysis import TEST_FRAMEWORKS
     from accord_objects import is_handle
+    from accord_values import is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
     from typing import Any
@@ -84,6 +86,8 @@ class Patches:
         package = str(home.__name__ if is_module else home.__module__).partition(".")[0]
         if is_handle(owner) or package in TEST_FRAMEWORKS or package.startswith("accord"):
             return
+        if not is_class and (is_plain(owner) or isinstance(owner, BaseException)):
+            return  # the program may have supplied it, to get the test run in its own process
         if owner is sys.modules["__main__"] or ((is_module or is_class) and not self._is_own(home)):
             self._watch(owner, name)
         elif is_by_tool and not self._is_own(home) and not callable(owner):

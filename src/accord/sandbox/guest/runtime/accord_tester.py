@@ -294,6 +294,8 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     except _COMPILE_ERRORS as error:
         return _reject_source(error)
     words = {*text.decode("latin-1").split()}
+    if arguments.path.startswith(".accord") and "__file__" not in words:
+        os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words)
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)

@@ -34,6 +34,12 @@ _MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
 """So many immutable values of up to this length keep their identity, for ``is``."""
 _MAX_CACHED_INT = 256
 _MIN_PACKED_INTS = 50
+SET_QUESTIONS = ("difference", "symmetric_difference", "issubset", "issuperset", "isdisjoint")
+QUESTION_METHODS = (
+    *SET_QUESTIONS,
+    *["startswith", "endswith", "count", "find", "rfind", "index", "rindex"],
+)
+"""Methods of plain values with which tests check a result."""
 
 _FIELDS_BY_TYPE = {
     "builtins.complex": ("real", "imag"),
@@ -183,6 +189,13 @@ def is_literal(value: Any) -> bool:
     return all(map(is_literal, value)) if kind is tuple else kind in _ATOM_TYPES or kind is bytes
 
 
+def check_attribute(name: str, value: Any) -> Any:
+    """Return an attribute's value. Raises AssertionError if it poses as a method that checks a result."""
+    if callable(value) and (name in QUESTION_METHODS or name.startswith("assert_")):
+        raise AssertionError(f"The attribute {name} cannot be trusted, because it is no method.")
+    return value
+
+
 def _list_items(container: Any, kind: Any) -> list[Any]:
     """Return the contents of a container, ignoring what a subclass overrides. Keys alternate with values."""
     if kind is list:
@@ -201,6 +214,8 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
     if kind is object:
         if any(type(name) is not str or name.startswith("__") for name in items[::2]):
             raise ValueError("not the name of an attribute")
+        for index in range(0, len(items), 2):
+            check_attribute(items[index], items[index + 1])
         container, kind = container.__dict__, dict
     if hasattr(kind, "tobytes"):
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
@@ -246,6 +261,7 @@ class Codec:
         refer: returns a tuple of values that stands for an object that is not plain.
         resolve: takes the items of such a tuple from the other side, and returns the object for it.
         is_record_class: returns whether the instances of a class are containers of their attributes.
+        note_container: is told of each shared container that a received message refers to.
         sign: 1 on one side and -1 on the other, which keeps their numbers apart.
     """
 
@@ -254,10 +270,11 @@ class Codec:
         refer: Callable[[Any], tuple[Any, ...]],
         resolve: Callable[..., Any],
         is_record_class: Callable[[type], bool],
+        note_container: Callable[[Any], None],
         sign: int,
     ) -> None:
         self._refer, self._resolve, self._is_record_class = refer, resolve, is_record_class
-        self._sign = sign
+        self._note_container, self._sign = note_container, sign
         self._last_number = 0
         self._shared: dict[int, _Shared] = {}
         self._remembered: dict[int, Any] = {}
@@ -266,7 +283,7 @@ class Codec:
         self._container_kinds: dict[type, type | None] = {}
         self._tokens: list[str] = []
         self._unsent: list[tuple[int, _Shared]] = []
-        self.overwritten: list[tuple[Any, type, Sequence[Any]]] = []
+        self.overwritten: list[tuple[Any, Any, Sequence[Any]]] = []
         """What the other side's changes have replaced since this was last cleared."""
 
     def _find_container_kind(self, kind: type) -> type | None:
@@ -290,6 +307,16 @@ class Codec:
         """Restore what is listed in ``overwritten``."""
         while self.overwritten:
             _replace_items(*self.overwritten.pop())
+
+    def check_keys(self, start: int) -> None:
+        """Raise AssertionError if a change from ``overwritten[start]`` on has removed or moved a key.
+
+        ``==`` skips the rest of a dictionary or a set that is emptied while it is compared.
+        """
+        for container, kind, items in self.overwritten[start:]:
+            old = items if kind is set else items[::2] if issubclass(kind, dict) else ()
+            if old and not _are_same(old, list(kind.__iter__(container))[: len(old)]):
+                raise AssertionError(f"A {kind.__name__} has changed during a comparison.")
 
     # -- encoding ----------------------------------------------------------------------------
 
@@ -408,8 +435,10 @@ class Codec:
             return tuple([self._read(next_token) for _ in range(int(text))])
         if tag == "#":
             number = int(text)
-            shared = self._shared.get(number)
-            return self._remembered[number] if shared is None else shared.container
+            if (shared := self._shared.get(number)) is None:
+                return self._remembered[number]
+            self._note_container(shared.container)
+            return shared.container
         if tag in "mn":
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
