@@ -11,8 +11,7 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator
-
-import msgspec
+from dataclasses import dataclass
 
 _FENCE = "```"
 _FENCED_PRIORITY, _UNCLOSED_PRIORITY, _HEURISTIC_PRIORITY = 30, 20, 10
@@ -43,7 +42,8 @@ _PYTHON_DEFINITION_PATTERN = re.compile(r"(?:def|class) .")
 _SQL_PATTERN = re.compile(r"^\s*(?:select|with\s[^\n]+as)[^;]*", re.MULTILINE | re.IGNORECASE)
 
 
-class CodeBlock(msgspec.Struct):
+@dataclass
+class CodeBlock:
     """A candidate for the program."""
 
     priority: int
