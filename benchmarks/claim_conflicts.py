@@ -130,7 +130,6 @@ def main() -> None:
     with replica_set(members=1) as servers:
         (mongod,) = (child for child in psutil.Process().children() if child.name() == "mongod")
         for number in range(options.rounds):
-            # New ones each round, because judicators keep reserving for a while after a race.
             with start_judicators(servers) as judicators:
                 arrangements = {
                     "one": judicators[:1] * EXECUTORS,
