@@ -29,7 +29,7 @@ PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
-.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor docs dist bench deps-system clean
+.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -159,7 +159,16 @@ $(PYTHON_TESTS):
 	else echo "Debian has no $$package. The tests of accord.futures then need the interpreter's own." >&2; fi && \
 	rm -r "$$folder"
 
-deps-system: $(APIS) $(PYTHON_TESTS) ## Install the Debian packages for the full test suite (as root)
+# No lock file: it would name the registry that was used.
+NODE_PACKAGES := tests/support/node/node_modules/.installed
+
+$(NODE_PACKAGES): tests/support/node/package.json | debian-packages
+	cd tests/support/node && npm install --silent --no-package-lock --no-audit --no-fund --ignore-scripts
+	@touch $@
+
+deps-system: debian-packages $(NODE_PACKAGES) ## Install the Debian and npm packages for the full test suite (as root)
+
+debian-packages: $(APIS) $(PYTHON_TESTS)
 	@missing=; for pair in $(TOOLS); do \
 	  command -v "$${pair%%:*}" >/dev/null || [ -f "$${pair%%:*}" ] || missing="$$missing $${pair##*:}"; done; \
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \
