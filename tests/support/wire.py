@@ -3,13 +3,27 @@
 from __future__ import annotations
 
 from accord.apps.autoscale.interface import PoolCalls
-from accord.apps.problems.interface import CourseCalls, ProblemCalls, ScoreCalls
+from accord.apps.problems.interface import (
+    AssignmentCalls,
+    CourseCalls,
+    ProblemCalls,
+    ScoreCalls,
+    SubmissionCalls,
+)
 from accord.ports.calls import remote_calls_of
 from accord.ports.judicator import Judicator
 from accord.rpc import dispatch
 from accord.rpc.methods import methods_by_name
 
-PROTOCOLS: tuple[type, ...] = (Judicator, ProblemCalls, ScoreCalls, CourseCalls, PoolCalls)
+PROTOCOLS: tuple[type, ...] = (
+    Judicator,
+    ProblemCalls,
+    AssignmentCalls,
+    SubmissionCalls,
+    ScoreCalls,
+    CourseCalls,
+    PoolCalls,
+)
 CALLS = [call for protocol in PROTOCOLS for call in remote_calls_of(protocol)]
 SERVICES = list(dict.fromkeys(call.service for call in CALLS))
 METHODS = methods_by_name(CALLS)

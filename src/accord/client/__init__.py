@@ -28,6 +28,7 @@ from accord.client.errors import (
     Unreachable,
 )
 from accord.client.model import (
+    Assignment,
     Batch,
     Case,
     Event,
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 __all__ = [
     "DEFAULT_URL",
     "AccordClientError",
+    "Assignment",
     "AsyncClient",
     "Batch",
     "Case",

@@ -1,4 +1,4 @@
-"""The client's methods for courses: members, an ordered list of problems, and scores."""
+"""The client's methods for courses: members, assignments, and scores."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import IO, Any
 from urllib.parse import quote
 
-from accord.client.problems import ProblemMethods
+from accord.client.model import Assignment
+from accord.client.problems import ProblemMethods, target_path
 
 _COURSES_PATH = "/api/v1/courses"
 
@@ -22,16 +23,84 @@ class CourseMethods(ProblemMethods):
         return courses
 
     def update_course(self, name: str, **fields: Any) -> Mapping[str, Any]:
-        """Create a course, or update its ``title``, ``students``, ``teachers``, ``problems`` or ``contest``,
-        and return it.
+        """Create a course, or update its ``title``, ``students``, ``teachers``, ``timezone``,
+        ``problems`` or ``contest``, and return it.
 
-        Omitted fields are unchanged. ``contest`` has ``starts`` and ``ends``, and optionally ``ranking``,
-        ``penalty_minutes`` and ``freeze_minutes``. None removes it.
+        Omitted fields are unchanged. ``problems`` lists all assignments in order; a new name assigns that
+        problem. ``contest`` has ``starts`` and ``ends``, and optionally ``ranking``, ``penalty_minutes``
+        and ``freeze_minutes``. None removes it.
         """
         course: Mapping[str, Any] = self._http.json(
             "PUT", _course_path(name), idempotent=True, json=fields
         )
         return course
+
+    def copy_course(
+        self, name: str, new_name: str, *, shift_days: int, title: str = ""
+    ) -> Mapping[str, Any]:
+        """Copy a course's assignments to a new course, and return that. Its other teachers are invited.
+
+        All times move by ``shift_days`` calendar days. Raises Conflict if the name is taken.
+        """
+        body = {"name": new_name, "shift_days": shift_days, "title": title}
+        course: Mapping[str, Any] = self._http.json("POST", f"{_course_path(name)}/copy", json=body)
+        return course
+
+    def assignments(self, course: str) -> Sequence[Assignment]:
+        """Return the assignments of a course that you may see, in order."""
+        page = self._http.json("GET", f"{_course_path(course)}/assignments", idempotent=True)
+        return [Assignment.from_json(item) for item in page["items"]]
+
+    def assignment(self, name: str) -> Assignment:
+        """Return the assignment ``COURSE/NAME``."""
+        return Assignment.from_json(self._http.json("GET", _assignment_path(name), idempotent=True))
+
+    def put_assignment(self, name: str, **fields: str | float | None) -> Assignment:
+        """Create the assignment ``COURSE/NAME``, or change its fields, and return it.
+
+        The fields are ``problem`` (by default ``NAME``), ``version``, ``title``, ``hidden``, ``opens``,
+        ``closes``, ``late_days``, ``late_penalty``, ``max_attempts``, ``count_compile_errors`` and
+        ``scoring_submission``. Omitted ones are unchanged, and None removes a value. Times are seconds since
+        the epoch, or ISO 8601, by default in the course's time zone.
+        """
+        path = _assignment_path(name)
+        return Assignment.from_json(self._http.json("PUT", path, idempotent=True, json=fields))
+
+    def delete_assignment(self, name: str) -> None:
+        """Remove the assignment ``COURSE/NAME``. Its submissions are kept."""
+        self._http.request("DELETE", _assignment_path(name), idempotent=False)
+
+    def adjust(self, assignment: str, user: str, **fields: str | float | None) -> Mapping[str, Any]:
+        """Change a student's ``extension`` (a time), ``extra_attempts``, manual ``points`` or ``comment`` in
+        the assignment ``COURSE/NAME``, and return all of them.
+
+        Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the user is
+        no student of the course.
+        """
+        path = f"{_assignment_path(assignment)}/adjustments/{quote(user, safe='')}"
+        adjustment: Mapping[str, Any] = self._http.json("PATCH", path, idempotent=True, json=fields)
+        return adjustment
+
+    def adjustments(self, assignment: str) -> Sequence[Mapping[str, Any]]:
+        """Return the adjustments in the assignment ``COURSE/NAME``: all, or a student's own."""
+        path = f"{_assignment_path(assignment)}/adjustments"
+        return list(self._http.json("GET", path, idempotent=True)["items"])
+
+    def course_members(self, course: str) -> Sequence[Mapping[str, str]]:
+        """Return the students and assistants, each with ``user``, ``name``, ``section`` and ``role``."""
+        path = f"{_course_path(course)}/members"
+        return list(self._http.json("GET", path, idempotent=True)["items"])
+
+    def update_member(self, course: str, user: str, **fields: str) -> Mapping[str, str]:
+        """Change a member's ``name``, ``section`` or ``role`` (student or assistant), and return them."""
+        path = f"{_course_path(course)}/members/{quote(user, safe='')}"
+        member: Mapping[str, str] = self._http.json("PATCH", path, idempotent=True, json=fields)
+        return member
+
+    def remove_member(self, course: str, user: str) -> None:
+        """Remove a student or an assistant from a course. Their submissions are kept."""
+        path = f"{_course_path(course)}/members/{quote(user, safe='')}"
+        self._http.request("DELETE", path, idempotent=False)
 
     def accept_course(self, name: str) -> None:
         """Accept an invitation to teach a course. Raises NotFound if you have none."""
@@ -48,37 +117,53 @@ class CourseMethods(ProblemMethods):
         *,
         reissue_tokens: bool = False,
         rows: Sequence[Mapping[str, str]] = (),
+        role: str | None = None,
     ) -> Sequence[Mapping[str, str | None]]:
         """Add users to a course, creating it if necessary.
 
         Returns each ``user`` with a ``token`` and a sign-in ``link``, or None if the user already had a
         token. Tokens cannot be retrieved later. ``reissue_tokens`` replaces the token of every listed
         user. ``user`` differs from ``listed_as`` if another teacher's course has that name. ``rows`` has
-        each student's row of the class list, for the export of scores.
+        each student's row of the class list, for their name and section and the export of scores.
+        ``role`` may be ``assistant``.
         """
-        body = {"students": list(students), "reissue": reissue_tokens, "rows": list(rows)}
+        body = {
+            "students": list(students),
+            "reissue": reissue_tokens,
+            "rows": list(rows),
+            "role": role,
+        }
         credentials: Sequence[Mapping[str, str | None]] = self._http.json(
             "POST", f"{_course_path(course)}/students", json=body
         )["items"]
         return credentials
 
-    def course_scores(self, course: str, problem: str = "") -> Mapping[str, Any]:
-        """Return a course's scoreboard: users by problem, or by test case if ``problem`` is given."""
-        path, query = f"{_course_path(course)}/scores", {"problem": problem}
+    def course_scores(self, course: str, problem: str = "", section: str = "") -> Mapping[str, Any]:
+        """Return a course's scoreboard: users by assignment, or by test case of the assignment ``problem``.
+
+        ``section`` selects the students of one section.
+        """
+        path, query = f"{_course_path(course)}/scores", {"problem": problem, "section": section}
         scores: Mapping[str, Any] = self._http.json("GET", path, idempotent=True, params=query)
         return scores
 
-    def course_scores_csv(self, course: str, problem: str = "") -> str:
+    def course_scores_csv(self, course: str, problem: str = "", section: str = "") -> str:
         """Return the scoreboard of ``course_scores`` as CSV."""
-        query = {"problem": problem, "format": "csv"}
+        query = {"problem": problem, "section": section, "format": "csv"}
         path = f"{_course_path(course)}/scores"
         return self._http.request("GET", path, idempotent=True, params=query).text
 
     def export_submissions(self, course: str, file: IO[bytes], problem: str = "") -> None:
-        """Write a zip archive with all submissions of a course's students, or those to one problem."""
+        """Write a zip archive with all submissions of a course's students, or those to one assignment."""
         path = f"{_course_path(course)}/submissions.zip"
         self._http.download(path, file, params={"problem": problem})
 
 
 def _course_path(name: str) -> str:
     return f"{_COURSES_PATH}/{quote(name, safe='')}"
+
+
+def _assignment_path(name: str) -> str:
+    if "/" not in name:
+        raise ValueError(f"Name the assignment with its course, as COURSE/{name}.")
+    return target_path(name)

@@ -164,6 +164,10 @@ class Task(_ApiModel):
     """For a problem's teachers: the points in each group that was judged, by its position from "0"."""
     problem: str = ""
     """The problem to which it was submitted."""
+    assignment: str | None = None
+    """The assignment that it counts for, as ``COURSE/NAME``."""
+    submitted_by: str | None = None
+    """The teacher or assistant who submitted it for its user."""
     problem_version: int | None = None
     """The problem version that it is judged against."""
     unstable: bool = False
@@ -325,22 +329,52 @@ class Problem(_ApiModel):
     environment: str | None = None
     """The name of the environment that submissions run in."""
     limits: Mapping[str, float] = dataclasses.field(default_factory=dict)
+    assignment: str | None = None
+    """The assignment through which you see it, as ``COURSE/NAME``."""
+    assignments: Sequence[str] = ()
+    """For its owner: its assignments in all courses."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Assignment(_ApiModel):
+    """A problem in a course. Students get their own deadline and number of attempts."""
+
+    course: str
+    name: str
+    title: str = ""
+    problem: str = ""
+    active: bool = True
+    """False if the problem was deleted, or its owner does not teach the course."""
+    version: int | None = None
+    """The version of the problem that it keeps. None follows the active version."""
+    max_score: float = 0.0
+    timezone: str = "UTC"
+    hidden: bool = False
     opens: str = ""
-    """ISO 8601 in UTC, as is ``closes``. Empty means no restriction."""
+    """ISO 8601 in UTC, as are the other times. Empty means no restriction."""
     closes: str = ""
+    late_until: str = ""
+    """When submissions end, late ones included."""
     late_days: float = 0.0
-    """For how many days after ``closes`` late submissions are accepted."""
+    """For how many calendar days after ``closes`` late submissions are accepted."""
     late_penalty: float = 0.0
     """The percentage of its points that a late submission loses per day."""
     max_attempts: int | None = None
-    """The maximum number of counted submissions per user. None means unlimited."""
+    """None means unlimited."""
+    count_compile_errors: bool = False
+    """Whether a program that does not compile uses an attempt."""
+    scoring_submission: str = "best"
+    """The submission that counts: best or last."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Score(_ApiModel):
-    """One user's score on a problem."""
+    """One user's score on a problem or an assignment."""
 
     user: str
+    assignment: str | None = None
+    """``COURSE/NAME``, or None for the problem by itself."""
+    max_score: float = 0.0
     score: float | None = None
     """None if no submission has a verdict yet."""
     task: str = ""

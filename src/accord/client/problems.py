@@ -15,14 +15,17 @@ _PROBLEMS_PATH = "/api/v1/problems"
 
 
 class ProblemMethods(BatchMethods):
-    """The methods of ``Client`` for problems."""
+    """The methods of ``Client`` for problems.
+
+    Where a method reads or submits, ``problem`` may also be an assignment, as ``COURSE/NAME``.
+    """
 
     def put_problem(self, name: str, problem: Mapping[str, Any]) -> Problem:
         """Create a problem, or a new version of it, and return it.
 
         ``problem`` has the API's fields, such as ``groups``, ``statement`` and ``audience``. Upload large
-        test cases first with ``Client.upload``. Raises Invalid (naming the field), or Conflict if the name
-        is taken.
+        test cases first with ``Client.upload``. If another teacher has the name, the problem is stored
+        as ``NAME@OWNER``, and you can still call it ``NAME``. Raises Invalid, naming the field.
         """
         document = self._http.shrink_to_fit(dict(problem))
         return self._request_problem(
@@ -36,34 +39,12 @@ class ProblemMethods(BatchMethods):
 
     def problem(self, name: str, version: int = 0) -> Problem:
         """Return a version of a problem. The default, 0, selects the active version."""
-        return self._request_problem("GET", _problem_path(name), params={"version": version})
+        path = target_path(name) + ("/problem" if "/" in name else "")
+        return self._request_problem("GET", path, params={"version": version})
 
     def activate_problem_version(self, name: str, version: int) -> Problem:
         """Make a version active, for future submissions and for scores."""
         return self._request_problem("PATCH", _problem_path(name), json={"version": version})
-
-    def change_schedule(self, problem: str, **fields: str | float | None) -> Problem:
-        """Change ``opens``, ``closes``, ``late_days`` or ``late_penalty`` without a new version.
-
-        Times are ISO 8601 or seconds since the epoch, and None removes one. The penalty is a percentage per
-        day. Omitted fields are unchanged.
-        """
-        return self._request_problem("PATCH", f"{_problem_path(problem)}/schedule", json=fields)
-
-    def adjust(self, problem: str, user: str, **fields: str | float | None) -> Mapping[str, Any]:
-        """Change a student's ``extension`` (a time), manual ``points`` or ``comment``, and return all three.
-
-        Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the user is
-        no student of the problem.
-        """
-        path = f"{_problem_path(problem)}/adjustments/{quote(user, safe='')}"
-        adjustment: Mapping[str, Any] = self._http.json("PATCH", path, idempotent=True, json=fields)
-        return adjustment
-
-    def adjustments(self, problem: str) -> Sequence[Mapping[str, Any]]:
-        """Return the extensions, manual points and comments in a problem: all, or a student's own."""
-        page = self._http.json("GET", f"{_problem_path(problem)}/adjustments", idempotent=True)
-        return list(page["items"])
 
     def delete_problem(self, name: str) -> None:
         """Delete a problem. Its submissions are kept."""
@@ -79,15 +60,19 @@ class ProblemMethods(BatchMethods):
         name: str = "",
         labels: Mapping[str, str] | None = None,
         key: str | None = None,
+        user: str | None = None,
     ) -> Task:
         """Submit a program to a problem and return the task, usually still pending.
 
-        The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict.
+        The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict. Teachers
+        and assistants can submit to an assignment for the student ``user``.
         """
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
         options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}
-        path = f"{_problem_path(problem)}/submissions"
-        return Task.from_json(self._http.json("POST", path, idempotent=True, **options))
+        path = f"{target_path(problem)}/submissions"
+        return Task.from_json(
+            self._http.json("POST", path, idempotent=True, params={"user": user}, **options)
+        )
 
     def submit_all_to(
         self, problem: str, programs: Iterable[TaskLine], *, key: str | None = None
@@ -98,9 +83,7 @@ class ProblemMethods(BatchMethods):
         ``stream_batch``.
         """
         headers = {"Idempotency-Key": key or new_idempotency_key()}
-        return self._post_task_stream(
-            f"{_problem_path(problem)}/submissions", programs, {}, headers
-        )
+        return self._post_task_stream(f"{target_path(problem)}/submissions", programs, {}, headers)
 
     def submissions(
         self, problem: str, *, limit: int | None = None, user: str | None = None
@@ -109,13 +92,13 @@ class ProblemMethods(BatchMethods):
         submissions.
         """
         for item in paginate(
-            self._http, f"{_problem_path(problem)}/submissions", limit, {"user": user}
+            self._http, f"{target_path(problem)}/submissions", limit, {"user": user}
         ):
             yield Task.from_json(item)
 
     def scores(self, problem: str) -> Sequence[Score]:
         """Return each user's score on a problem."""
-        page = self._http.json("GET", f"{_problem_path(problem)}/scores", idempotent=True)
+        page = self._http.json("GET", f"{target_path(problem)}/scores", idempotent=True)
         return [Score.from_json(item) for item in page["items"]]
 
     def rejudge(self, problem: str, user: str | None = None) -> Batch:
@@ -123,7 +106,7 @@ class ProblemMethods(BatchMethods):
 
         Returns the batch of new tasks. Raises Conflict if there is nothing to judge.
         """
-        return self._request_batch("POST", f"{_problem_path(problem)}/rejudge", json={"user": user})
+        return self._request_batch("POST", f"{target_path(problem)}/rejudge", json={"user": user})
 
     def _request_problem(self, method: str, path: str, **options: Any) -> Problem:
         return Problem.from_json(self._http.json(method, path, idempotent=True, **options))
@@ -131,3 +114,11 @@ class ProblemMethods(BatchMethods):
 
 def _problem_path(name: str) -> str:
     return f"{_PROBLEMS_PATH}/{quote(name, safe='')}"
+
+
+def target_path(reference: str) -> str:
+    """Return the URL path of a problem, or of the assignment ``COURSE/NAME``."""
+    course, is_assignment, name = reference.partition("/")
+    if not is_assignment:
+        return _problem_path(reference)
+    return f"/api/v1/courses/{quote(course, safe='')}/assignments/{quote(name, safe='')}"

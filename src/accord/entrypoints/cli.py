@@ -91,6 +91,7 @@ APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
     Command(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
     Command(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),
+    Command(_PROGRAMS, "assignment", "accord.apps.problems.assignments.cli:app"),
     Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
     Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )

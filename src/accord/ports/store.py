@@ -116,6 +116,7 @@ class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Selects scores by problem and user."""
 
     problems: tuple[ProblemName, ...]
+    """Problems or assignments: see ``TaskSummary.submitted_to``."""
     user: UserName | None = None
     """None for all users."""
     versions: bool = False

@@ -283,7 +283,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         return [
             ProblemAttempt(
                 s.id,
-                s.problem,
+                s.submitted_to,
                 s.user,
                 s.problem_version or 0,
                 s.status,
@@ -292,7 +292,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 t.add_time,
             )
             for t, s, points in rows
-            if s.problem in query.problems and query.user in (None, s.user)
+            if s.submitted_to in query.problems and query.user in (None, s.user)
         ]
 
     def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
@@ -495,7 +495,7 @@ def _matches(summary: TaskSummary, query: TaskQuery) -> bool:
         and (
             query.dead_letter_group is None or summary.dead_letter_group == query.dead_letter_group
         )
-        and (query.problem is None or summary.problem == query.problem)
+        and (query.problem is None or summary.submitted_to == query.problem)
         and (not query.status or summary.status in query.status)
         and all(summary.labels.get(k) == v for k, v in query.labels.items())
         and (query.since is None or summary.add_time >= query.since)

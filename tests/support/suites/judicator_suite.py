@@ -1564,12 +1564,12 @@ class _Courses:
         )
         assert (created.owner, created.title, created.students) == (TINA, "Algorithms", (ANN,))
         changed = ProblemStub(judicator.channel).change_course(
-            "algo", BOB, CourseChange(problems=(ProblemName("two-sum"),))
+            "algo", BOB, CourseChange(timezone="Asia/Tokyo")
         )
-        assert (changed.owner, changed.title, changed.problems) == (
+        assert (changed.owner, changed.title, changed.timezone) == (
             TINA,
             "Algorithms",
-            ("two-sum",),
+            "Asia/Tokyo",
         )
         assert ProblemStub(judicator.channel).list_all_courses().items == (changed,)
         assert (
@@ -1753,7 +1753,7 @@ class _Problems:
             with pytest.raises(NotFound):
                 call()
 
-    def test_a_problem_needs_its_tests_and_a_free_name(self, judicator: Judicator) -> None:
+    def test_a_problem_needs_its_tests_and_gets_a_free_name(self, judicator: Judicator) -> None:
         version = make_version(judicator)
         lost = msgspec.structs.replace(
             version.case_pack, pack=Content(digest=Digest("0" * 64), size=1)
@@ -1767,8 +1767,10 @@ class _Problems:
         ProblemStub(judicator.channel).put_problem(version)
         judicator.write_blob("u", 0, b"tests of sum")
         judicator.commit_blob("u", SAM)
-        with pytest.raises(NameTaken):
-            ProblemStub(judicator.channel).put_problem(msgspec.structs.replace(version, owner=SAM))
+        his = ProblemStub(judicator.channel).put_problem(
+            msgspec.structs.replace(version, owner=SAM)
+        )
+        assert (his.name, his.number) == ("sum@sam", 1)
 
     def test_a_deleted_problem_is_gone_and_what_was_submitted_to_it_stays(
         self, judicator: Judicator
@@ -1796,7 +1798,7 @@ class _Problems:
             assert [problem.name for problem in listing.items] == visible
         for stranger in ("eve", ""):
             with pytest.raises(NotFound):
-                ProblemStub(judicator.channel).get_problem("b", 0, stranger)
+                ProblemStub(judicator.channel).find_targets("b", stranger)
         with pytest.raises(Invalid):
             ProblemStub(judicator.channel).list_all_problems(ProblemQuery(limit=0))
 
@@ -1806,13 +1808,13 @@ class _Problems:
         query = ScoresQuery(problems=(version.name,), versions=True)
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.user, score.score, score.attempts) == (SAM, None, 1)
-        assert ProblemStub(judicator.channel).rejudge("sum", "", "", "") == RejudgeProgress()
+        assert ProblemStub(judicator.channel).rejudge(["sum"], "", "", "") == RejudgeProgress()
         machine = FakeExecutor(judicator)
         machine.hello()
         machine.finish(*machine.take(), end=make_result(points=2.0))
         ProblemStub(judicator.channel).put_problem(make_version(judicator))
-        assert ProblemStub(judicator.channel).rejudge("sum", "eve", "", "") == RejudgeProgress()
-        rejudged = ProblemStub(judicator.channel).rejudge("sum", SAM, "", "")
+        assert ProblemStub(judicator.channel).rejudge(["sum"], "eve", "", "") == RejudgeProgress()
+        rejudged = ProblemStub(judicator.channel).rejudge(["sum"], SAM, "", "")
         assert (rejudged.next, judicator.batch(rejudged.batch or BatchId("")).batch.user) == (
             None,
             TINA,
@@ -1823,7 +1825,7 @@ class _Problems:
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.score, score.version, score.attempts) == (5.0, 2, 1)
         assert score.versions == {1: 2.0, 2: 5.0}
-        assert ProblemStub(judicator.channel).rejudge("sum", "", "", "") == RejudgeProgress()
+        assert ProblemStub(judicator.channel).rejudge(["sum"], "", "", "") == RejudgeProgress()
 
 
 class JudicatorSuite(

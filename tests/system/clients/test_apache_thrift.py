@@ -321,10 +321,14 @@ class Examples:
     def put_problem(self) -> None:
         assert self.make_problem()
 
-    def get_problem(self) -> None:
+    def find_targets(self) -> None:
         name = self.make_problem()
-        assert msgpack.decode(self.client.get_problem(name, 0, "ann"))["name"] == name
-        assert self.fault(self.client.get_problem, name, 0, "bob").code == "not_found"
+        assert msgpack.decode(self.client.find_targets(name, "ann"))["items"][0]["key"] == name
+        assert self.fault(self.client.find_targets, name, "bob").code == "not_found"
+
+    def get_any_target(self) -> None:
+        name = self.make_problem()
+        assert msgpack.decode(self.client.get_any_target(name, "bob"))["key"] == name
 
     def get_any_problem(self) -> None:
         assert msgpack.decode(self.client.get_any_problem(self.make_problem(), 0))["number"] == 1
@@ -354,7 +358,7 @@ class Examples:
         assert msgpack.decode(self.client.verdicts([self.make_task()])) == {"items": {}}
 
     def rejudge(self) -> None:
-        response = msgpack.decode(self.client.rejudge(self.make_problem(), "", "", ""))
+        response = msgpack.decode(self.client.rejudge([self.make_problem()], "", "", ""))
         assert response == {"batch": None, "next": None}
 
     def storage(self) -> None:
@@ -399,23 +403,57 @@ class Examples:
         self.contest_board()
         assert msgpack.decode(self.client.jury_board("finals"))["rows"][0][1] == "ann"
 
-    def change_schedule(self) -> None:
-        change = msgpack.encode({"fields": ["closes"], "values": {"closes": 5.0}})
-        entry = msgpack.decode(self.client.change_schedule(self.make_problem(), change))
-        assert entry["closes"] == 5
+    def make_assignment(self) -> tuple[str, str]:
+        """A course of ann with the student eve and the assignment hw. Return its name and the key."""
+        name = self.make_problem()
+        self.client.change_course(name, "ann", msgpack.encode({"students": ["eve"]}))
+        change = {"fields": ["closes"], "values": {"name": "hw", "problem": name, "closes": 5.0}}
+        target = msgpack.decode(self.client.put_assignment(name, msgpack.encode(change)))
+        assert target["rules"]["closes"] == 5
+        return name, target["key"]
+
+    def put_assignment(self) -> None:
+        assert self.make_assignment()
+
+    def list_assignments(self) -> None:
+        assert msgpack.decode(self.client.list_assignments(self.make_assignment()[0], "eve"))[
+            "items"
+        ]
+
+    def list_all_assignments(self) -> None:
+        assert msgpack.decode(self.client.list_all_assignments(self.make_assignment()[0]))["items"]
+
+    def list_problem_assignments(self) -> None:
+        assert msgpack.decode(self.client.list_problem_assignments(self.make_assignment()[0]))[
+            "items"
+        ]
+
+    def delete_assignment(self) -> None:
+        self.client.delete_assignment(self.make_assignment()[0], "hw")
+
+    def copy_course(self) -> None:
+        name, _ = self.make_assignment()
+        copy = msgpack.encode({"name": f"{name}-copy"})
+        assert msgpack.decode(self.client.copy_course(name, "ann", copy))["assignments"]
+
+    def set_members(self) -> None:
+        members = msgpack.encode({"items": [{"user": "eve", "role": "assistant"}]})
+        course = msgpack.decode(self.client.set_members(self.make_assignment()[0], members))
+        assert course["assistants"] == ["eve"]
+
+    def remove_members(self) -> None:
+        course = msgpack.decode(self.client.remove_members(self.make_assignment()[0], ["eve"]))
+        assert course["students"] == []
 
     def submissions(self) -> None:
         assert not msgpack.decode(self.client.submissions(self.make_problem()))["items"]
-
-    def adjustments(self) -> None:
-        assert not msgpack.decode(self.client.adjustments(self.make_problem(), "ann"))["items"]
 
     def all_adjustments(self) -> None:
         assert not msgpack.decode(self.client.all_adjustments(self.make_problem()))["items"]
 
     def adjust(self) -> None:
         change = msgpack.encode({"fields": ["points"], "values": {"points": None}})
-        assert not msgpack.decode(self.client.adjust(self.make_problem(), "bob", change)).get(
+        assert not msgpack.decode(self.client.adjust(self.make_assignment()[1], "eve", change)).get(
             "points"
         )
 

@@ -54,7 +54,6 @@ RAW_ONLY_FIELDS: dict[str, set[str]] = {
         "exam",
         "language_limits",
         "links",
-        "scoring_submission",
         "show",
     },
     "Executor": {

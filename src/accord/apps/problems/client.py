@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from accord.apps.problems.assignments.model import AssignmentChange, CourseCopy
+from accord.apps.problems.assignments.target import Target, Targets
 from accord.apps.problems.catalog.model import (
     ProblemEntry,
     ProblemPage,
@@ -11,15 +13,21 @@ from accord.apps.problems.catalog.model import (
     ProblemVersion,
     RejudgeProgress,
 )
-from accord.apps.problems.courses.model import Course, CourseChange, Courses, Enrollment
+from accord.apps.problems.courses.model import Course, CourseChange, Courses, Enrollment, Members
 from accord.apps.problems.courses.roster import Roster
-from accord.apps.problems.interface import SERVICE, CourseCalls, ProblemCalls, ScoreCalls
+from accord.apps.problems.interface import (
+    SERVICE,
+    AssignmentCalls,
+    CourseCalls,
+    ProblemCalls,
+    ScoreCalls,
+    SubmissionCalls,
+)
 from accord.apps.problems.scoring.contest import ContestBoard
 from accord.apps.problems.scoring.deadlines import (
     Adjustment,
     AdjustmentChange,
     Adjustments,
-    ScheduleChange,
 )
 from accord.apps.problems.scoring.model import ScoreList, SubmissionList
 from accord.apps.problems.scoring.scoreboard import Verdicts
@@ -37,7 +45,7 @@ def problem_client() -> ProblemStub:
     return ProblemStub(current_services().judicator.channel)
 
 
-class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
+class ProblemStub(ProblemCalls, AssignmentCalls, SubmissionCalls, ScoreCalls, CourseCalls):
     """Passes each call to ``channel``."""
 
     def __init__(self, channel: Channel) -> None:
@@ -45,9 +53,6 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
         return self._channel.call(ProblemCalls.put_problem, new)
-
-    def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
-        return self._channel.call(ProblemCalls.get_problem, name, version, user)
 
     def get_any_problem(self, name: str, version: int) -> ProblemVersion:
         return self._channel.call(ProblemCalls.get_any_problem, name, version)
@@ -61,17 +66,14 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
     def activate_version(self, name: str, version: int) -> ProblemEntry:
         return self._channel.call(ProblemCalls.activate_version, name, version)
 
-    def change_schedule(self, name: str, change: ScheduleChange) -> ProblemEntry:
-        return self._channel.call(ProblemCalls.change_schedule, name, change)
-
     def delete_problem(self, name: str) -> None:
         self._channel.call(ProblemCalls.delete_problem, name)
 
     def scores(self, query: ScoresQuery) -> ScoreList:
         return self._channel.call(ScoreCalls.scores, query)
 
-    def submissions(self, name: str) -> SubmissionList:
-        return self._channel.call(ScoreCalls.submissions, name)
+    def submissions(self, key: str) -> SubmissionList:
+        return self._channel.call(ScoreCalls.submissions, key)
 
     def contest_board(self, name: str, user: str) -> ContestBoard:
         return self._channel.call(ScoreCalls.contest_board, name, user)
@@ -79,20 +81,47 @@ class ProblemStub(ProblemCalls, ScoreCalls, CourseCalls):
     def jury_board(self, name: str) -> ContestBoard:
         return self._channel.call(ScoreCalls.jury_board, name)
 
-    def adjustments(self, name: str, user: str) -> Adjustments:
-        return self._channel.call(ScoreCalls.adjustments, name, user)
+    def all_adjustments(self, key: str) -> Adjustments:
+        return self._channel.call(ScoreCalls.all_adjustments, key)
 
-    def all_adjustments(self, name: str) -> Adjustments:
-        return self._channel.call(ScoreCalls.all_adjustments, name)
-
-    def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
-        return self._channel.call(ScoreCalls.adjust, name, user, change)
+    def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:
+        return self._channel.call(ScoreCalls.adjust, key, user, change)
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
-        return self._channel.call(ProblemCalls.verdicts, tasks)
+        return self._channel.call(SubmissionCalls.verdicts, tasks)
 
-    def rejudge(self, name: str, user: str, batch: str, after: str) -> RejudgeProgress:
-        return self._channel.call(ProblemCalls.rejudge, name, user, batch, after)
+    def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
+        return self._channel.call(SubmissionCalls.rejudge, keys, user, batch, after)
+
+    def find_targets(self, reference: str, user: str) -> Targets:
+        return self._channel.call(AssignmentCalls.find_targets, reference, user)
+
+    def get_any_target(self, reference: str, user: str) -> Target:
+        return self._channel.call(AssignmentCalls.get_any_target, reference, user)
+
+    def list_assignments(self, course: str, user: str) -> Targets:
+        return self._channel.call(AssignmentCalls.list_assignments, course, user)
+
+    def list_all_assignments(self, course: str) -> Targets:
+        return self._channel.call(AssignmentCalls.list_all_assignments, course)
+
+    def list_problem_assignments(self, problem: str) -> Targets:
+        return self._channel.call(AssignmentCalls.list_problem_assignments, problem)
+
+    def put_assignment(self, course: str, change: AssignmentChange) -> Target:
+        return self._channel.call(AssignmentCalls.put_assignment, course, change)
+
+    def delete_assignment(self, course: str, name: str) -> None:
+        self._channel.call(AssignmentCalls.delete_assignment, course, name)
+
+    def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
+        return self._channel.call(AssignmentCalls.copy_course, course, user, copy)
+
+    def set_members(self, name: str, members: Members) -> Course:
+        return self._channel.call(CourseCalls.set_members, name, members)
+
+    def remove_members(self, name: str, users: Sequence[UserName]) -> Course:
+        return self._channel.call(CourseCalls.remove_members, name, users)
 
     def list_courses(self, user: str) -> Courses:
         return self._channel.call(CourseCalls.list_courses, user)

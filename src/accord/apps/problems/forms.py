@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import datetime
 import math
+import re
+import zoneinfo
 from collections.abc import Mapping
 from typing import Any
 
 from flask import request
 
+from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS, to_local
 from accord.core.model.errors import Invalid
 from accord.gateway.http.parsing import parse_timestamp
 
-TIME_FORMAT = "ISO 8601 (UTC unless it has a zone), or seconds since the epoch."
+TIME_FORMAT = (
+    "ISO 8601 (in the course's time zone, unless it has its own), or seconds since the epoch."
+)
 _TIME_FIELDS = frozenset({"opens", "closes", "extension", "starts", "ends"})
 
 
@@ -27,11 +33,55 @@ def read_number(field: str) -> float | None:
     return number
 
 
-def parse_times(fields: Mapping[str, Any]) -> dict[str, Any]:
+def read_integer(field: str) -> int | None:
+    """Return a field of the posted form as a whole number, or None if it is empty. Raises Invalid."""
+    number = read_number(field)
+    if number is not None and not number.is_integer():
+        raise Invalid(f"{field} must be a whole number.", field=field)
+    return None if number is None else int(number)
+
+
+def parse_times(fields: Mapping[str, Any], zone: str) -> dict[str, Any]:
     """Return the fields with each time in seconds since the epoch. Raises Invalid."""
     return {
-        name: parse_timestamp(value, name)
+        name: parse_time(value, name, zone)
         if name in _TIME_FIELDS and isinstance(value, str)
         else value
         for name, value in fields.items()
     }
+
+
+def parse_time(text: str, field: str, zone: str) -> float | None:
+    """Parse a time into seconds since the epoch, or None if it is empty. Raises Invalid.
+
+    Without a zone of its own it is in ``zone``, and the first of two if the clocks go back then.
+
+    >>> [parse_time(f"1970-01-01 03:00{z}", "", "Europe/Berlin") for z in ("", " UTC", " UTC+02:00")]
+    [7200.0, 10800.0, 3600.0]
+    """
+    text = re.sub(" UTC$", "Z", text.strip()).replace(" UTC", "")
+    seconds = parse_timestamp(text, field)
+    if seconds is None or re.fullmatch(r"[\d.e+]+", text):
+        return seconds
+    if ":" not in text:  # people disagree on whether it means the start or the end of the day
+        raise Invalid(f"{field} has no time of day. Write it as 2026-12-24 18:00.", field=field)
+    if not 0 <= seconds <= MAX_TIME_SECONDS:
+        raise Invalid(f"{field} must lie between the years 1970 and 3000.", field=field)
+    try:
+        local = datetime.datetime.fromisoformat(text)
+    except ValueError:  # an offset in a form that only parse_timestamp accepts
+        return seconds
+    if local.tzinfo:
+        return seconds
+    seconds = local.replace(tzinfo=zoneinfo.ZoneInfo(zone)).timestamp()
+    if to_local(seconds, zone).replace(tzinfo=None) != local:
+        raise Invalid(
+            f"{text} does not exist in {zone}, because the clocks go forward. Choose another time.",
+            field=field,
+        )
+    return seconds
+
+
+def format_local(time: float | None, zone: str) -> str:
+    """Return the value of a ``datetime-local`` field."""
+    return "" if time is None else f"{to_local(time, zone):%Y-%m-%dT%H:%M:%S}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from accord.apps.problems.assignments import api as assignments_api
 from accord.apps.problems.authoring import pages as authoring_pages
 from accord.apps.problems.catalog import api as catalog_api
 from accord.apps.problems.catalog import pages as catalog_pages
@@ -29,6 +30,10 @@ PROBLEMS = GatewayExtension(
         submissions_api.api,
         scoring_api.problems_api,
         courses_api.api,
+        assignments_api.api,
+        catalog_api.assignments_api,
+        submissions_api.assignments_api,
+        scoring_api.assignments_api,
         scoring_api.courses_api,
     ],
     schemas={

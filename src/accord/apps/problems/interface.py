@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
+from accord.apps.problems.assignments.model import MAX_ASSIGNMENTS, AssignmentChange, CourseCopy
+from accord.apps.problems.assignments.target import Target, Targets
 from accord.apps.problems.catalog.model import (
     ProblemEntry,
     ProblemPage,
@@ -24,6 +26,7 @@ from accord.apps.problems.courses.model import (
     CourseChange,
     Courses,
     Enrollment,
+    Members,
 )
 from accord.apps.problems.courses.roster import Roster
 from accord.apps.problems.scoring.contest import ContestBoard
@@ -31,7 +34,6 @@ from accord.apps.problems.scoring.deadlines import (
     Adjustment,
     AdjustmentChange,
     Adjustments,
-    ScheduleChange,
 )
 from accord.apps.problems.scoring.model import ScoreList, SubmissionList
 from accord.apps.problems.scoring.scoreboard import Verdicts
@@ -46,10 +48,12 @@ SERVICE = ThriftService(
         ProblemQuery: 0,
         ScoresQuery: 0,
         ProblemVersion: 0,
-        CourseChange: 3 * 10_000,
-        ScheduleChange: 0,
+        CourseChange: 3 * MAX_MEMBERS + 30 * MAX_ASSIGNMENTS,
+        AssignmentChange: 0,
+        CourseCopy: 0,
+        Members: 10 * MAX_MEMBERS,
         AdjustmentChange: 0,
-        Roster: MAX_TABLE_CELLS + 2 * MAX_MEMBERS,
+        Roster: MAX_TABLE_CELLS + 6 * MAX_MEMBERS,
     },
     response_documents=(
         Adjustment,
@@ -63,6 +67,8 @@ SERVICE = ThriftService(
         RejudgeProgress,
         ScoreList,
         SubmissionList,
+        Target,
+        Targets,
         Verdicts,
     ),
 )
@@ -76,21 +82,13 @@ class ProblemCalls(Protocol):
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
         """Durably store a new problem or version, make it active, and return it with its version number.
 
-        Raises NameTaken if another owner has or had the name, NotFound for a blob that the owner cannot
-        access, Invalid for an exam that no executor can protect, and StorageFull.
-        """
-
-    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def get_problem(self, name: str, version: int, user: str) -> ProblemVersion:
-        """Return a problem version (0: the active one). Raises NotFound if it is missing or hidden from
-        ``user``.
-
-        The schedule is the current one, with the user's own deadline.
+        It is named ``NAME@OWNER`` if another owner has or had the name. Raises NotFound for a blob that the
+        owner cannot access, Invalid for an exam that no executor can protect, and StorageFull.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def get_any_problem(self, name: str, version: int) -> ProblemVersion:
-        """Like ``get_problem``, whoever may see it. For administrators."""
+        """Return a version (0: the active one) by the problem's unique name. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_problems(self, query: ProblemQuery, user: str) -> ProblemPage:
@@ -111,9 +109,55 @@ class ProblemCalls(Protocol):
     def delete_problem(self, name: str) -> None:
         """Delete a problem but keep its submissions. Raises NotFound."""
 
+
+@remote(SERVICE)
+class AssignmentCalls(Protocol):
+    """RPCs for assignments. The gateway authorizes changes. ``assignments.target`` has the terms."""
+
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def change_schedule(self, name: str, change: ScheduleChange) -> ProblemEntry:
-        """Change when a problem opens and closes, without a new version. Raises NotFound or Invalid."""
+    def find_targets(self, reference: str, user: str) -> Targets:
+        """Return what a reference may mean to ``user``. Raises NotFound if they may see nothing of it.
+
+        A plain name is their own problem, or else their assignments of that name or problem, and a problem
+        that is shared with them.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def get_any_target(self, reference: str, user: str) -> Target:
+        """Return a target, whoever may see it. ``user`` only prefers their own problem. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_assignments(self, course: str, user: str) -> Targets:
+        """Return the assignments that ``user`` may see, in order. Staff also get inactive ones."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_all_assignments(self, course: str) -> Targets:
+        """Return all assignments of a course, in order. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_problem_assignments(self, problem: str) -> Targets:
+        """Return the active assignments of a problem, in all courses."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def put_assignment(self, course: str, change: AssignmentChange) -> Target:
+        """Create or update an assignment. Raises NotFound for the course, or Invalid."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def delete_assignment(self, course: str, name: str) -> None:
+        """Remove an assignment, but keep its submissions and adjustments. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would find the name taken
+    def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
+        """Create a course with the assignments of another, and invite its teachers.
+
+        The closed assignments of the original keep their versions from then on. Raises NotFound, NameTaken
+        or Invalid.
+        """
+
+
+@remote(SERVICE)
+class SubmissionCalls(Protocol):
+    """RPCs for submissions. The gateway authorizes them."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
@@ -123,9 +167,9 @@ class ProblemCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def rejudge(self, name: str, user: str, batch: str, after: str) -> RejudgeProgress:
-        """Rejudge up to 1000 submissions of ``user`` ("": all users) that the active version has not
-        judged.
+    def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
+        """Rejudge up to 1000 submissions of ``user`` ("": all users) to targets of one version,
+        which that version has not judged.
 
         ``batch`` and ``after`` come from the previous response, and are "" in the first call. Raises
         NotFound.
@@ -138,11 +182,11 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def scores(self, query: ScoresQuery) -> ScoreList:
-        """Return the effective scores, sorted by user. Does not load task results."""
+        """Return the effective scores by user. The query names keys. For all users, only students count."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def submissions(self, name: str) -> SubmissionList:
-        """Return all submissions to a problem, each once however often it was rejudged. Raises NotFound."""
+    def submissions(self, key: str) -> SubmissionList:
+        """Return the students' submissions, each once however often it was rejudged. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def contest_board(self, name: str, user: str) -> ContestBoard:
@@ -156,19 +200,15 @@ class ScoreCalls(Protocol):
         """Return a contest's scoreboard without the freeze. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def adjustments(self, name: str, user: str) -> Adjustments:
-        """Return the extensions and manual points of ``user`` in a problem."""
+    def all_adjustments(self, key: str) -> Adjustments:
+        """Return the adjustments of all students in an assignment. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def all_adjustments(self, name: str) -> Adjustments:
-        """Return the extensions and manual points of all users in a problem."""
+    def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:
+        """Change a student's extension, extra attempts, manual points or comment in an assignment.
 
-    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
-        """Change a student's extension, manual points or comment in a problem.
-
-        Raises NotFound, StorageFull, or Invalid if the user is not in the problem's audience or the
-        extension is not after the deadline.
+        Raises NotFound, StorageFull, or Invalid if the user is no student of the course or a value
+        would have no effect.
         """
 
 
@@ -178,7 +218,7 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_courses(self, user: str) -> Courses:
-        """Return the courses that ``user`` attends or teaches, sorted by name."""
+        """Return the courses that ``user`` attends, assists or teaches, sorted by name."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_all_courses(self) -> Courses:
@@ -195,6 +235,17 @@ class CourseCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_course(self, name: str) -> None:
         """Delete a course. Its tokens are revoked. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def set_members(self, name: str, members: Members) -> Course:
+        """Add or update students and assistants, without issuing tokens. Names are read as in ``enroll``.
+
+        Raises NotFound, StorageFull or Invalid.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def remove_members(self, name: str, users: Sequence[UserName]) -> Course:
+        """Remove students and assistants, and revoke the course's tokens for them. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def roster(self, name: str) -> Roster:

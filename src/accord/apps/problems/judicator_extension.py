@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+from accord.apps.problems.assignments.handler import AssignmentHandler
+from accord.apps.problems.assignments.migration import migrate
 from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
 from accord.apps.problems.courses.handler import CourseHandler
 from accord.apps.problems.scoring.handler import ScoreHandler
+from accord.apps.problems.submissions.handler import SubmissionHandler
 from accord.apps.problems.submissions.rules import ProblemRules
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
@@ -16,13 +19,24 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     store = kernel.context.store
     courses = CourseHandler(
-        store, kernel.ids, settings.judicator.max_users_per_teacher, kernel.context.storage.charge
+        store,
+        kernel.ids,
+        settings.judicator.max_users_per_teacher,
+        kernel.context.storage.charge,
+        partial(migrate, store),
     )
-    problems = ProblemHandler(kernel.context, kernel.batches, courses)
+    assignments = AssignmentHandler(store, courses)
+    scores = ScoreHandler(kernel.context, courses, assignments)
     return JudicatorExtension(
-        handlers=[problems, ScoreHandler(kernel.context, courses), courses],
+        handlers=[
+            ProblemHandler(kernel.context, courses),
+            SubmissionHandler(kernel.context, kernel.batches, scores),
+            assignments,
+            scores,
+            courses,
+        ],
         blob_roots=partial(problem_blobs, store),
-        storage_usage=lambda: problem_bytes(store) + courses.roster_bytes(),
-        submission_rules=ProblemRules(store, courses),
+        storage_usage=lambda: problem_bytes(store) + courses.count_bytes(),
+        submission_rules=ProblemRules(store, courses, assignments),
         check_token=courses.check_token,
     )

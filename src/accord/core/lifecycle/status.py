@@ -94,7 +94,7 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     batch: BatchId | None = None
     """The batch that they belong to. Tasks replaced by a retry are excluded."""
     problem: ProblemName | None = None
-    """The problem to which they were submitted."""
+    """What they were submitted to: see ``TaskSummary.submitted_to``."""
     status: tuple[Status, ...] = ()
     labels: Mapping[str, str] = {}
     since: float | None = None
@@ -144,6 +144,12 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     problem_version: int | None = None
     score: float | None = None
     """The points earned on the test cases. None until there is a verdict."""
+    assignment: str | None = None
+
+    @property
+    def submitted_to(self) -> ProblemName | None:
+        """The assignment, or else the problem. Stores index a submission by it."""
+        return ProblemName(self.assignment) if self.assignment else self.problem
 
 
 class TaskPage(msgspec.Struct, frozen=True, kw_only=True):
@@ -294,6 +300,7 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
         problem=ProblemName(case_pack.problem) if case_pack else None,
         problem_version=case_pack.version if case_pack else None,
         score=_score(task, result) if result else None,
+        assignment=(case_pack.assignment or None) if case_pack else None,
     )
 
 

@@ -382,6 +382,15 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The submitter, if they may read the hidden test cases anyway."""
     source_name: str = ""
     """The name under which a single source file was submitted. Included code may import it."""
+    assignment: str = ""
+    """The assignment that it was submitted to, as ``COURSE/NAME/ID``. Empty for the problem itself."""
+    submitted_by: UserName = UserName("")
+    """The teacher or assistant who submitted it for the task's user."""
+
+    @property
+    def submitted_to(self) -> str:
+        """The assignment, or else the problem."""
+        return self.assignment or self.problem
 
 
 # -- scheduling -- ---------------------------------------------------------------------------

@@ -300,6 +300,8 @@ class TaskOut(ApiDocument):
             "max_score",
             "problem",
             "problem_version",
+            "assignment",
+            "submitted_by",
             "unstable",
             "cases",
             "case_count",
@@ -376,6 +378,8 @@ class TaskOut(ApiDocument):
     problem_version: int | None = Field(
         description="The version of the problem that it is graded against."
     )
+    assignment: str | None = Field(description="The assignment that it counts for: COURSE/NAME.")
+    submitted_by: str | None = Field(description="Who submitted it for its user, if anyone did.")
     unstable: bool = Field(description="Whether its replicas produced different results.")
     cases: list[CaseOut] = Field(
         description="The test case results. Above 100, only a selection with failed ones first."
@@ -819,6 +823,8 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         max_score=score[1] if score else None,
         problem=(pack_ref := task.spec.case_pack) and (pack_ref.problem or None),
         problem_version=pack_ref and (pack_ref.version or None),
+        assignment=pack_ref and (pack_ref.assignment.rpartition("/")[0] or None),
+        submitted_by=pack_ref and (pack_ref.submitted_by or None),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
         cases=cases_out(spec, result, judicator, _cases_to_inline(spec, result)),
         case_count=number_of_cases(task.spec),

@@ -36,12 +36,15 @@ class SubmissionRules(Protocol):
     def check_change(
         self, change: Change, problem: str, actor: UserName, task: Task | None
     ) -> None:
-        """Raise Forbidden unless the change is allowed. ``task`` is None for a whole batch."""
+        """Raise Forbidden unless the change is allowed.
+
+        ``problem`` is one of ``problems_of``. ``task`` is None for a whole batch.
+        """
 
 
 def problems_of(tasks: Iterable[Task]) -> set[str]:
-    """Return the names of the problems that these tasks are submissions to."""
-    return {pack.problem for task in tasks if (pack := task.spec.case_pack) and pack.problem}
+    """Return the problems and assignments that these tasks are submissions to."""
+    return {pack.submitted_to for task in tasks if (pack := task.spec.case_pack) and pack.problem}
 
 
 class SubmissionGate:

@@ -102,7 +102,7 @@ def prepare_task(task: Task, max_bytes: int = MAX_TASK_BYTES) -> PreparedTask:
             "blobs": sorted(referenced_blobs(task)) or None,
             "dead_letter_group": index.summary.dead_letter_group,
             "is_dead": index.summary.dead_letter_group is not None or None,
-            "problem": index.summary.problem,
+            "problem": index.summary.submitted_to,
             "is_submission": index.summary.problem is not None or None,
             "problem_version": index.summary.problem_version,
             "points": index.points,

@@ -102,7 +102,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         task.name.casefold(),
         task.add_time,
         json_or_null(task.labels),
-        index.summary.problem,
+        index.summary.submitted_to,
         index.summary.problem_version,
         task.retry_of if index.summary.problem else None,
         index.batch,

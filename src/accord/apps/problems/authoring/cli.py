@@ -11,7 +11,6 @@ from typer import Argument, Option
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
 from accord.apps.problems.authoring.trials import Trial
-from accord.apps.problems.cli_options import format_time
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Json, Token, Url
@@ -30,7 +29,7 @@ def push(
         str | None, Option(help="The name of the problem. Default: the directory name.")
     ] = None,
     course: Annotated[
-        list[str] | None, Option(help="Show it to this course's members. Can be repeated.")
+        list[str] | None, Option(help="Assign it in this course. Can be repeated.")
     ] = None,
     everyone: Annotated[bool, Option("--everyone", help="Show it to all signed-in users.")] = False,
     force: Annotated[
@@ -46,7 +45,7 @@ def push(
     The example programs in submissions/ are run first. Each must get the verdict of its directory:
     accepted/, wrong_answer/, time_limit_exceeded/ or run_time_error/.
 
-    Without --course or --everyone, the audience is unchanged. A new problem is visible only to you.
+    Without --course or --everyone, it stays as visible as it is; a new problem only to you.
 
     Example: accord problem push two-sum/ --course algorithms
     """
@@ -64,7 +63,7 @@ def push(
         stored, trials = push_package(
             client, name, package, audience, force=force, report=print_progress
         )
-        has_submissions = stored and stored.version > 1 and client.scores(name)
+        has_submissions = stored and stored.version > 1 and client.scores(stored.name)
     if json and stored:
         print_json(stored.raw)
     elif trials:
@@ -81,8 +80,7 @@ def push(
     if not json:
         case_count = sum(group["case_count"] for group in stored.groups)
         points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
-        closes = f", closes {format_time(stored.closes)}" if stored.closes else ""
-        print(f"{name} version {stored.version}: {case_count} tests, {points}{closes}")
+        print(f"{stored.name} version {stored.version}: {case_count} tests, {points}")
     if has_submissions:
         print_progress(
             f"To judge earlier submissions by this version: accord problem rejudge {name}"

@@ -31,6 +31,7 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.client import AccordClientError, Client, NotFound, Problem
+from accord.client import Invalid as ClientInvalid
 from accord.config import Settings
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import validate_name
@@ -177,6 +178,6 @@ def _push(
 def _audience_with(client: Client, problem: str, course: str) -> dict[str, object]:
     """Return the problem's current audience, extended by a course."""
     current: dict[str, Any] = {}
-    with suppress(NotFound):
+    with suppress(NotFound, ClientInvalid):
         current = client.problem(problem).raw.get("audience") or {}
-    return {**current, "courses": sorted({*current.get("courses", ()), course})}
+    return {**current, "courses": [course]}

@@ -18,7 +18,7 @@ from accord.apps.problems.authoring.trials import Trial, TrialRun
 from accord.apps.problems.authoring.unit_tests.discovery import add_unit_tests
 from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.authoring.verification import Verifier, limits_with_time
-from accord.client import Client, NotFound, Problem
+from accord.client import Client, Invalid, NotFound, Problem
 
 _MAX_INLINE_BYTES = 3 << 20
 """The total size of files sent inside the problem document. The rest are uploaded as blobs."""
@@ -44,7 +44,7 @@ def push_package(
     if audience is not None:
         problem["audience"] = audience
     elif "audience" not in problem:
-        with suppress(NotFound):
+        with suppress(NotFound, Invalid):  # Invalid: the name is only that of others' assignments
             problem["audience"] = client.problem(name).raw.get("audience") or {}
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
@@ -65,6 +65,8 @@ def push_package(
     else:
         run_examples()
     verifier, trials = attempts[-1]
+    if package.input_validators:
+        report("Validating the inputs")
     trials += validate_inputs(client, package.input_validators, resolve_files)
     if not force and not all(trial.passed for trial in trials):
         return None, trials

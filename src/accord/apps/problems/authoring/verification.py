@@ -32,8 +32,8 @@ _CALIBRATION_CPU_SECONDS = 60.0
 _INTERACTOR_WAIT_SECONDS = 5.0
 _FUNCTION_TEST_WAIT_SECONDS = 30.0
 """The program waits while its test starts a framework, which takes seconds on a busy machine."""
-_STUDENT_ONLY_FIELDS = ("audience", "opens", "closes", "max_attempts", "languages")
-_OUTPUT_CHECK_FIELDS = ("expected", "check", "requires")
+_STUDENT_ONLY_FIELDS = ("audience", "languages")
+_OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "unlisted")
 _OUTPUT_FILE = "output"
 _MAX_QUOTED_CHARS = 1000
 
@@ -72,9 +72,10 @@ class Verifier:
         problem: Document,
     ) -> None:
         self._client = client
-        self._name = f"{name[:58]}.trial"
+        self._name = f"{name.partition('@')[0][:58]}.trial"
         self._package = package
         self._problem = {k: v for k, v in problem.items() if k not in _STUDENT_ONLY_FIELDS}
+        self._problem["unlisted"] = True
         if package.judge_all_cases:
             self._problem["groups"] = [g | {"stop_at_failure": False} for g in problem["groups"]]
         self._resolve_files = resolve_files
@@ -108,6 +109,7 @@ class Verifier:
         outputs, rule = self._package.outputs, self._problem.get("expected")
         if not outputs or (isinstance(rule, Mapping) and rule.get("file")):
             return []
+        self._report("Checking the model answers")
         cases = [{**o.case, "args": [], "files": {_OUTPUT_FILE: o.output}} for o in outputs]
         problem = {k: v for k, v in self._problem.items() if k in _OUTPUT_CHECK_FIELDS}
         group = {"cases": cases, "points": 0}  # so that any score is allowed
@@ -266,12 +268,15 @@ class Verifier:
         else:
             self._client.activate_problem_version(self._name, stored.version)
         started = {example.name: self._submit(example) for example in examples}
-        return {
-            name: task
-            if isinstance(task, TrialRun)
-            else self._await_run(task, stored, self._case_names)
-            for name, task in started.items()
-        }
+        runs = {}
+        for number, (name, task) in enumerate(started.items(), 1):
+            self._report(f"Running {name} ({number} of {len(started)})")
+            runs[name] = (
+                task
+                if isinstance(task, TrialRun)
+                else self._await_run(task, stored, self._case_names)
+            )
+        return runs
 
     def _submit(self, example: ExampleSubmission) -> Task | TrialRun:
         fields = self._sources[example.name]

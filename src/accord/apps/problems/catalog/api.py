@@ -10,8 +10,13 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.types import ResponseDict
 
+from accord.apps.problems.assignments.schemas import (
+    ASSIGNMENT_RULE,
+    AssignmentFilePath,
+    AssignmentPath,
+)
 from accord.apps.problems.catalog.intake import ProblemIntake
-from accord.apps.problems.catalog.model import ProblemQuery
+from accord.apps.problems.catalog.model import ProblemQuery, short_name
 from accord.apps.problems.catalog.schemas import (
     ActivateVersionIn,
     ProblemFilePath,
@@ -23,11 +28,13 @@ from accord.apps.problems.catalog.schemas import (
 )
 from accord.apps.problems.catalog.services import (
     entry_out,
-    get_editable_problem,
-    get_visible_problem,
+    get_owned_target,
+    get_target,
+    get_version,
     list_visible_problems,
     problem_out,
     resolve_owner,
+    stored_problem_out,
 )
 from accord.apps.problems.client import problem_client
 from accord.core.model.errors import NotFound
@@ -38,7 +45,7 @@ from accord.gateway.api.files import BINARY_RESPONSES, Download, download_respon
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.api.responses import API_PREFIX, json_response, read_content
 from accord.gateway.http.auth import current_caller, current_services
-from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.errors import ERROR_RESPONSES, api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
 _DISPLAYED_TYPES = {
@@ -67,6 +74,9 @@ api = APIBlueprint(
 )
 
 
+assignments_api = api_blueprint("assigned_problems", "Courses", API_PREFIX + ASSIGNMENT_RULE)
+
+
 def _request_body_schema(model: str) -> dict[str, Any]:
     schema = {"schema": {"$ref": f"#/components/schemas/{model}"}}
     return {"requestBody": {"required": True, "content": {"application/json": schema}}}
@@ -84,7 +94,18 @@ def index(query: ProblemsQuery) -> Response:
 @api.get("/<problem>", responses={200: ProblemOut}, operation_id="get_problem")
 def get(path: ProblemPath, query: ReadQuery) -> Response:
     """Read a problem: its statement, samples and rules."""
-    return json_response(problem_out(get_visible_problem(path.problem, query.version)))
+    return _problem_response(path.problem, query.version)
+
+
+@assignments_api.get("/problem", responses={200: ProblemOut}, operation_id="get_assigned_problem")
+def get_assigned(path: AssignmentPath, query: ReadQuery) -> Response:
+    """Read the problem of an assignment."""
+    return _problem_response(path.reference, query.version)
+
+
+def _problem_response(reference: str, version: int) -> Response:
+    target = get_target(reference, any_assignment=True)
+    return json_response(problem_out(target, get_version(target, version)))
 
 
 @api.get(
@@ -92,13 +113,26 @@ def get(path: ProblemPath, query: ReadQuery) -> Response:
 )
 def download_file(path: ProblemFilePath, query: ReadQuery) -> Response:
     """Download a picture of a problem's statement, or an attachment."""
-    content = get_visible_problem(path.problem, query.version).public_files.get(path.name)
+    return _file_response(path.problem, query.version, path.name)
+
+
+@assignments_api.get(
+    "/files/<path:name>", responses=_FILE_RESPONSES, operation_id="download_assignment_file"
+)
+def download_assigned_file(path: AssignmentFilePath, query: ReadQuery) -> Response:
+    """Download a picture or an attachment of an assignment's problem."""
+    return _file_response(path.reference, query.version, path.name)
+
+
+def _file_response(reference: str, version: int, name: str) -> Response:
+    target = get_target(reference, any_assignment=True)
+    content = get_version(target, version).public_files.get(name)
     if content is None:
-        raise NotFound(f"The problem {path.problem} has no such file.")
-    media_type = _DISPLAYED_TYPES.get(path.name.rpartition(".")[2].lower())
+        raise NotFound(f"The problem {target.entry.name} has no such file.")
+    media_type = _DISPLAYED_TYPES.get(name.rpartition(".")[2].lower())
     response = download_response(
         Download(
-            name=path.name.rpartition("/")[2],
+            name=name.rpartition("/")[2],
             size=content.size,
             etag=content.digest,
             read=partial(read_content, current_services().judicator, content),
@@ -131,24 +165,24 @@ def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejec
     """
     who = current_caller()
     who.require_role(Role.TEACHER)
-    name, owner = ProblemName(checked_name(path.problem)), resolve_owner(path.problem, who)
+    name, owner = ProblemName(path.problem), resolve_owner(path.problem, who)
+    checked_name(short_name(name, owner))
     services = current_services()
     intake = ProblemIntake(services, new_pending_blobs(owner), owner)
     stored = problem_client().put_problem(intake.build_version(name, request.get_json()))
-    return json_response(problem_out(stored), 201)
+    return json_response(stored_problem_out(stored), 201)
 
 
 @api.patch("/<problem>", responses={200: ProblemOut}, operation_id="activate_problem_version")
 def activate_version(path: ProblemPath, query: NoQuery, body: ActivateVersionIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Activate another version, for new submissions and for scoring."""
-    get_editable_problem(path.problem)
-    problem_client().activate_version(path.problem, body.version)
-    return json_response(problem_out(get_visible_problem(path.problem)))
+    name = get_owned_target(path.problem).entry.name
+    problem_client().activate_version(name, body.version)
+    return json_response(stored_problem_out(problem_client().get_any_problem(name, 0)))
 
 
 @api.delete("/<problem>", responses={204: None}, operation_id="delete_problem")
 def delete(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Delete a problem. Its submissions are kept."""
-    get_editable_problem(path.problem)
-    problem_client().delete_problem(path.problem)
+    problem_client().delete_problem(get_owned_target(path.problem).entry.name)
     return Response(status=204)

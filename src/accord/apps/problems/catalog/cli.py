@@ -7,7 +7,7 @@ from typing import Annotated
 
 from typer import Argument
 
-from accord.apps.problems.cli_options import ProblemName, format_time
+from accord.apps.problems.cli_options import ProblemName, Reference
 from accord.cli.connection import connect
 from accord.cli.options import Json, SearchText, Token, Url
 from accord.cli.output import escape_unprintable, print_fields, print_json, print_json_or_table
@@ -20,14 +20,12 @@ def list_problems(
     """List the problems that you can see."""
     with connect(url, token) as client:
         problems = list(client.problems(search=text))
-    rows = [
-        (p.name, p.title, p.version, f"{p.max_score:g}", format_time(p.closes)) for p in problems
-    ]
-    columns = ("name", "title", "version", "points", "closes")
+    rows = [(p.name, p.title, p.version, f"{p.max_score:g}") for p in problems]
+    columns = ("name", "title", "version", "points")
     print_json_or_table([p.raw for p in problems], columns, rows, json=json, shrink_column="title")
 
 
-def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = None) -> None:
+def show(name: Reference, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show a problem's statement, limits and sample test cases."""
     with connect(url, token) as client:
         problem = client.problem(name)
@@ -41,7 +39,7 @@ def show(name: ProblemName, json: Json = False, url: Url = None, token: Token = 
         ("tests", sum(group["case_count"] for group in problem.groups)),
         ("languages", ", ".join(problem.languages) or "all"),
         ("time", f"{problem.limits['cpu']:g} s" if "cpu" in problem.limits else ""),
-        ("closes", format_time(problem.closes)),
+        ("assignments", ", ".join(problem.assignments) or problem.assignment or ""),
         ("attachments", ", ".join(problem.attachments)),
     ]
     print_fields(facts)

@@ -13,6 +13,7 @@ from typing import IO, Any, cast
 
 import msgspec
 
+from accord.apps.problems.assignments.model import RULE_NAMES
 from accord.apps.problems.catalog.group_tree import order_groups
 from accord.apps.problems.catalog.model import (
     Group,
@@ -90,6 +91,13 @@ class ProblemIntake:
         if not isinstance(body, dict):
             raise Invalid('A problem is a JSON object. Send one, such as {"groups": […]}.')
         document = {name: value for name, value in body.items() if value is not None}
+        for field in RULE_NAMES:
+            if field in document:
+                raise Invalid(
+                    f"{field} belongs to an assignment, not to the problem. Remove it, and set it with: "
+                    "accord assignment set COURSE/NAME",
+                    field=field,
+                )
         store_content = ContentLoader(self._blobs, self._settings.sandbox).load
         problem = convert_document(self._expand_short_forms(document), Problem, store_content)
         policy = document.get("redundancy")
@@ -349,7 +357,12 @@ def _to_test_group(group: Group) -> TestGroup:
 def _summarize_groups(tests: TestSet) -> tuple[GroupSummary, ...]:
     return tuple(
         GroupSummary(
-            name=g.name, parent=g.parent, sample=g.sample, points=points, case_count=g.number
+            name=g.name,
+            parent=g.parent,
+            sample=g.sample,
+            points=points,
+            case_count=g.number,
+            aggregation=g.aggregation,
         )
         for g, points in zip(tests.groups, full_scores(tests.groups, tests.cases)[1], strict=True)
     )

@@ -11,21 +11,11 @@ reactivating an earlier version restores its scores.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated
 
 import msgspec
 
-from accord.apps.problems.courses.model import Course, co_teaches_problem
-from accord.apps.problems.scoring.deadlines import (
-    LateDays,
-    Moment,
-    Percent,
-    Schedule,
-    merge_schedules,
-    schedule_of,
-)
 from accord.core.grading.groups import MAX_GROUPS, GroupRules
 from accord.core.grading.included_code import IncludedCode
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
@@ -66,14 +56,14 @@ class Group(GroupRules, frozen=True, kw_only=True):
 
 
 class Audience(msgspec.Struct, frozen=True, kw_only=True):
-    """The users who may see a problem and submit to it."""
+    """The users with whom a problem is shared. They may submit to it at any time, as often as they like."""
 
     everyone: bool = False
     """Everyone who can sign in."""
     users: Annotated[tuple[UserName, ...], constraint(maxItems=1_000)] = ()
     """Users by name."""
     courses: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
-    """The members of these courses."""
+    """Also create an assignment of the problem in each of these courses that has none. Not stored."""
 
 
 class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,20 +83,10 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The command that runs a submission, by language. It may start a driver from the problem's files."""
     show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
     """What submitters see: the score, also each test case's verdict, or also the first difference."""
-    opens: Moment = None
-    """When submitters can first see the problem, in seconds since the epoch. By default immediately."""
-    closes: Moment = None
-    """The submission deadline, in seconds since the epoch. By default there is none."""
-    late_days: LateDays = 0.0
-    """For how many days after the deadline late submissions are accepted."""
-    late_penalty: Percent = 0.0
-    """The percentage of its points that a late submission loses for each day that has begun."""
     audience: Audience = Audience()
-    """The users who may see the problem. By default only those who may change it."""
-    max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
-    """The maximum number of submissions per user. By default unlimited."""
-    scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
-    """The submission whose score counts."""
+    """The users who may see the problem without an assignment. By default only its owner."""
+    unlisted: bool = False
+    """Leave it out of lists of problems, as ``push`` does with its temporary one."""
     exam: bool = False
     """Run nothing else on a machine while it runs this problem's hidden test cases, whoever submitted it.
     This keeps students from leaking them to each other, and costs throughput. An exam runs only
@@ -170,13 +150,14 @@ class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The group's total."""
     case_count: int
     """The number of its own test cases."""
+    aggregation: str = "sum"
 
 
 class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     """An immutable, stored version of a problem."""
 
     name: ProblemName
-    """Unique."""
+    """Unique. It is ``NAME@OWNER`` if another teacher had ``NAME`` first."""
     number: int
     """The version number, starting at 1."""
     owner: UserName
@@ -213,15 +194,8 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     case_count: int = 0
     """The number of test cases."""
     points: float = 0.0
-    opens: float | None = None
-    closes: float | None = None
-    late_days: float = 0.0
-    late_penalty: float = 0.0
-    version_schedule: Schedule = Schedule()
-    """The four fields above as the active version has them. A teacher may have changed them since."""
     audience: Audience = Audience()
-    max_attempts: int | None = None
-    scoring_submission: str = "best"
+    unlisted: bool = False
     blobs: tuple[Digest, ...] = ()
     """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
@@ -231,8 +205,6 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Filters and pagination for listing problems."""
 
-    names: tuple[ProblemName, ...] = ()
-    """Only these, in this order and on one page."""
     search: str = ""
     """A case-insensitive substring of the name or title."""
     limit: int = 50
@@ -264,9 +236,6 @@ def build_entry(
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
     blobs = {content.digest for content in contents if content and content.inline is None}
-    schedule = version_schedule = schedule_of(version)
-    if previous:
-        schedule = merge_schedules(schedule_of(previous), previous.version_schedule, schedule)
     return ProblemEntry(
         name=version.name,
         owner=version.owner,
@@ -275,11 +244,8 @@ def build_entry(
         latest_version=max(version.number, previous.latest_version if previous else 0),
         case_count=case_pack.case_count,
         points=case_pack.points,
-        **msgspec.structs.asdict(schedule),
-        version_schedule=version_schedule,
         audience=version.audience,
-        max_attempts=version.max_attempts,
-        scoring_submission=version.scoring_submission,
+        unlisted=version.unlisted,
         blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
         size=size + (previous.size if previous else 0),
     )
@@ -290,59 +256,21 @@ def summarize_entry(entry: ProblemEntry) -> ProblemEntry:
     return replace(entry, audience=Audience(), blobs=())
 
 
-def courses_with(entry: ProblemEntry | ProblemVersion, courses: Iterable[Course]) -> list[Course]:
-    """Return the courses that give access to a problem. One of their teachers must own it."""
-    return [
-        course
-        for course in courses
-        if course.is_taught_by(entry.owner)
-        and (course.name in entry.audience.courses or entry.name in course.problems)
-    ]
+def scoped_name(name: str, owner: UserName) -> ProblemName:
+    """Return the name of a teacher's problem if another teacher had ``name`` first."""
+    return ProblemName(f"{name}@{owner}")
 
 
-def teaches(entry: ProblemEntry, user: UserName, courses: Collection[Course]) -> bool:
-    """Return whether a user who belongs to ``courses`` is the problem's owner or co-teacher."""
-    return user == entry.owner or co_teaches_problem(courses, user, entry.name, entry.owner)
+def short_name(problem: str, owner: UserName) -> str:
+    """Return the name that its owner gave to a problem."""
+    return problem.removesuffix(f"@{owner}")
 
 
-def is_visible(
-    entry: ProblemEntry,
-    user: UserName,
-    courses: Collection[Course],
-    now: float,
-    may_list: Callable[[UserName, UserName], bool],
+def is_shared_with(
+    entry: ProblemEntry, user: UserName, may_list: Callable[[UserName, UserName], bool]
 ) -> bool:
-    """Return whether a user who belongs to ``courses`` may see the problem."""
-    if not entry.version:
-        return False
-    if teaches(entry, user, courses):
-        return True
-    return (entry.opens or 0) <= now and access_end(entry, user, courses, now, may_list) is not None
-
-
-def access_end(
-    entry: ProblemEntry,
-    user: UserName,
-    courses: Collection[Course],
-    now: float,
-    may_list: Callable[[UserName, UserName], bool],
-) -> float | None:
-    """Return until when the audience and ``courses`` let a user submit, or None if they give no access.
-
-    That is infinity unless all access comes from contests, which give none before their start. The
-    audience's list of users gives access only if ``may_list(owner, user)``.
-    """
-    audience = entry.audience
-    if audience.everyone or (user in audience.users and may_list(entry.owner, user)):
-        return math.inf
-    return max(
-        (
-            course.contest.ends if course.contest else math.inf
-            for course in courses_with(entry, courses)
-            if course.has_started(now)
-        ),
-        default=None,
-    )
+    """Return whether the user is in the audience. Its list of users counts if ``may_list(owner, user)``."""
+    return entry.audience.everyone or (user in entry.audience.users and may_list(entry.owner, user))
 
 
 def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
@@ -354,7 +282,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         command=version.commands.get(language, default_command),
         limits=version.language_limits.get(language, version.limits),
     )
-    source_name = spec.case_pack.source_name if spec.case_pack else ""
+    submitted = spec.case_pack or version.case_pack
     requested_version = spec.requires.language_version
     if version.environment and language == "python":
         requested_version = version.environment.host_python
@@ -366,7 +294,12 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         else version.requires,
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
-        case_pack=replace(version.case_pack, source_name=source_name),
+        case_pack=replace(
+            version.case_pack,
+            source_name=submitted.source_name,
+            assignment=submitted.assignment,
+            submitted_by=submitted.submitted_by,
+        ),
         environment=version.environment,
     )
 

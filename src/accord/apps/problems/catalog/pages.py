@@ -1,41 +1,53 @@
-"""The web pages for problems: the list, and each problem's statement, submission form and submissions."""
+"""The web pages for problems and assignments: the list, and each one's statement and submissions."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
+from accord.apps.problems.assignments.services import (
+    assignment_out,
+    save_assignment,
+    visible_assignments,
+)
+from accord.apps.problems.assignments.target import Target, problem_target
 from accord.apps.problems.catalog.model import (
-    ProblemEntry,
     ProblemQuery,
     ProblemVersion,
-    courses_with,
 )
 from accord.apps.problems.catalog.services import (
+    caller_grades,
     caller_owns,
-    caller_teaches_problem,
-    get_editable_problem,
-    get_taught_problem,
-    get_visible_problem,
+    caller_teaches,
+    get_graded_assignment,
+    get_owned_target,
+    get_target,
+    get_version,
+    list_related_targets,
     list_visible_problems,
     problem_out,
     render_problem_statement,
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.model import Course
-from accord.apps.problems.courses.services import caller_teaches_course, visible_courses
-from accord.apps.problems.forms import read_number
+from accord.apps.problems.courses.services import (
+    caller_grades_course,
+    get_editable_course,
+    get_graded_course,
+    list_members,
+    visible_courses,
+)
+from accord.apps.problems.forms import format_local, read_integer, read_number
 from accord.apps.problems.scoring.contest import problem_label
-from accord.apps.problems.scoring.deadlines import DAY_SECONDS, Adjustment
 from accord.apps.problems.scoring.model import Score
-from accord.apps.problems.scoring.schemas import AdjustmentOut
 from accord.apps.problems.scoring.services import (
     save_adjustment,
-    save_schedule,
     visible_adjustments,
 )
 from accord.apps.problems.submissions.services import (
@@ -57,14 +69,14 @@ from accord.gateway.web.pages import forms
 from accord.ports.store import ScoresQuery
 
 MAX_LISTED_SUBMISSIONS = 25
+_PROBLEM_RULE, _ASSIGNMENT_RULE = "/problems/<name>", "/courses/<course>/assignments/<name>"
 
 blueprint = Blueprint(
     "problems",
     __name__,
-    url_prefix="/problems",
     template_folder="../templates",
     static_folder="../static",
-    static_url_path="/static",
+    static_url_path="/problems/static",
 )
 
 
@@ -75,18 +87,19 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     """A titled section of the problem list."""
 
     title: str
-    problems: Sequence[ProblemEntry]
+    problems: Sequence[Target]
     course: Course | None = None
+    is_staff: bool = False
 
 
-@blueprint.get("")
+@blueprint.get("/problems")
 def index() -> str:
-    """Show the problems of the caller's courses, followed by all other visible problems."""
+    """Show the assignments of the caller's courses, followed by all other visible problems."""
     search, cursor = request.args.get("search", "")[:200], request.args.get("cursor", "")
     sections = [] if search or cursor else [_course_section(entry) for entry in visible_courses()]
-    listed = {problem.name for section in sections for problem in section.problems}
+    listed = {target.entry.name for section in sections for target in section.problems}
     page = list_visible_problems(ProblemQuery(search=search, cursor=cursor))
-    others = [problem for problem in page.items if problem.name not in listed]
+    others = [problem_target(entry) for entry in page.items if entry.name not in listed]
     if others or not sections:
         title = "Other problems" if sections else ""
         sections.append(Section(title=title, problems=others))
@@ -96,7 +109,7 @@ def index() -> str:
     return render_template(
         "problems.html",
         sections=sections,
-        scores=_own_scores([entry.name for section in sections for entry in section.problems]),
+        scores=_own_scores([target.key for section in sections for target in section.problems]),
         search=search,
         next=next_url,
         label=problem_label,
@@ -105,11 +118,12 @@ def index() -> str:
 
 
 def _course_section(course: Course) -> Section:
-    problems: Sequence[ProblemEntry] = ()
-    if course.problems:
-        query = ProblemQuery(names=course.problems, limit=1000)
-        problems = list_visible_problems(query).items
-    return Section(title=course.title or course.name, problems=problems, course=course)
+    return Section(
+        title=course.title or course.name,
+        problems=[target for target in visible_assignments(course) if target.is_active],
+        course=course,
+        is_staff=caller_grades_course(course),
+    )
 
 
 def _own_scores(names: Sequence[ProblemName]) -> Mapping[str, Score]:
@@ -132,79 +146,96 @@ class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
     """True while some have no result yet."""
 
 
-@blueprint.get("/<name>")
-def show(name: str) -> str:
-    """Show a problem with the caller's submissions, or with everyone's for its teachers."""
-    return _render_problem(name)
+def _reference(course: str | None, name: str) -> str:
+    return f"{course}/{name}" if course else name
 
 
-@blueprint.post("/<name>")
-def submit(name: str) -> Response | tuple[str, int]:
-    """Submit a program and redirect to the problem, or show the form again with the error."""
+def _redirect(course: str | None, name: str, anchor: str, **query: Any) -> Response:
+    return redirect(url_for(".show", course=course, name=name, _anchor=anchor, **query), 303)
+
+
+@blueprint.get(_PROBLEM_RULE)
+@blueprint.get(_ASSIGNMENT_RULE)
+def show(name: str, course: str | None = None) -> str:
+    """Show a problem or an assignment with the caller's submissions, or with everyone's for staff."""
+    return _render_problem(_reference(course, name))
+
+
+@blueprint.post(_PROBLEM_RULE)
+@blueprint.post(_ASSIGNMENT_RULE)
+def submit(name: str, course: str | None = None) -> Response | tuple[str, int]:
+    """Submit a program, for the student in the query if there is one, or show the form with the error."""
+    reference, student = _reference(course, name), request.args.get("user") or None
     try:
-        add_submission(name, forms.parse_program(request))
+        add_submission(reference, forms.parse_program(request), student=student)
     except AccordError as error:
-        return _render_error(name, "submit", error)
-    return redirect(url_for(".show", name=name, _anchor="attempts"), 303)
+        return _render_error(reference, "submit", error)
+    return _redirect(course, name, "attempts", user=student)
 
 
-@blueprint.post("/<name>/schedule")
-def change_schedule(name: str) -> Response | tuple[str, int]:
-    """Move the deadline, or change the late policy."""
-    get_taught_problem(name)
+@blueprint.post(f"{_ASSIGNMENT_RULE}/rules")
+def change_rules(course: str, name: str) -> Response | tuple[str, int]:
+    """Change an assignment's deadline, late policy, attempts and visibility."""
+    form = request.form
+    get_editable_course(course)
     try:
-        times = {field: request.form.get(field, "") for field in ("opens", "closes")}
-        late = {field: read_number(field) or 0.0 for field in ("late_days", "late_penalty")}
-        save_schedule(name, {**times, **late})
+        fields = {
+            **{field: form.get(field, "") for field in ("title", "opens", "closes")},
+            **{field: read_number(field) or 0.0 for field in ("late_days", "late_penalty")},
+            **{field: read_integer(field) for field in ("max_attempts", "version")},
+            **{field: field in form for field in ("hidden", "count_compile_errors")},
+            "scoring_submission": form.get("scoring_submission", "best"),
+        }
+        save_assignment(course, get_target(_reference(course, name)).name, fields)
     except AccordError as error:
-        return _render_error(name, "schedule", error)
-    return redirect(url_for(".show", name=name, _anchor="schedule"), 303)
+        return _render_error(_reference(course, name), "rules", error)
+    return _redirect(course, name, "rules")
 
 
-@blueprint.post("/<name>/adjustment")
-def adjust(name: str) -> Response | tuple[str, int]:
-    """Set the extension, manual points and comment of the student in the query."""
-    get_taught_problem(name)
+@blueprint.post(f"{_ASSIGNMENT_RULE}/adjustment")
+def adjust(course: str, name: str) -> Response | tuple[str, int]:
+    """Set the extension, extra attempts, manual points and comment of the student in the query."""
+    reference = get_graded_assignment(_reference(course, name)).reference
     try:
         fields = {
             "extension": request.form.get("extension", ""),
+            "extra_attempts": read_integer("extra_attempts") or 0,
             "points": read_number("points"),
             "comment": forms.normalize_newlines(request.form.get("comment", "")).strip(),
         }
-        save_adjustment(name, request.args.get("user", ""), fields)
+        save_adjustment(reference, request.args.get("user", ""), fields)
     except AccordError as error:
-        return _render_error(name, "adjustment", error)
-    return redirect(url_for(".show", name=name, _anchor="adjustment"), 303)
+        return _render_error(reference, "adjustment", error)
+    return _redirect(course, name, "adjustment")
 
 
-@blueprint.post("/<name>/rejudge")
-def rejudge(name: str) -> Response | tuple[str, int]:
+@blueprint.post(f"{_PROBLEM_RULE}/rejudge")
+@blueprint.post(f"{_ASSIGNMENT_RULE}/rejudge")
+def rejudge(name: str, course: str | None = None) -> Response | tuple[str, int]:
     """Rejudge the submissions that the active version has not judged yet."""
-    get_editable_problem(name)
+    reference = get_owned_target(_reference(course, name)).reference
     try:
-        count = batch_out(get_batch(start_rejudge(name, ""))).total
+        count = batch_out(get_batch(start_rejudge(reference, ""))).total
     except AccordError as error:
-        return _render_error(name, "rejudge", error)
-    return redirect(url_for(".show", name=name, rejudged=count, _anchor="rejudge"), 303)
+        return _render_error(reference, "rejudge", error)
+    return _redirect(course, name, "rejudge", rejudged=count)
 
 
-def _render_error(name: str, form: str, error: AccordError) -> tuple[str, int]:
-    return _render_problem(name, {form: error.message}), STATUS_BY_CODE.get(error.code, 500)
+def _render_error(reference: str, form: str, error: AccordError) -> tuple[str, int]:
+    return _render_problem(reference, {form: error.message}), STATUS_BY_CODE.get(error.code, 500)
 
 
-def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
+def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> str:
     """``errors`` has a message for the form that was posted."""
-    version, now = get_visible_problem(name), current_services().clock.now()
-    teaches = caller_teaches_problem(version)
+    target, now = get_target(reference, any_assignment=True), current_services().clock.now()
+    version, teaches = get_version(target), caller_grades(target)
     student = UserName(request.args.get("user", "").strip()) if teaches else current_caller().user
-    attempts = _recent_submissions(version, student)
-    adjustments = visible_adjustments(version).items
-    if student:
-        adjustments = {user: item for user, item in adjustments.items() if user == student}
-    cutoff = None if version.closes is None else version.closes + version.late_days * DAY_SECONDS
+    attempts = _recent_submissions(target, version, student)
+    adjustments = visible_adjustments(target, is_staff=teaches)
     own = problem_client().scores(
-        ScoresQuery(problems=(version.name,), user=student or current_caller().user)
+        ScoresQuery(problems=(target.key,), user=student or current_caller().user)
     )
+    members = list_members(get_graded_course(target.course)) if teaches and target.course else []
     available = languages_out(current_services().judicator.executors())
     if version.environment and version.environment.image:
         available = [
@@ -213,23 +244,25 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
             if language.name in languages_in(version.environment.image)
         ]
     newest = next(iter(attempts.items), None)
-    problem = problem_out(version)
+    problem = problem_out(target, version)
     return render_template(
         "problem.html",
         problem=problem,
-        statement=render_problem_statement(version, problem.statement).html,
+        statement=render_problem_statement(target, version, problem.statement).html,
         teaches=teaches,
-        can_rejudge=caller_owns(version),
+        target=target,
+        assignment=assignment_out(target),
+        related=list_related_targets(target)[1:],
+        local=partial(format_local, zone=target.timezone),
+        can_edit=caller_teaches(target),
+        can_rejudge=caller_owns(target),
         rejudged=request.args.get("rejudged", type=int),
-        students=_list_students(version) if teaches else (),
-        is_for_everyone=version.audience.everyone,
+        students=[member for member in members if member.role == "student"],
         attempts=attempts,
         own=next(iter(own.items), None),
         student=student,
-        adjustment=AdjustmentOut.from_sources(adjustments.get(student, Adjustment()), user=student),
-        adjustments=[
-            AdjustmentOut.from_sources(adjustments[user], user=user) for user in sorted(adjustments)
-        ],
+        adjustment=adjustments.of(student),
+        adjustments=sorted(adjustments.items.items()),
         languages=[
             language
             for language in available
@@ -237,23 +270,15 @@ def _render_problem(name: str, errors: Mapping[str, str] | None = None) -> str:
         ],
         values=request.form,
         chosen=request.form.get("language") or (newest and newest.language) or "python",
-        cutoff=cutoff,
-        is_late=version.closes is not None and now >= version.closes,
-        closed=cutoff is not None and now >= cutoff,
+        is_late=now >= target.own_deadline.due,
+        closed=now >= target.own_deadline.cutoff,
         errors=errors or {},
     )
 
 
-def _list_students(version: ProblemVersion) -> list[UserName]:
-    """Return the problem's students, except those of courses that the caller does not teach."""
-    taught = filter(caller_teaches_course, visible_courses())
-    members = (user for course in courses_with(version, taught) for user in course.students)
-    return sorted({*members, *version.audience.users})
-
-
-def _recent_submissions(version: ProblemVersion, user: str) -> RecentSubmissions:
-    summaries = list_visible_submissions(version, user or None, MAX_LISTED_SUBMISSIONS).items
-    show_verdicts = version.show != "score" or caller_teaches_problem(version)
+def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> RecentSubmissions:
+    summaries = list_visible_submissions(target, user or None, MAX_LISTED_SUBMISSIONS).items
+    show_verdicts = version.show != "score" or caller_grades(target)
     judged = [summary.id for summary in summaries if summary.status.done] if show_verdicts else []
     return RecentSubmissions(
         items=summaries,

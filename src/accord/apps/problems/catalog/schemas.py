@@ -7,7 +7,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from accord.apps.problems.catalog.model import GroupSummary, ProblemEntry, ProblemVersion
-from accord.gateway.api.responses import ApiDocument, OptionalTime, Time
+from accord.gateway.api.responses import ApiDocument, Time
 from accord.gateway.http.parsing import QueryModel
 
 
@@ -61,12 +61,14 @@ class ProblemOut(ApiDocument):
             "limits",
             "language_limits",
             "audience",
+            "assignment",
+            "assignments",
             "environment",
             "links",
         }
     )
 
-    name: str
+    name: str = Field(description="NAME@OWNER if another teacher had the name first.")
     title: str
     owner: str
     version: int
@@ -92,22 +94,14 @@ class ProblemOut(ApiDocument):
         description="What submitters see: score (only the score), tests (also each test case's verdict) or "
         "differences (also the first difference)."
     )
-    opens: OptionalTime = Field(
-        description="When submitters can first see the problem; null if immediately."
-    )
-    closes: OptionalTime = Field(
-        description="The submission deadline, for a student their own; null if there is none."
-    )
-    late_days: float = Field(description="For how many days late submissions are accepted.")
-    late_penalty: float = Field(description="The percentage of points lost per day of lateness.")
-    max_attempts: int | None = Field(
-        description="The maximum number of submissions per user; null if unlimited."
-    )
-    scoring_submission: str = Field(description="The submission whose score counts: best or last.")
     exam: bool = Field(description="Whether hidden test cases run apart from all other programs.")
     audience: dict[str, Any] | None = Field(
-        description="The users who may see the problem; null for submitters."
+        description="For its owner: the users with whom it is shared."
     )
+    assignment: str | None = Field(
+        description="The assignment through which you see it: COURSE/NAME."
+    )
+    assignments: list[str] = Field(description="For its owner: its assignments in all courses.")
     links: dict[str, str] = Field(description="The URL paths of related resources.")
 
 
@@ -123,10 +117,6 @@ class EntryOut(ApiDocument):
     version: int
     max_score: float
     case_count: int
-    opens: OptionalTime = Field(
-        description="When submitters can first see the problem; null if immediately."
-    )
-    closes: OptionalTime = Field(description="The submission deadline; null if there is none.")
 
 
 class ProblemsOut(BaseModel):

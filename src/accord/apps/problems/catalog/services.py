@@ -6,19 +6,20 @@ from urllib.parse import quote
 
 import msgspec
 
+from accord.apps.problems.assignments.target import Target, problem_target
 from accord.apps.problems.catalog.model import (
     MIN_CONFIDENTIAL_ISOLATION,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
     ProblemVersion,
+    build_entry,
 )
 from accord.apps.problems.catalog.schemas import EntryOut, ProblemOut, SampleOut
 from accord.apps.problems.catalog.statement import RenderedStatement, render_statement
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import co_teaches_problem
-from accord.core.model.errors import Forbidden, NotFound
-from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.errors import Forbidden, Invalid, NotFound
+from accord.core.model.ids import UserName
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
@@ -29,13 +30,42 @@ from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.urls import site_path
 
 
-def get_visible_problem(name: str, version: int = 0) -> ProblemVersion:
-    """Return a version of a problem that the caller may see. Raises NotFound."""
+def _find_targets(reference: str) -> tuple[Target, ...]:
     who = current_caller()
     who.require_role(Role.READER)
     if who.admin:
-        return problem_client().get_any_problem(name, version)
-    return problem_client().get_problem(name, version, who.user)
+        return (problem_client().get_any_target(reference, who.user),)
+    return problem_client().find_targets(reference, who.user).items
+
+
+def get_target(reference: str, *, any_assignment: bool = False) -> Target:
+    """Return the assignment or problem that a reference means to the caller. Raises NotFound.
+
+    Of several assignments of one problem, the only open one is meant, or with ``any_assignment`` the first.
+    Raises Invalid if that leaves several.
+    """
+    targets, now = _find_targets(reference), current_services().clock.now()
+    if len({target.entry.name for target in targets}) == 1:
+        targets = tuple(t for t in targets if now < t.own_deadline.cutoff) or targets
+        targets = targets[:1] if any_assignment else targets
+    if len(targets) > 1:
+        names = ", ".join(target.reference for target in targets[:10])
+        raise Invalid(f"{reference} can mean {names}. Name an assignment as COURSE/NAME.")
+    return targets[0]
+
+
+def get_version(target: Target, number: int = 0) -> ProblemVersion:
+    """Return the version that judges a target, or for its staff another one. Raises NotFound."""
+    if number not in (0, target.entry.version) and not caller_grades(target):
+        raise NotFound(f"Only its teachers can see other versions of {target.reference}.")
+    return problem_client().get_any_problem(target.entry.name, number or target.entry.version)
+
+
+def list_related_targets(target: Target) -> tuple[Target, ...]:
+    """Return the target, followed by its assignments if it is a problem that the caller owns."""
+    if target.course or not caller_owns(target):
+        return (target,)
+    return (target, *problem_client().list_problem_assignments(target.key).items)
 
 
 def list_visible_problems(query: ProblemQuery) -> ProblemPage:
@@ -45,29 +75,62 @@ def list_visible_problems(query: ProblemQuery) -> ProblemPage:
     return client.list_all_problems(query) if who.admin else client.list_problems(query, who.user)
 
 
-def caller_teaches_problem(version: ProblemVersion) -> bool:
-    """Return whether the caller may see all submissions to the problem."""
-    return teaches_problem(current_caller(), version.name, version.owner)
+def caller_grades(target: Target) -> bool:
+    """Return whether the caller may see all submissions: as owner, teacher or assistant."""
+    return caller_owns(target) or caller_teaches(target) or target.role == "assistant"
 
 
-def caller_owns(version: ProblemVersion) -> bool:
+def caller_teaches(target: Target) -> bool:
+    """Return whether the caller may change an assignment."""
+    who = current_caller()
+    return who.admin or (target.role == "teacher" and who.role.includes(Role.TEACHER))
+
+
+def caller_owns(target: Target) -> bool:
     """Return whether the caller is the problem's owner or an administrator."""
-    return current_caller().admin or version.owner == current_caller().user
+    return current_caller().admin or target.entry.owner == current_caller().user
 
 
-def get_editable_problem(name: str) -> ProblemVersion:
-    """Return a problem that the caller may change. Raises NotFound, Forbidden."""
-    version = get_visible_problem(name)
+def get_owned_target(reference: str) -> Target:
+    """Return a target whose problem the caller may change. Raises NotFound, Forbidden."""
+    target = get_target(reference, any_assignment=True)
     current_caller().require_role(Role.TEACHER)
-    if not caller_owns(version):
-        raise Forbidden(f"Only {version.owner} can do this: the problem is theirs.")
-    return version
+    if not caller_owns(target):
+        raise Forbidden(f"Only {target.entry.owner} can do this: the problem is theirs.")
+    return target
 
 
-def problem_out(version: ProblemVersion) -> ProblemOut:
+def get_graded_assignment(reference: str) -> Target:
+    """Return an assignment whose scores the caller may change. Raises NotFound, Forbidden or Invalid."""
+    target = get_target(reference)
+    current_caller().require_role(Role.SUBMITTER)
+    if not caller_grades(target):
+        raise Forbidden("Only the teachers and assistants of the course can do this.")
+    if not target.course:
+        raise Invalid(f"{reference} is a problem. Name one of its assignments, as COURSE/NAME.")
+    return target
+
+
+def api_path(target: Target) -> str:
+    """Return the URL path of a target in the API."""
+    return site_path(API_PREFIX + _page_path(target))
+
+
+def _page_path(target: Target) -> str:
+    if target.course:
+        return f"/courses/{target.course}/assignments/{target.name}"
+    return f"/problems/{target.name}"
+
+
+def stored_problem_out(version: ProblemVersion) -> ProblemOut:
+    """Return a version that the caller has just stored or activated."""
+    return problem_out(problem_target(build_entry(version, None)), version)
+
+
+def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
-    path = site_path(f"{API_PREFIX}/problems/{version.name}")
-    teaches, statement = caller_teaches_problem(version), _read_text(version.statement) or ""
+    path, audience = api_path(target), version.audience
+    teaches, statement = caller_grades(target), _read_text(version.statement) or ""
     return ProblemOut.from_sources(
         version,
         title=version.title or version.name,
@@ -76,7 +139,7 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         warnings=[
             *version.unisolated_tests,
             *_isolation_warnings(version),
-            *_statement_warnings(version, statement),
+            *_statement_warnings(target, version, statement),
         ]
         if teaches
         else [],
@@ -97,19 +160,25 @@ def problem_out(version: ProblemVersion) -> ProblemOut:
         environment=version.environment.name if version.environment else None,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),
-        audience=msgspec.to_builtins(version.audience) if teaches else None,
+        audience={"everyone": audience.everyone, "users": list(audience.users)}
+        if caller_owns(target)
+        else None,
+        assignment=target.reference if target.course else None,
+        assignments=[assignment.reference for assignment in list_related_targets(target)[1:]],
         links={
-            "self": path,
-            "page": site_path(f"/problems/{version.name}"),
+            "self": f"{path}/problem" if target.course else path,
+            "page": site_path(_page_path(target)),
             "submissions": f"{path}/submissions",
             "scores": f"{path}/scores",
         },
     )
 
 
-def render_problem_statement(version: ProblemVersion, text: str) -> RenderedStatement:
+def render_problem_statement(
+    target: Target, version: ProblemVersion, text: str
+) -> RenderedStatement:
     """Render a version's statement, whose Markdown is ``text``."""
-    files_url = site_path(f"{API_PREFIX}/problems/{version.name}/files")
+    files_url = f"{api_path(target)}/files"
     return run_in_thread(lambda: render_statement(text, files_url, frozenset(version.public_files)))
 
 
@@ -135,8 +204,8 @@ def _isolation_warnings(version: ProblemVersion) -> list[str]:
     return [f"An executor has no cgroups, so a student can extract hidden inputs: {advice}."]
 
 
-def _statement_warnings(version: ProblemVersion, text: str) -> list[str]:
-    warnings = list(render_problem_statement(version, text).warnings) if text else []
+def _statement_warnings(target: Target, version: ProblemVersion, text: str) -> list[str]:
+    warnings = list(render_problem_statement(target, version, text).warnings) if text else []
     if version.statement and version.statement.size > MAX_INLINE_OUTPUT_BYTES:
         warnings.append(
             f"Only the first {MAX_INLINE_OUTPUT_BYTES >> 10} KiB of the statement are shown."
@@ -162,25 +231,6 @@ def resolve_owner(name: str, who: Caller) -> UserName:
     if not who.admin:
         return who.user
     try:
-        return problem_client().get_any_problem(name, 0).owner
+        return problem_client().get_any_target(name, who.user).entry.owner
     except NotFound:
         return who.user
-
-
-def get_taught_problem(name: str) -> ProblemVersion:
-    """Return a problem that the caller owns or co-teaches. Raises NotFound or Forbidden."""
-    version = get_visible_problem(name)
-    current_caller().require_role(Role.TEACHER)
-    if not caller_teaches_problem(version):
-        raise Forbidden("Only the teachers of this problem can do this.")
-    return version
-
-
-def teaches_problem(who: Caller, problem: ProblemName, owner: str) -> bool:
-    """Return whether the caller may see all submissions to a problem: as admin, owner or co-teacher."""
-    if who.admin or owner == who.user:
-        return True
-    if not who.role.includes(Role.TEACHER):
-        return False
-    courses = problem_client().list_courses(who.user).items
-    return co_teaches_problem(courses, who.user, problem, UserName(owner))

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from flask import Response
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import CourseChange
+from accord.apps.problems.courses.model import CourseChange, Member
 from accord.apps.problems.courses.schemas import (
     CourseIn,
     CourseOut,
     CoursePath,
     CoursesOut,
+    MemberIn,
+    MemberOut,
+    MemberPath,
+    MembersOut,
     StudentsIn,
     StudentsOut,
 )
@@ -23,12 +27,16 @@ from accord.apps.problems.courses.services import (
     course_out,
     enroll_users,
     get_editable_course,
+    get_graded_course,
     get_visible_course,
     list_invitations,
-    parse_contest,
+    list_members,
+    remove_member,
     save_course,
+    save_member,
     visible_courses,
 )
+from accord.core.model.ids import UserName
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.errors import ERROR_RESPONSES
 from accord.gateway.http.parsing import NoQuery
@@ -58,17 +66,17 @@ def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # reject
 @api.put("/<course>", responses={200: CourseOut}, operation_id="put_course")
 def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Create or update a course. Omitted fields are unchanged."""
-    return json_response(course_out(save_course(path.course, CourseChange(**_change_fields(body)))))
-
-
-def _change_fields(body: CourseIn) -> dict[str, Any]:
     fields = body.model_dump(exclude_none=True)
-    if body.contest:
-        fields["contest"] = parse_contest(fields["contest"])
-    fields["removes_contest"] = body.contest is None and "contest" in body.model_fields_set
-    return {
-        name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
-    }
+    problems, contest = fields.pop("problems", None), fields.pop("contest", None)
+    change = CourseChange(
+        removes_contest=contest is None and "contest" in body.model_fields_set,
+        **cast(
+            "dict[str, Any]", {k: tuple(v) if isinstance(v, list) else v for k, v in fields.items()}
+        ),
+    )
+    return json_response(
+        course_out(save_course(path.course, change, problems=problems, contest=contest))
+    )
 
 
 @api.post("/<course>/accept", responses={200: CourseOut}, operation_id="accept_course_invitation")
@@ -87,5 +95,29 @@ def delete(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rej
 @api.post("/<course>/students", responses={201: StudentsOut}, operation_id="enroll_in_course")
 def add_students(path: CoursePath, query: NoQuery, body: StudentsIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Add members to a course, creating it if needed. New users each get a token."""
-    enrolled = enroll_users(path.course, body.students, body.rows, reissue=body.reissue)
+    enrolled = enroll_users(
+        path.course, body.students, body.rows, reissue=body.reissue, role=body.role
+    )
     return json_response(enrolled, 201)
+
+
+@api.get("/<course>/members", responses={200: MembersOut}, operation_id="list_course_members")
+def members(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """List the students and assistants, with their names and sections."""
+    return json_response(MembersOut(items=list_members(get_graded_course(path.course))))
+
+
+@api.patch(
+    "/<course>/members/<user>", responses={200: MemberOut}, operation_id="update_course_member"
+)
+def patch_member(path: MemberPath, query: NoQuery, body: MemberIn) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Change a member's name, section or role."""
+    member = Member(user=UserName(path.user), **body.model_dump())
+    return json_response(save_member(path.course, member))
+
+
+@api.delete("/<course>/members/<user>", responses={204: None}, operation_id="remove_course_member")
+def delete_member(path: MemberPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Remove a member, and revoke the token that the course issued. Their submissions are kept."""
+    remove_member(path.course, path.user)
+    return Response(status=204)

@@ -8,11 +8,11 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from typer import Argument, Option, Typer
 
-from accord.apps.problems.cli_options import format_time, parse_time
+from accord.apps.problems.cli_options import format_time
 from accord.apps.problems.courses.roster import (
     decode_roster,
     escape_formulas,
@@ -40,9 +40,15 @@ def add(
         Option("--from", help="A class list as CSV, from Moodle, Canvas or a spreadsheet."),
     ] = None,
     title: Annotated[str | None, Option(help="The title of the course.")] = None,
+    timezone: Annotated[
+        str | None, Option(help="For deadlines, such as Europe/Berlin. Default: UTC.")
+    ] = None,
+    assistants: Annotated[
+        bool, Option("--assistants", help="Add these users as assistants, not as students.")
+    ] = False,
     problem: Annotated[
         list[str] | None,
-        Option(help="A problem of the course. Repeat it for several, in their order."),
+        Option(help="Repeat it to list all assignments in order. A new name assigns that problem."),
     ] = None,
     teacher: Annotated[
         list[str] | None, Option(help="Another teacher to invite. Can be repeated.")
@@ -72,13 +78,19 @@ def add(
     if from_:
         rows += parse_roster(decode_roster(from_.read_bytes()))
     students = extract_user_names(rows)
-    fields = {"title": title, "problems": problem, "teachers": teacher}
+    fields = {"title": title, "problems": problem, "teachers": teacher, "timezone": timezone}
     with connect(url, token) as client:
         client.update_course(
             name, **{key: value for key, value in fields.items() if value is not None}
         )
         added = (
-            client.add_students(name, students, reissue_tokens=reissue, rows=rows)
+            client.add_students(
+                name,
+                students,
+                reissue_tokens=reissue,
+                rows=rows,
+                role="assistant" if assistants else None,
+            )
             if students
             else ()
         )
@@ -101,7 +113,8 @@ def add(
     ]
     if token_rows:
         _write_tokens(token_rows, output)
-    print_progress(f"{name}: {len(students)} students added, {len(token_rows)} new tokens")
+    kind = "assistants" if assistants else "students"
+    print_progress(f"{name}: {len(students)} {kind} added, {len(token_rows)} new tokens")
 
 
 def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
@@ -122,6 +135,60 @@ def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None)
 
 
 @app.command()
+def members(name: CourseName, json: Json = False, url: Url = None, token: Token = None) -> None:
+    """List the students and assistants, with their names and sections."""
+    with connect(url, token) as client:
+        people = client.course_members(name)
+    columns = ("user", "name", "section", "role")
+    print_json_or_table(people, columns, [[p[c] for c in columns] for p in people], json=json)
+
+
+@app.command()
+def member(
+    name: CourseName,
+    user: Annotated[str, Argument(metavar="USER", help="The member's user name.")],
+    full_name: Annotated[str | None, Option("--name", help="Such as 'Ada Lovelace'.")] = None,
+    section: Annotated[str | None, Option(help="Their section or tutorial group.")] = None,
+    role: Annotated[str | None, Option(metavar="student|assistant", help="Their role.")] = None,
+    remove: Annotated[bool, Option("--remove", help="Remove them from the course.")] = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Show or change a member's name, section or role, or remove them."""
+    changes = without_none(name=full_name, section=section, role=role)
+    if remove and changes:
+        raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
+    with connect(url, token) as client:
+        if remove:
+            client.remove_member(name, user)
+            print(f"{user} removed")
+        else:
+            print_fields(client.update_member(name, user, **changes).items())
+
+
+@app.command()
+def copy(
+    name: CourseName,
+    new_name: Annotated[str, Argument(metavar="NEW", help="The name of the new course.")],
+    shift_days: Annotated[int, Option(help="Move all dates by so many days. 364 is 52 weeks.")],
+    title: Annotated[str, Option(help="The title of the new course.")] = "",
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Copy a course to a new term: its assignments with shifted dates, but no members or scores.
+
+    Example: accord course copy algorithms algorithms-2027 --shift-days 364
+    """
+    with connect(url, token) as client:
+        course = client.copy_course(name, new_name, shift_days=shift_days, title=title)
+    print(f"{new_name} created, assignments: {len(course['problems'])}")
+    if course["invited"]:
+        print_progress(
+            f"{', '.join(course['invited'])} must accept: accord course accept {new_name}"
+        )
+
+
+@app.command()
 def accept(name: CourseName, url: Url = None, token: Token = None) -> None:
     """Accept an invitation to teach a course. Its teachers will see all of the problems that you add."""
     with connect(url, token) as client:
@@ -133,7 +200,8 @@ def accept(name: CourseName, url: Url = None, token: Token = None) -> None:
 def contest(
     name: CourseName,
     starts: Annotated[
-        str | None, Option(metavar="TIME", help="Such as '2026-12-24 18:00', in local time.")
+        str | None,
+        Option(metavar="TIME", help="Such as '2026-12-24 18:00', in the course's time zone."),
     ] = None,
     ends: Annotated[str | None, Option(metavar="TIME", help="When submissions end.")] = None,
     ranking: Annotated[
@@ -164,8 +232,8 @@ def contest(
     Example: accord course contest finals --starts '2026-12-24 10:00' --ends '2026-12-24 15:00' --freeze 60
     """
     changes = without_none(
-        starts=starts and parse_time(starts),
-        ends=ends and parse_time(ends),
+        starts=starts,
+        ends=ends,
         ranking=ranking,
         penalty_minutes=penalty,
         freeze_minutes=freeze,
@@ -173,14 +241,18 @@ def contest(
     if remove and changes:
         raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
     with connect(url, token) as client:
-        current = next((c["contest"] for c in client.courses() if c["name"] == name), None) or {}
+        course: Mapping[str, Any] = next((c for c in client.courses() if c["name"] == name), {})
+        current = course.get("contest") or {}
         if not current and (remove or not (starts and ends)):
             raise CliError(f"{name} is no contest. Give --starts and --ends.", EXIT_USAGE)
         if changes or remove:
             rules = None if remove else current | changes
-            current = client.update_course(name, contest=rules)["contest"]
+            course = client.update_course(name, contest=rules)
+            current = course["contest"]
     if current:
-        times = {field: format_time(current[field]) for field in ("starts", "ends")}
+        times = {
+            field: format_time(current[field], course["timezone"]) for field in ("starts", "ends")
+        }
         print_fields((current | times).items())
     else:
         print(f"{name} is no longer a contest")
@@ -192,7 +264,7 @@ def export(
     output: Annotated[
         Path | None, Option("--output", "-o", help="The new file. Default: NAME.zip.")
     ] = None,
-    problem: Annotated[str, Option(help="Only the submissions to this problem.")] = "",
+    problem: Annotated[str, Option(help="Only the submissions to this assignment.")] = "",
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -222,15 +294,16 @@ def list_courses(json: Json = False, url: Url = None, token: Token = None) -> No
         )
         for course in courses
     ]
-    print_json_or_table(courses, ("name", "title", "students", "problems"), rows, json=json)
+    print_json_or_table(courses, ("name", "title", "students", "assignments"), rows, json=json)
 
 
 @app.command()
 def scores(
     name: CourseName,
     problem: Annotated[
-        str, Option(help="Show the tests of this problem, instead of all problems.")
+        str, Option(help="Show the tests of this assignment, instead of all assignments.")
     ] = "",
+    section: Annotated[str, Option(help="Only the students of this section.")] = "",
     as_csv: Annotated[bool, Option("--csv", help="Print CSV, for spreadsheets.")] = False,
     json: Json = False,
     url: Url = None,
@@ -244,9 +317,9 @@ def scores(
     """
     with connect(url, token) as client:
         if json:
-            print_json(client.course_scores(name, problem))
+            print_json(client.course_scores(name, problem, section))
             return
-        table = client.course_scores_csv(name, problem)
+        table = client.course_scores_csv(name, problem, section)
     if as_csv:
         print(table, end="")
         return

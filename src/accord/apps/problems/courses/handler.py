@@ -14,20 +14,30 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
+from accord.apps.problems.assignments.model import Assignment
 from accord.apps.problems.courses.model import (
     Course,
     CourseChange,
     Courses,
     Enrollment,
+    Member,
+    Members,
     accept_invitation,
+    add_members,
     apply_course_change,
 )
-from accord.apps.problems.courses.roster import MAX_ROSTER_BYTES, Roster, merge_rosters
+from accord.apps.problems.courses.roster import (
+    MAX_ROSTER_BYTES,
+    Roster,
+    merge_rosters,
+    update_profile,
+)
 from accord.apps.problems.interface import CourseCalls
+from accord.apps.problems.scoring.deadlines import Adjustments
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
-from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.serialization import Decoder, encode
+from accord.core.model.ids import UserName
+from accord.core.model.serialization import Decoder, check_constraints, encode
 from accord.core.model.units import format_size
 from accord.core.model.user import (
     AUDIT_USER,
@@ -38,12 +48,14 @@ from accord.core.model.user import (
     User,
     hash_token,
 )
-from accord.judicator.state.versioned import update_value
+from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.clock import IdGenerator
-from accord.ports.store import Store
+from accord.ports.store import KeyValueStore, Store
 
 COURSE_PREFIX = "course/"
 ROSTER_PREFIX = "course-roster/"
+ADJUSTMENTS_PREFIX = "course-adjustments/"
+"""By the key of the assignment, which begins with the name of its course."""
 CREATOR_PREFIX, USER_COUNT_PREFIX = "course-user/", "course-user-count/"
 """By user: their creator. By teacher: the number of users that they created."""
 MAX_COURSES = 1000
@@ -54,6 +66,18 @@ TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 _course_reader, _read_roster = Decoder(Course), Decoder(Roster)
 _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
 """Cached, since every token check and problem listing reads the courses, and they rarely change."""
+_adjustments_reader = Decoder(Adjustments)
+
+
+@functools.lru_cache(100)
+def decode_adjustments(stored: bytes | None) -> Adjustments:
+    """Decode an assignment's adjustments. Cached, since every submission and scoreboard reads them."""
+    return _adjustments_reader(stored) if stored else Adjustments()
+
+
+def find_adjustments(store: KeyValueStore, key: str) -> Adjustments:
+    """Return the extensions, extra attempts and manual points in an assignment."""
+    return decode_adjustments(store.get_value(ADJUSTMENTS_PREFIX + key))
 
 
 class CourseHandler(CourseCalls):
@@ -65,8 +89,14 @@ class CourseHandler(CourseCalls):
         ids: IdGenerator,
         max_users_per_teacher: int,
         charge: Callable[[UserName, int], None],
+        migrate: Callable[[], None],
     ) -> None:
-        """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it."""
+        """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it.
+
+        ``migrate`` converts old documents. It runs when a course is first needed, and again if it fails:
+        a judicator must start also while its store cannot be read or written.
+        """
+        self.migrate = functools.cache(migrate)
         self._charge = charge
         self._max_users_per_teacher = max_users_per_teacher
         self._store = store
@@ -80,13 +110,25 @@ class CourseHandler(CourseCalls):
                 course
                 for course in self.list_all_courses().items
                 if course.is_taught_by(UserName(user))
-                or (user in course.students and self.may_list(course.owner, UserName(user)))
+                or (user in course.members and self.may_list(course.owner, UserName(user)))
             )
         )
 
     def list_all_courses(self) -> Courses:
-        records = self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
+        self.migrate()
+        records = scan_all(self._store, COURSE_PREFIX)
         return Courses(items=tuple(_read_course(record.value) for record in records))
+
+    def find_course(self, name: str) -> Course | None:
+        self.migrate()
+        stored = self._store.get_value(COURSE_PREFIX + name)
+        return _read_course(stored) if stored else None
+
+    def get_course(self, name: str) -> Course:
+        """Return a course. Raises NotFound."""
+        if (course := self.find_course(name)) is None:
+            raise _course_not_found(name)
+        return course
 
     def may_list(self, owner: UserName, user: UserName) -> bool:
         """Return whether a teacher's lists give the user rights: no other teacher can sign in as them."""
@@ -128,7 +170,7 @@ class CourseHandler(CourseCalls):
         if not token.course:
             return token
         stored = self._store.get_value(COURSE_PREFIX + token.course)
-        return token if stored and token.user in _read_course(stored).students else None
+        return token if stored and token.user in _read_course(stored).members else None
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
 
@@ -137,7 +179,7 @@ class CourseHandler(CourseCalls):
                 course = accept_invitation(course, UserName(user))
             if change.students is None:
                 return apply_course_change(course, change)
-            added = {*change.students} - {*course.students}
+            added = {*change.students} - {*course.members}
             users = self.resolve_names(course.owner, added, "students")
             students = tuple(users.get(student, student) for student in change.students)
             return apply_course_change(course, msgspec.structs.replace(change, students=students))
@@ -147,21 +189,42 @@ class CourseHandler(CourseCalls):
             self._update_roster(course, Roster())
         return course
 
+    def create_course(self, course: Course) -> Course:
+        """Store a new course. Raises NameTaken, or Invalid above the quota."""
+
+        def create(existing: Course | None) -> Course:
+            if existing:
+                raise NameTaken(f"There is already a course {course.name}. Choose another name.")
+            return course
+
+        return self._write(course.name, create)
+
+    def update_course(self, name: str, change: Callable[[Course], Course]) -> Course:
+        """Change an existing course atomically. Raises NotFound, or Invalid above the quota."""
+
+        def update(existing: Course | None) -> Course:
+            if existing is None:
+                raise _course_not_found(name)
+            return change(existing)
+
+        return self._write(name, update)
+
     def _update(self, name: str, user: UserName, change: Callable[[Course], Course]) -> Course:
+        new = Course(name=name, owner=user, created=self._store.now())
+        return self._write(name, lambda existing: change(existing or new))
+
+    def _write(self, name: str, change: Callable[[Course | None], Course]) -> Course:
         key = COURSE_PREFIX + ids.validate_name(name)
+        self.migrate()
 
         def apply(stored: bytes | None) -> tuple[bytes, Course]:
-            current = (
-                _read_course(stored)
-                if stored
-                else Course(name=name, owner=user, created=self._store.now())
-            )
+            current = _read_course(stored) if stored else None
             course = change(current)
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))
             # Also for those who join, so that no token of an earlier membership comes back to life.
-            self._revoke_tokens(name, {*current.students} ^ {*course.students})
+            self._revoke_tokens(name, {*(current.members if current else ())} ^ {*course.members})
             return document, course
 
         return update_value(self._store, key, apply, subject="course")
@@ -191,33 +254,29 @@ class CourseHandler(CourseCalls):
                     field="name",
                 )
 
-    def check_audience(self, owner: UserName, names: Collection[str]) -> None:
-        """Raise Invalid if one of the named courses exists and the problem's owner does not teach it."""
-        for course in self.list_all_courses().items if names else ():
-            if course.name in names and not course.is_taught_by(owner):
-                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
+    def check_assignable(self, new: Assignment, owner: UserName, names: Collection[str]) -> None:
+        """Raise Invalid unless ``assign`` can add the problem to these courses."""
+        for course in self.list_all_courses().items:
+            if course.name in names:
+                _with_problem(course, new, owner)
 
-    def add_problem(self, problem: ProblemName, owner: UserName, names: Collection[str]) -> None:
-        """Append a problem to each named course that lacks it, creating courses as needed."""
-
-        def append(course: Course) -> Course:
-            if not course.is_taught_by(owner):  # another teacher has just created it
-                raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
-            return apply_course_change(course, CourseChange(problems=(*course.problems, problem)))
-
+    def assign(self, new: Assignment, owner: UserName, names: Collection[str]) -> None:
+        """Append an assignment to each named course that lacks its problem, creating courses as needed."""
         for name in names:
-            self._update(name, owner, append)
+            self._update(name, owner, lambda course: _with_problem(course, new, owner))
 
     def delete_course(self, name: str) -> None:
 
         def delete(stored: bytes | None) -> tuple[None, None]:
             if stored is None:
-                raise NotFound(f"There is no course {name}.", name=name)
-            self._revoke_tokens(name, {*_read_course(stored).students})
+                raise _course_not_found(name)
+            self._revoke_tokens(name, {*_read_course(stored).members})
             return None, None
 
         update_value(self._store, ROSTER_PREFIX + name, lambda _: (None, None), subject="course")
         update_value(self._store, COURSE_PREFIX + name, delete, subject="course")
+        for record in scan_all(self._store, f"{ADJUSTMENTS_PREFIX}{name}/"):
+            self._store.compare_and_swap(record.name, None, record.value)
 
     # -- students ----------------------------------------------------------------------------
 
@@ -230,16 +289,18 @@ class CourseHandler(CourseCalls):
 
         def merge(stored: bytes | None) -> tuple[bytes | None, None]:
             roster = merge_rosters(
-                _read_roster(stored) if stored else Roster(), new, course.students
+                _read_roster(stored) if stored else Roster(), new, course.members
             )
-            return encode(roster) if roster.rows else None, None
+            return encode(roster) if roster.rows or roster.profiles else None, None
 
         update_value(self._store, ROSTER_PREFIX + course.name, merge, subject="course")
 
     def _check_roster(self, name: str, owner: UserName, new: Roster) -> None:
         """Raise Invalid or StorageFull unless these rows can be added."""
         old = self.roster(name)
-        size = len(encode(merge_rosters(old, new, {*old.rows, *new.rows})))
+        size = len(
+            encode(merge_rosters(old, new, {*old.rows, *old.profiles, *new.rows, *new.profiles}))
+        )
         if size > MAX_ROSTER_BYTES:
             raise Invalid(
                 f"The class lists of a course can have {format_size(MAX_ROSTER_BYTES)}. Remove columns.",
@@ -247,12 +308,42 @@ class CourseHandler(CourseCalls):
             )
         self._charge(owner, max(0, size - len(encode(old))))
 
-    def roster_bytes(self) -> Counter[UserName]:
-        """Return the total size of class lists in bytes, by the owner of the course."""
+    def count_bytes(self) -> Counter[UserName]:
+        """Return the total size of class lists and adjustments in bytes, by the owner of the course."""
         usage: Counter[UserName] = Counter()
-        for course in self.list_all_courses().items:
-            usage[course.owner] += len(self._store.get_value(ROSTER_PREFIX + course.name) or b"")
+        owners = {course.name: course.owner for course in self.list_all_courses().items}
+        for prefix in (ROSTER_PREFIX, ADJUSTMENTS_PREFIX):
+            for record in scan_all(self._store, prefix, page_size=20):
+                if owner := owners.get(record.name.split("/")[1]):
+                    usage[owner] += len(record.value)
         return usage
+
+    def set_members(self, name: str, members: Members) -> Course:
+        check_constraints(members)
+        course, old = self.get_course(name), self.roster(name)
+        added = {member.user for member in members.items} - {*course.members}
+        names = [UserName(ids.validate_name(user, "user")) for user in added]
+        users = self.resolve_names(course.owner, names, "user")
+        items = [msgspec.structs.replace(m, user=users.get(m.user, m.user)) for m in members.items]
+        new = Roster(profiles={m.user: update_profile(old.profile_of(m.user), m) for m in items})
+        self._check_roster(name, course.owner, new)
+        course = self.update_course(name, lambda current: add_members(current, items))
+        self._update_roster(course, new)
+        return course
+
+    def remove_members(self, name: str, users: Sequence[UserName]) -> Course:
+        removed = {*users}
+
+        def remove(course: Course) -> Course:
+            return msgspec.structs.replace(
+                course,
+                students=tuple(user for user in course.students if user not in removed),
+                assistants=tuple(user for user in course.assistants if user not in removed),
+            )
+
+        course = self.update_course(name, remove)
+        self._update_roster(course, Roster())
+        return course
 
     def enroll(
         self,
@@ -282,17 +373,17 @@ class CourseHandler(CourseCalls):
                 field="students",
             )
 
-        def add_members(course: Course) -> Course:
+        def join(course: Course) -> Course:
             if course.owner != owner:
                 raise NameTaken(f"The course {name} belongs to another user. Choose another name.")
-            return apply_course_change(course, CourseChange(students=(*course.students, *members)))
+            return add_members(course, (Member(user=member) for member in members))
 
         rows = {users[listed]: row for listed, row in roster.rows.items() if listed in users}
         roster = Roster(columns=roster.columns, rows=rows)
         self._check_roster(name, owner, roster)
         self._count_users(owner, len(new_users))
         try:
-            course = self._update(name, UserName(user), add_members)
+            course = self._update(name, UserName(user), join)
         except AccordError:
             self._count_users(owner, -len(new_users))
             raise
@@ -314,7 +405,7 @@ class CourseHandler(CourseCalls):
         taught = {course.name for course in courses if course.is_taught_by(teacher)}
         return {
             *(token.user for token in self._store.tokens() if token.course not in taught),
-            *(user for course in courses if course.name not in taught for user in course.students),
+            *(user for course in courses if course.name not in taught for user in course.members),
         }
 
     def _creator_of(self, user: UserName) -> UserName | None:
@@ -374,3 +465,21 @@ class CourseHandler(CourseCalls):
         )
         self._store.put_token(token, User(name=user, created=now))
         return secret
+
+
+def _course_not_found(name: str) -> NotFound:
+    return NotFound(f"There is no course {name[:100]}. Check its name, or create it first.")
+
+
+def _with_problem(course: Course, new: Assignment, owner: UserName) -> Course:
+    if not course.is_taught_by(owner):
+        raise Invalid(f"{owner} does not teach the course {course.name}.", field="audience")
+    if any(assignment.problem == new.problem for assignment in course.assignments):
+        return course
+    if course.find(new.name):
+        raise Invalid(
+            f"The course {course.name} has an assignment {new.name} with another problem. Store the "
+            "problem without the course, then assign it under another name.",
+            field="audience",
+        )
+    return course.with_assignment(new)

@@ -1,4 +1,4 @@
-"""The data model of courses: members, teachers, an ordered list of problems, and contest rules."""
+"""The data model of courses: members, teachers, assignments, and contest rules."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Annotated
 
 import msgspec
 
-from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS
+from accord.apps.problems.assignments.model import MAX_ASSIGNMENTS, Assignment
+from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS, check_timezone
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import ProblemName, UserName, validate_name
+from accord.core.model.ids import UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
 
 MAX_MEMBERS = 10_000
@@ -49,8 +50,11 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
     """The other users who may change the course and see all scores. New ones are only invited."""
     accepts_invitation: bool = False
     """The user who makes the change accepts their invitation to teach."""
-    problems: Annotated[tuple[ProblemName, ...] | None, constraint(maxItems=1_000)] = None
-    """The problems, in display order. Students see only those owned by a teacher of the course."""
+    timezone: str | None = None
+    assignments: Annotated[tuple[Assignment, ...] | None, constraint(maxItems=MAX_ASSIGNMENTS)] = (
+        None
+    )
+    """All assignments, in display order. One whose name the course already has keeps its rules."""
     contest: Contest | None = None
     removes_contest: bool = False
     """Make it an ordinary course again."""
@@ -69,8 +73,40 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     teachers: tuple[UserName, ...] = ()
     invited: tuple[UserName, ...] = ()
     """Users who were named as teachers. They have no part in the course until they accept."""
-    problems: tuple[ProblemName, ...] = ()
+    assistants: tuple[UserName, ...] = ()
+    """They see all submissions and adjust scores, but cannot change the course."""
+    timezone: str = "UTC"
+    """An IANA name. Times without a zone are read in it, and late days are its calendar days."""
+    assignments: tuple[Assignment, ...] = ()
+    """In display order. One is active only while its problem's owner teaches the course."""
     contest: Contest | None = None
+
+    @property
+    def members(self) -> tuple[UserName, ...]:
+        """The students and the assistants."""
+        return self.students + self.assistants
+
+    def has_staff(self, user: UserName) -> bool:
+        """Return whether this user teaches or assists."""
+        return self.is_taught_by(user) or user in self.assistants
+
+    def role_of(self, user: UserName) -> str:
+        """Return teacher, assistant or student, for a user who is one of these."""
+        if self.is_taught_by(user):
+            return "teacher"
+        return "assistant" if user in self.assistants else "student"
+
+    def find(self, name: str) -> Assignment | None:
+        """Return the assignment of this name, or None."""
+        return next((entry for entry in self.assignments if entry.name == name), None)
+
+    def with_assignment(self, assignment: Assignment) -> Course:
+        """Return the course with an assignment replaced or appended. Raises Invalid if it is too large."""
+        by_name = {entry.name: entry for entry in (*self.assignments, assignment)}
+        if len(by_name) > MAX_ASSIGNMENTS:
+            raise Invalid(f"A course can have {MAX_ASSIGNMENTS:,} assignments. Delete one first.")
+        check_table_size(len(self.members), len(by_name))
+        return msgspec.structs.replace(self, assignments=tuple(by_name.values()))
 
     def has_started(self, now: float) -> bool:
         """Return False for a contest whose start is in the future."""
@@ -81,17 +117,19 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
         return user == self.owner or user in self.teachers
 
 
-def co_teaches_problem(
-    courses: Iterable[Course], user: UserName, problem: ProblemName, owner: UserName
-) -> bool:
-    """Return whether ``user`` and the problem's ``owner`` both teach a course that includes the problem.
+class Member(msgspec.Struct, frozen=True, kw_only=True):
+    """A student or an assistant. In an update, a field that is None is unchanged."""
 
-    Such a user may see all submissions to it.
-    """
-    return any(
-        problem in course.problems and course.is_taught_by(user) and course.is_taught_by(owner)
-        for course in courses
-    )
+    user: UserName
+    name: Annotated[str | None, constraint(maxLength=200)] = None
+    section: Annotated[str | None, constraint(maxLength=200)] = None
+    role: Annotated[str | None, constraint(enum=("student", "assistant"))] = None
+
+
+class Members(msgspec.Struct, frozen=True, kw_only=True):
+    """Members to add or update."""
+
+    items: Annotated[tuple[Member, ...], constraint(maxItems=MAX_MEMBERS)] = ()
 
 
 class Courses(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,7 +155,7 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
     updates = {
         field: value for field, value in msgspec.structs.asdict(change).items() if value is not None
     }
-    for field in ("students", "teachers", "problems"):
+    for field in ("students", "teachers"):
         if field in updates:
             updates[field] = tuple(
                 dict.fromkeys(validate_name(entry, field) for entry in updates[field])
@@ -126,14 +164,36 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
     del updates["accepts_invitation"]
     if updates.pop("removes_contest"):
         updates["contest"] = None
+    if change.timezone is not None:
+        check_timezone(change.timezone)
+    if change.students is not None:
+        updates["assistants"] = tuple(u for u in course.assistants if u not in updates["students"])
+    if change.assignments is not None:
+        current = {entry.name: entry for entry in course.assignments}
+        listed = {validate_name(entry.name, "problems"): entry for entry in change.assignments}
+        updates["assignments"] = tuple(current.get(name, new) for name, new in listed.items())
     if change.contest:
         _check_contest(change.contest)
     if (named := updates.get("teachers")) is not None:
         updates["teachers"] = tuple(user for user in named if user in course.teachers)
         updates["invited"] = tuple(user for user in named if not course.is_taught_by(user))
     updated = msgspec.structs.replace(course, **updates)
-    check_table_size(len(updated.students), len(updated.problems))
+    check_table_size(len(updated.members), len(updated.assignments))
     return updated
+
+
+def add_members(course: Course, members: Iterable[Member]) -> Course:
+    """Return the course with these members in their roles. Raises Invalid if it is too large."""
+    roles = dict.fromkeys(course.students, "student")
+    roles |= dict.fromkeys(course.assistants, "assistant")
+    for member in members:
+        roles[member.user] = member.role or roles.get(member.user, "student")
+    check_table_size(len(roles), len(course.assignments))
+    return msgspec.structs.replace(
+        course,
+        students=tuple(user for user, role in roles.items() if role == "student"),
+        assistants=tuple(user for user, role in roles.items() if role == "assistant"),
+    )
 
 
 def _check_contest(contest: Contest) -> None:

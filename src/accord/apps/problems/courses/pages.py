@@ -1,12 +1,24 @@
-"""The web pages for courses: the list, and each course's members, problems and contest rules."""
+"""The web pages for courses: the list, and each course's members, assignments and contest rules."""
 
 from __future__ import annotations
+
+import functools
+import zoneinfo
+from collections.abc import Callable
 
 import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
-from accord.apps.problems.courses.model import CourseChange
+from accord.apps.problems.assignments.model import CourseCopy
+from accord.apps.problems.assignments.services import (
+    copy_course,
+    save_assignment,
+    visible_assignments,
+)
+from accord.apps.problems.catalog.model import ProblemQuery, short_name
+from accord.apps.problems.catalog.services import list_visible_problems
+from accord.apps.problems.courses.model import CourseChange, Member
 from accord.apps.problems.courses.roster import (
     MAX_ROSTER_BYTES,
     decode_roster,
@@ -16,17 +28,18 @@ from accord.apps.problems.courses.roster import (
 from accord.apps.problems.courses.schemas import PersonOut
 from accord.apps.problems.courses.services import (
     accept_invitation,
-    course_out,
     enroll_users,
     get_editable_course,
     list_invitations,
-    parse_contest,
+    list_members,
+    remove_member,
     save_course,
+    save_member,
     visible_courses,
 )
-from accord.apps.problems.forms import read_number
+from accord.apps.problems.forms import format_local, read_integer
 from accord.core.model.errors import AccordError, Invalid
-from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.ids import UserName
 from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.user import Role
 from accord.gateway.http.auth import current_caller
@@ -34,6 +47,11 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
 
 blueprint = Blueprint("courses", __name__, url_prefix="/courses")
+
+
+@functools.cache
+def _list_zones() -> list[str]:
+    return ["UTC", *sorted(zone for zone in zoneinfo.available_timezones() if "/" in zone)]
 
 
 @blueprint.get("")
@@ -46,6 +64,7 @@ def index() -> str:
         error=None,
         name="",
         scores=False,
+        zones=_list_zones(),
         invitations=list_invitations(),
     )
 
@@ -57,7 +76,8 @@ def create() -> Response | tuple[str, int]:
     try:
         if any(course.name == name for course in visible_courses()):
             return redirect(url_for(".show", name=name), 303)
-        save_course(checked_name(name), CourseChange(title=request.form.get("title") or None))
+        title, zone = (request.form.get(field) or None for field in ("title", "timezone"))
+        save_course(checked_name(name), CourseChange(title=title, timezone=zone))
     except AccordError as error:
         page = render_template(
             "courses.html",
@@ -65,6 +85,7 @@ def create() -> Response | tuple[str, int]:
             error=error.message,
             name=name,
             scores=False,
+            zones=_list_zones(),
         )
         return page, STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=name), 303)
@@ -76,39 +97,88 @@ def show(name: str) -> str:
     return _render_course(name)
 
 
-@blueprint.post("/<name>")
-def change(name: str) -> Response | tuple[str, int]:
-    """Update a course's title, problems and teachers."""
-    fields = request.form
-    problems, teachers = fields.get("problems", "").split(), fields.get("teachers", "").split()
-    changes = CourseChange(
-        title=fields.get("title", ""),
-        problems=tuple(map(ProblemName, problems)),
-        teachers=tuple(map(UserName, teachers)),
-    )
+def _apply(
+    name: str, change: Callable[[], object], anchor: str | None = None
+) -> Response | tuple[str, int]:
+    """Make a change and redirect to the course, or show its page with the error."""
+    get_editable_course(name)
     try:
-        save_course(get_editable_course(name).name, changes)
+        change()
     except AccordError as error:
         return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
-    return redirect(url_for(".show", name=name), 303)
+    return redirect(url_for(".show", name=name, _anchor=anchor), 303)
+
+
+@blueprint.post("/<name>")
+def change(name: str) -> Response | tuple[str, int]:
+    """Update a course's title, time zone and teachers."""
+    changes = CourseChange(
+        title=request.form.get("title", ""),
+        timezone=request.form.get("timezone") or None,
+        teachers=tuple(map(UserName, request.form.get("teachers", "").split())),
+    )
+    return _apply(name, lambda: save_course(name, changes))
+
+
+@blueprint.post("/<name>/assignments")
+def add_assignment(name: str) -> Response | tuple[str, int]:
+    """Assign a problem, with its times."""
+
+    def add() -> None:
+        fields = {field: request.form.get(field, "") for field in ("problem", "opens", "closes")}
+        default_name = short_name(fields["problem"].strip(), current_caller().user)
+        assignment = request.form.get("assignment", "").strip() or default_name
+        if get_editable_course(name).find(assignment):
+            raise Invalid(f"There is already an assignment {assignment}. Choose another name.")
+        save_assignment(name, assignment, fields | {"problem": fields["problem"].strip()})
+
+    return _apply(name, add, "assignments")
+
+
+@blueprint.post("/<name>/order")
+def reorder(name: str) -> Response | tuple[str, int]:
+    """Move an assignment up, or remove it."""
+    names = [assignment.name for assignment in get_editable_course(name).assignments]
+    if (moved := request.form.get("up")) in names[1:]:
+        index = names.index(moved)
+        names[index - 1], names[index] = names[index], names[index - 1]
+    kept = [entry for entry in names if entry != request.form.get("remove")]
+    return _apply(name, lambda: save_course(name, CourseChange(), problems=kept), "assignments")
+
+
+@blueprint.post("/<name>/copy")
+def copy(name: str) -> Response | tuple[str, int]:
+    """Copy a course to a new term, and redirect to the copy."""
+    get_editable_course(name)
+    try:
+        copied = copy_course(
+            name,
+            CourseCopy(
+                name=request.form.get("new_name", "").strip(),
+                title=request.form.get("new_title", ""),
+                shift_days=read_integer("shift_days") or 0,
+            ),
+        )
+    except AccordError as error:
+        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
+    return redirect(url_for(".show", name=copied.name), 303)
 
 
 @blueprint.post("/<name>/contest")
 def change_contest(name: str) -> Response | tuple[str, int]:
     """Make a course a contest, change its rules, or make it an ordinary course again."""
-    course = get_editable_course(name)
-    try:
-        change = CourseChange(removes_contest=True)
-        if "remove" not in request.form:
-            fields = {
-                **{field: request.form.get(field, "") for field in ("starts", "ends", "ranking")},
-                **{f: int(read_number(f) or 0) for f in ("penalty_minutes", "freeze_minutes")},
-            }
-            change = CourseChange(contest=parse_contest(fields))
-        save_course(course.name, change)
-    except AccordError as error:
-        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
-    return redirect(url_for(".show", name=name), 303)
+
+    def save() -> None:
+        if "remove" in request.form:
+            save_course(name, CourseChange(removes_contest=True))
+            return
+        fields = {
+            **{field: request.form.get(field, "") for field in ("starts", "ends", "ranking")},
+            **{f: read_integer(f) or 0 for f in ("penalty_minutes", "freeze_minutes")},
+        }
+        save_course(name, CourseChange(), contest=fields)
+
+    return _apply(name, save)
 
 
 @blueprint.post("/<name>/unfreeze")
@@ -136,7 +206,13 @@ def add_students(name: str) -> str | tuple[str, int]:
         if not rows:
             raise Invalid("There are no students. Type their names, or choose a class list.")
         users = run_in_thread(lambda: extract_user_names(rows))
-        enrolled = enroll_users(name, users, rows, reissue=bool(request.form.get("reissue")))
+        enrolled = enroll_users(
+            name,
+            users,
+            rows,
+            reissue=bool(request.form.get("reissue")),
+            role="assistant" if request.form.get("assistants") else None,
+        )
     except AccordError as error:
         return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
     return _render_course(name, added=enrolled.items)
@@ -150,23 +226,35 @@ def _read_class_list() -> str:
     return decode_roster(data)
 
 
-@blueprint.post("/<name>/leave")
-def remove(name: str) -> Response:
-    """Remove a member from a course."""
-    course = get_editable_course(name)
-    remaining = tuple(user for user in course.students if user != request.form.get("user"))
-    save_course(name, CourseChange(students=remaining))
-    return redirect(url_for(".show", name=name, _anchor="students"), 303)
+@blueprint.post("/<name>/member")
+def change_member(name: str) -> Response | tuple[str, int]:
+    """Change a member's name, section and role, or remove them."""
+    form = request.form
+    user = UserName(form.get("user", ""))
+    if "remove" in form:
+        return _apply(name, lambda: remove_member(name, user), "students")
+    member = Member(
+        user=user, name=form.get("full_name"), section=form.get("section"), role=form.get("role")
+    )
+    return _apply(name, lambda: save_member(name, member), "students")
 
 
 def _render_course(
     name: str, added: list[PersonOut] | None = None, error: AccordError | None = None
 ) -> str:
     course = get_editable_course(name)
+    members, user = list_members(course), current_caller().user
+    problems = list_visible_problems(ProblemQuery(limit=1000)).items
     return render_template(
         "course.html",
         course=course,
-        contest=course_out(course).contest,
+        contest=course.contest,
+        assignments=visible_assignments(course),
+        own_problems=[short_name(entry.name, user) for entry in problems if entry.owner == user],
+        members=members,
+        edited=next((m for m in members if m.user == request.args.get("member")), None),
+        zones=_list_zones(),
+        local=functools.partial(format_local, zone=course.timezone),
         added=added,
         error=error and error.message,
         given=request.form if error else {},

@@ -8,11 +8,11 @@ import io
 import itertools
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.courses.model import MAX_MEMBERS, check_table_size
+from accord.apps.problems.courses.model import MAX_MEMBERS, Member, check_table_size
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName, validate_name
 
@@ -28,6 +28,7 @@ _NAME_COLUMNS = (
     ("firstname", "surname"),
 )
 """Headings in order of preference, in lower case and without spaces or punctuation."""
+_SECTION_COLUMNS = ("section", "sections", "group", "groups")
 _HEADINGS = frozenset(itertools.chain(_LOGIN_COLUMNS, _EMAIL_COLUMNS, *_NAME_COLUMNS))
 _CANVAS_PSEUDO_STUDENTS = frozenset({"", "Points Possible", "Student, Test", "Test Student"})
 """Canvas adds rows for the posting policy, the maximum points and the teacher's "student view"."""
@@ -44,12 +45,24 @@ splits cells at semicolons, and then does not see the quotes around a line break
 """
 
 
+class Profile(msgspec.Struct, frozen=True, array_like=True):
+    """What a course knows about a member."""
+
+    name: str = ""
+    section: str = ""
+
+
 class Roster(msgspec.Struct, frozen=True, kw_only=True):
-    """The columns of a course's class lists, kept for the export of scores."""
+    """The columns of a course's class lists, kept for the export of scores, and its members' profiles."""
 
     columns: tuple[str, ...] = ()
     rows: Mapping[UserName, tuple[str, ...]] = {}
     """Each has one cell per column."""
+    profiles: Mapping[UserName, Profile] = {}
+
+    def profile_of(self, user: UserName) -> Profile:
+        """Return a member's name and section. Those who have no profile may have a row."""
+        return self.profiles.get(user) or _extract_profile(_cells_of(self, user))
 
 
 def build_roster(rows: Mapping[UserName, Mapping[str, str]]) -> Roster:
@@ -62,15 +75,44 @@ def build_roster(rows: Mapping[UserName, Mapping[str, str]]) -> Roster:
     )
 
 
-def merge_rosters(old: Roster, new: Roster, students: Iterable[UserName]) -> Roster:
-    """Return the rows of ``students``, with the cells of ``new`` replacing those of ``old``."""
-    return build_roster(
+def merge_rosters(old: Roster, new: Roster, members: Collection[UserName]) -> Roster:
+    """Return the rows and profiles of ``members``, with the values of ``new`` replacing those of ``old``."""
+    merged = build_roster(
         {
             user: _cells_of(old, user) | _cells_of(new, user)
-            for user in students
+            for user in members
             if user in old.rows or user in new.rows
         }
     )
+    profiles = {}
+    for user in members:
+        before, listed = old.profile_of(user), new.profile_of(user)
+        profile = new.profiles.get(user) or Profile(
+            listed.name or before.name, listed.section or before.section
+        )
+        if profile != Profile() or user in merged.rows:
+            profiles[user] = profile
+    return msgspec.structs.replace(merged, profiles=profiles)
+
+
+def update_profile(profile: Profile, member: Member) -> Profile:
+    """Return a profile with the fields that ``member`` gives."""
+    return Profile(
+        profile.name if member.name is None else member.name.strip(),
+        profile.section if member.section is None else member.section.strip(),
+    )
+
+
+def _extract_profile(row: Mapping[str, str]) -> Profile:
+    cells = {_simplify(column): cell for column, cell in row.items() if cell}
+    sections = (cells[column] for column in _SECTION_COLUMNS if column in cells)
+    return Profile(next(_full_names(cells), ""), next(sections, ""))
+
+
+def _full_names(cells: Mapping[str, str]) -> Iterator[str]:
+    for columns in _NAME_COLUMNS:
+        if all(column in cells for column in columns):
+            yield " ".join(cells[column] for column in columns).strip()
 
 
 def _cells_of(roster: Roster, user: UserName) -> dict[str, str]:
@@ -151,9 +193,7 @@ def _name_candidates(row: Mapping[str, str]) -> Iterator[str]:
     cells = {_simplify(column): cell for column, cell in row.items()}
     yield from (cells.get(column, "") for column in (*_LOGIN_COLUMNS, *_EMAIL_COLUMNS))
     yield from filter(_is_email, row.values())  # Moodle translates its headings
-    for columns in _NAME_COLUMNS:
-        if all(column in cells for column in columns):
-            yield " ".join(cells[column] for column in columns).strip()
+    yield from _full_names(cells)
     yield next(iter(row.values()), "")
 
 

@@ -7,6 +7,7 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from accord.apps.problems.courses.model import Contest, Course
+from accord.apps.problems.courses.roster import Profile
 from accord.apps.problems.forms import TIME_FORMAT
 from accord.gateway.api.responses import ApiDocument, OptionalTime, Time
 
@@ -59,8 +60,11 @@ class CourseIn(BaseModel):
         description="Users who may change it, besides its owner. New ones are invited, and must accept.",
     )
     problems: list[str] | None = Field(
-        default=None, max_length=1_000, description="In display order."
+        default=None,
+        max_length=1_000,
+        description="The names of all assignments, in display order. A new name assigns that problem.",
     )
+    timezone: str | None = Field(default=None, description="Such as Europe/Berlin. At first UTC.")
     contest: ContestIn | None = Field(default=None, description="Null makes it an ordinary course.")
 
 
@@ -68,7 +72,7 @@ class CourseOut(ApiDocument):
     """A course as the caller may see it."""
 
     SOURCES = (Course,)
-    COMPUTED = frozenset({"title", "students", "problems", "contest"})
+    COMPUTED = frozenset({"title", "students", "assistants", "problems", "contest"})
 
     name: str
     title: str
@@ -77,7 +81,9 @@ class CourseOut(ApiDocument):
     teachers: list[str]
     invited: list[str] = Field(description="Users who have yet to accept teaching it.")
     students: list[str] | None = Field(description="Null if the caller is a student.")
-    problems: list[str] = Field(description="Empty for a participant until the contest starts.")
+    assistants: list[str] | None = Field(description="Null if the caller is a student.")
+    timezone: str
+    problems: list[str] = Field(description="The names of the assignments that the caller may see.")
     contest: ContestOut | None
 
 
@@ -97,10 +103,14 @@ class StudentsIn(BaseModel):
 
     students: list[str] = Field(min_length=1, max_length=10_000, description="User names.")
     reissue: bool = Field(default=False, description="Also replace the tokens of existing users.")
+    role: Literal["student", "assistant"] | None = Field(
+        default=None, description="By default new members are students, and others keep their role."
+    )
     rows: list[dict[str, str]] = Field(
         default=[],
         max_length=10_000,
-        description="For each student, their row of the class list. Score exports repeat its columns.",
+        description="For each student, their row of the class list. It gives their name and section, "
+        "and score exports repeat its columns.",
     )
 
 
@@ -122,3 +132,37 @@ class StudentsOut(BaseModel):
     """The enrolled users, in request order."""
 
     items: list[PersonOut]
+
+
+class MemberPath(CoursePath):
+    """A student or an assistant of a course."""
+
+    user: str = Field(description="Their user name.")
+
+
+class MemberIn(BaseModel):
+    """A partial update of a member. Omitted fields are unchanged."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    name: str | None = Field(default=None, max_length=200)
+    section: str | None = Field(default=None, max_length=200)
+    role: Literal["student", "assistant"] | None = None
+
+
+class MemberOut(ApiDocument):
+    """A student or an assistant."""
+
+    SOURCES = (Profile,)
+    COMPUTED = frozenset({"user", "role"})
+
+    user: str
+    name: str
+    section: str
+    role: str
+
+
+class MembersOut(BaseModel):
+    """The students of a course, followed by its assistants."""
+
+    items: list[MemberOut]

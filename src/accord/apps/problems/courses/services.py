@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
+import msgspec
 from flask import request
 
-from accord.apps.problems.catalog.model import ProblemQuery
+from accord.apps.problems.assignments.model import Assignment
+from accord.apps.problems.catalog.model import ProblemEntry, short_name
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Contest, Course, CourseChange
+from accord.apps.problems.courses.model import Contest, Course, CourseChange, Member, Members
 from accord.apps.problems.courses.roster import build_roster
-from accord.apps.problems.courses.schemas import ContestOut, CourseOut, StudentsOut
+from accord.apps.problems.courses.schemas import ContestOut, CourseOut, MemberOut, StudentsOut
 from accord.apps.problems.forms import parse_times
+from accord.apps.problems.scoring.deadlines import check_timezone
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
-from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.ids import UserName
 from accord.core.model.serialization import check_constraints
 from accord.core.model.user import Role
-from accord.gateway.http.auth import Caller, current_caller, current_services
+from accord.gateway.http.auth import current_caller, current_services
 
 
 def visible_courses() -> tuple[Course, ...]:
@@ -31,9 +34,14 @@ def visible_courses() -> tuple[Course, ...]:
 
 
 def caller_teaches_course(course: Course) -> bool:
-    """Return whether the caller may change a course, and sees all of its scores."""
+    """Return whether the caller may change a course."""
     who = current_caller()
     return who.admin or (who.role.includes(Role.TEACHER) and course.is_taught_by(who.user))
+
+
+def caller_grades_course(course: Course) -> bool:
+    """Return whether the caller sees all scores of a course: as its teacher or assistant."""
+    return caller_teaches_course(course) or current_caller().user in course.assistants
 
 
 def get_visible_course(name: str) -> Course:
@@ -52,15 +60,27 @@ def get_editable_course(name: str) -> Course:
     return course
 
 
+def get_graded_course(name: str) -> Course:
+    """Return a course that the caller teaches or assists. Raises NotFound, Forbidden."""
+    course = get_visible_course(name)
+    if not caller_grades_course(course):
+        raise Forbidden("Only the teachers and assistants of this course can do this.")
+    return course
+
+
 def course_out(course: Course) -> CourseOut:
     """Return a course as the caller may see it."""
-    teaches = caller_teaches_course(course)
-    shows_problems = teaches or course.has_started(current_services().clock.now())
+    is_staff, now = caller_grades_course(course), current_services().clock.now()
     return CourseOut.from_sources(
         course,
         title=course.title or course.name,
-        students=list(course.students) if teaches else None,
-        problems=list(course.problems) if shows_problems else [],
+        students=list(course.students) if is_staff else None,
+        assistants=list(course.assistants) if is_staff else None,
+        problems=[
+            assignment.name
+            for assignment in course.assignments
+            if is_staff or (course.has_started(now) and assignment.is_published(now))
+        ],
         contest=course.contest and ContestOut.from_sources(course.contest),
     )
 
@@ -72,9 +92,9 @@ def list_invitations() -> dict[str, str]:
     return {course.name: course.owner for course in courses if who.user in course.invited}
 
 
-def parse_contest(fields: Mapping[str, Any]) -> Contest:
+def _parse_contest(fields: Mapping[str, Any], zone: str) -> Contest:
     """Return the contest that a request describes. Raises Invalid."""
-    parsed = parse_times(fields)
+    parsed = parse_times(fields, zone)
     for name in ("starts", "ends"):
         if parsed.get(name) is None:
             raise Invalid("A contest needs a start and an end. Give both.", field=f"contest.{name}")
@@ -83,51 +103,89 @@ def parse_contest(fields: Mapping[str, Any]) -> Contest:
     return contest
 
 
-def save_course(name: str, change: CourseChange) -> Course:
-    """Create or update a course as the caller. Raises Forbidden or Invalid."""
-    existing, who = _find_editable_course(name), current_caller()
-    teachers = {*existing.teachers} if existing else set()
-    if change.teachers is not None:
-        teachers &= {*change.teachers}
-    current_problems = existing.problems if existing else ()
-    _check_problems(
-        change.problems or (),
-        current_problems,
-        {*teachers, existing.owner if existing else who.user},
-        who,
-    )
+def save_course(
+    name: str,
+    change: CourseChange,
+    *,
+    problems: Sequence[str] | None = None,
+    contest: Mapping[str, Any] | None = None,
+) -> Course:
+    """Create or update a course as the caller. Raises Forbidden or Invalid.
+
+    ``problems`` and ``contest`` are as in a request, and replace the assignments and the contest.
+    """
+    who = current_caller()
+    course = _find_editable_course(name) or Course(name=name, owner=who.user, created=0.0)
+    if change.timezone is not None:
+        check_timezone(change.timezone)
+    if contest is not None:
+        parsed = _parse_contest(contest, change.timezone or course.timezone)
+        change = msgspec.structs.replace(change, contest=parsed)
+    if problems is not None:
+        assignments = tuple(course.find(entry) or _assign(course, entry) for entry in problems)
+        change = msgspec.structs.replace(change, assignments=assignments)
     return problem_client().change_course(name, who.user, change)
 
 
-def _check_problems(
-    names: Sequence[ProblemName],
-    current_problems: Collection[str],
-    teachers: Collection[str],
-    who: Caller,
-) -> None:
-    """Raise Invalid unless each problem is owned by a teacher of the course, and is added by its owner.
+def _assign(course: Course, problem: str) -> Assignment:
+    entry = get_assignable_problem(course, problem, "problems")
+    name = short_name(entry.name, entry.owner)
+    if (other := course.find(name)) and other.problem != entry.name:
+        raise Invalid(
+            f"The assignment {name} has another problem. Assign {problem} under another name.",
+            field="problems",
+        )
+    return Assignment(name=name, problem=entry.name)
 
-    Adding a problem reveals all its submissions to the course's teachers, so the owner must consent.
+
+def get_assignable_problem(course: Course, name: str, field: str) -> ProblemEntry:
+    """Return a problem that a teacher of the course owns, and the caller may add. Raises Invalid.
+
+    The course's staff will see its hidden test cases, so only its owner or an administrator may.
     """
-    entries = (
-        problem_client().list_all_problems(ProblemQuery(names=tuple(names), limit=1000)).items
-        if names
-        else ()
-    )
-    owners = {entry.name: entry.owner for entry in entries}
-    for name in names:
-        if name not in owners:
-            raise Invalid(
-                f"There is no problem {name[:100]}. Check its name, or upload it first.",
-                field="problems",
-            )
-        may_add = who.admin or name in current_problems or owners[name] == who.user
-        if owners[name] not in teachers or not may_add:
-            raise Invalid(
-                f"The problem {name} belongs to another user. Name its owner among the teachers of "
-                "the course, who can then accept and add it, or push your own copy under another name.",
-                field="problems",
-            )
+    who = current_caller()
+    try:
+        entry = problem_client().get_any_target(name.replace("/", " "), who.user).entry
+    except NotFound as error:
+        raise Invalid(
+            f"There is no problem {name[:100]}. Check its name, or upload it first.", field=field
+        ) from error
+    if not course.is_taught_by(entry.owner) or not (who.admin or entry.owner == who.user):
+        raise Invalid(
+            f"The problem {name} belongs to another user. Name its owner among the teachers of "
+            "the course, who can then accept and add it, or push your own.",
+            field=field,
+        )
+    return entry
+
+
+def list_members(course: Course) -> list[MemberOut]:
+    """Return the students and assistants of a course whose staff the caller belongs to."""
+    roster = problem_client().roster(course.name)
+    return [
+        MemberOut.from_sources(roster.profile_of(user), user=user, role=role)
+        for role, users in (("student", course.students), ("assistant", course.assistants))
+        for user in users
+    ]
+
+
+def _get_member_course(name: str, user: str) -> Course:
+    course = get_editable_course(name)
+    if user not in course.members:
+        raise NotFound(f"{user[:100]} is not in the course {name}. Check the name, or add them.")
+    return course
+
+
+def save_member(name: str, member: Member) -> MemberOut:
+    """Change a member's name, section or role. Raises NotFound, Forbidden or Invalid."""
+    _get_member_course(name, member.user)
+    course = problem_client().set_members(name, Members(items=(member,)))
+    return next(entry for entry in list_members(course) if entry.user == member.user)
+
+
+def remove_member(name: str, user: str) -> None:
+    """Remove a student or an assistant. Raises NotFound or Forbidden."""
+    problem_client().remove_members(_get_member_course(name, user).name, [UserName(user)])
 
 
 def _find_editable_course(name: str) -> Course | None:
@@ -150,7 +208,12 @@ def accept_invitation(name: str) -> Course:
 
 
 def enroll_users(
-    name: str, students: Sequence[str], rows: Sequence[Mapping[str, str]], *, reissue: bool
+    name: str,
+    students: Sequence[str],
+    rows: Sequence[Mapping[str, str]],
+    *,
+    reissue: bool,
+    role: str | None,
 ) -> StudentsOut:
     """Add members to a course as the caller. Raises Forbidden or Invalid."""
     users = [UserName(user) for user in students]
@@ -161,6 +224,9 @@ def enroll_users(
     enrollment = problem_client().enroll(name, current_caller().user, users, reissue, roster)
     sign_in_url = f"{_public_url()}/sign-in#"
     members = {listed: enrollment.renamed.get(listed, listed) for listed in users}
+    if role:
+        roles = tuple(Member(user=user, role=role) for user in members.values())
+        problem_client().set_members(name, Members(items=roles))
     tokens = [(listed, user, enrollment.tokens.get(user)) for listed, user in members.items()]
     items = [
         {

@@ -1,4 +1,4 @@
-"""The HTTP API for scores, exports, deadlines, extensions and manual points."""
+"""The HTTP API for scores, exports, extensions and manual points."""
 
 from __future__ import annotations
 
@@ -11,14 +11,19 @@ from flask import Response, stream_with_context
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
-from accord.apps.problems.catalog.model import ProblemEntry
-from accord.apps.problems.catalog.schemas import ProblemOut, ProblemPath
+from accord.apps.problems.assignments.schemas import ASSIGNMENT_RULE, AssignmentPath
+from accord.apps.problems.assignments.target import Target
+from accord.apps.problems.catalog.schemas import ProblemPath
 from accord.apps.problems.catalog.services import (
-    get_visible_problem,
-    problem_out,
+    caller_grades,
+    get_target,
 )
+from accord.apps.problems.courses.roster import Roster
 from accord.apps.problems.courses.schemas import ContestOut, CoursePath
-from accord.apps.problems.courses.services import get_editable_course, get_visible_course
+from accord.apps.problems.courses.services import (
+    get_graded_course,
+    get_visible_course,
+)
 from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.contest import ContestBoard, contest_minute
 from accord.apps.problems.scoring.schemas import (
@@ -26,8 +31,6 @@ from accord.apps.problems.scoring.schemas import (
     AdjustmentOut,
     AdjustmentsOut,
     ExportParameters,
-    ScheduleIn,
-    ScoreOut,
     ScoresOut,
     ScoresParameters,
     StudentPath,
@@ -39,17 +42,17 @@ from accord.apps.problems.scoring.services import (
     fetch_contest_board,
     fetch_verdicts,
     iter_course_submissions,
-    list_course_problems,
+    list_scored_assignments,
     save_adjustment,
-    save_schedule,
+    scores_out,
     visible_adjustments,
-    visible_scores,
+    visible_roster,
 )
 from accord.apps.problems.submissions.source import restore_source_name
 from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.responses import API_PREFIX, json_response, read_content
 from accord.gateway.http.auth import current_caller, current_services
-from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.errors import ERROR_RESPONSES, api_blueprint
 from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import NoQuery
 
@@ -67,43 +70,50 @@ problems_api = APIBlueprint(
     abp_tags=[Tag(name="Problems")],
     abp_responses=ERROR_RESPONSES,
 )
+assignments_api = api_blueprint("assignment_scores", "Courses", API_PREFIX + ASSIGNMENT_RULE)
 
 
 @courses_api.get("/<course>/scores", responses={200: None}, operation_id="list_course_scores")
 def course_scores(path: CoursePath, query: ScoresParameters) -> Response:
     """Read a course's scores or a contest's ranking as JSON or CSV, or one problem by test case."""
-    course = get_editable_course(path.course) if query.problem else get_visible_course(path.course)
+    course = get_graded_course(path.course) if query.problem else get_visible_course(path.course)
     if query.format == "csv":
         name = f"{course.name}-{query.problem}" if query.problem else course.name
         return _attachment(
-            build_csv(course, query.problem), f"{name}.csv", "text/csv; charset=utf-8"
+            build_csv(course, query.problem, query.section),
+            f"{name}.csv",
+            "text/csv; charset=utf-8",
         )
     if course.contest and not query.problem:
-        document = _contest_document(fetch_contest_board(course))
+        document = _contest_document(fetch_contest_board(course, query.section))
     else:
-        board = build_scoreboard(course, query.problem)
-        document = _scores_document(board, fetch_verdicts(board) if query.problem else None)
+        board = build_scoreboard(course, query.problem, query.section)
+        document = _scores_document(
+            board, visible_roster(course), fetch_verdicts(board) if query.problem else None
+        )
     body = msgspec.json.encode({"course": course.name, **document})
     return Response(body, content_type="application/json")
 
 
-def _describe_problem(entry: ProblemEntry) -> dict[str, Any]:
-    return {"name": entry.name, "title": entry.title or entry.name, "max_score": entry.points}
+def _describe_problem(target: Target) -> dict[str, Any]:
+    return {"name": target.name, "title": target.title, "max_score": target.points}
 
 
-def _scores_document(board: Scoreboard, tests: Verdicts | None) -> dict[str, Any]:
+def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) -> dict[str, Any]:
+    names = [target.name for target in board.problems]
     rows = [
         {
             "user": row.user,
+            **msgspec.structs.asdict(roster.profile_of(row.user)),
             "score": row.total,
             "problems": {
-                score.problem: {
+                name: {
                     "score": score.score,
                     "attempts": score.attempts,
                     "task": score.task,
                     **({"tests": tests.items.get(score.task, ())} if tests and score.task else {}),
                 }
-                for score in row.scores
+                for name, score in zip(names, row.scores, strict=True)
                 if score
             },
         }
@@ -159,10 +169,10 @@ def _attachment(body: str | Iterator[bytes], filename: str, content_type: str) -
 )
 def export_submissions(path: CoursePath, query: ExportParameters) -> Response:
     """Download all submissions of a course's students as one zip archive."""
-    course, services = get_editable_course(path.course), current_services()
+    course, services = get_graded_course(path.course), current_services()
     judicator = services.judicator
     archive = exports.zip_submissions(
-        iter_course_submissions(course, list_course_problems(course, query.problem)),
+        iter_course_submissions(course, list_scored_assignments(course, query.problem)),
         lambda task: restore_source_name(judicator.get(task).task.spec),
         lambda content: iter_chunks(partial(read_content, judicator, content)),
     )
@@ -186,45 +196,28 @@ def _take_turns(chunks: Iterator[bytes]) -> Iterator[bytes]:
 )
 def problem_scores(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """Read each user's effective score, and their score under each version of the problem."""
-    version = get_visible_problem(path.problem)
-    items = [
-        ScoreOut.from_sources(
-            score, versions={str(n): points for n, points in score.versions.items()}
-        )
-        for score in visible_scores(version)
-    ]
-    body = ScoresOut(
-        problem=version.name,
-        version=version.number,
-        max_score=version.case_pack.points,
-        items=items,
-    )
-    return json_response(body)
+    return json_response(scores_out(get_target(path.problem)))
 
 
-@problems_api.patch(
-    "/<problem>/schedule", responses={200: ProblemOut}, operation_id="change_schedule"
+@assignments_api.get("/scores", responses={200: ScoresOut}, operation_id="list_assignment_scores")
+def assignment_scores(path: AssignmentPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Read your score in an assignment, or those of all students for its staff."""
+    return json_response(scores_out(get_target(path.reference)))
+
+
+@assignments_api.get(
+    "/adjustments", responses={200: AdjustmentsOut}, operation_id="list_adjustments"
 )
-def patch_schedule(path: ProblemPath, query: NoQuery, body: ScheduleIn) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Move a problem's deadline or change its late policy, without a new version. Scores follow at once."""
-    save_schedule(path.problem, body.model_dump(exclude_unset=True))
-    return json_response(problem_out(get_visible_problem(path.problem)))
-
-
-@problems_api.get(
-    "/<problem>/adjustments", responses={200: AdjustmentsOut}, operation_id="list_adjustments"
-)
-def list_adjustments(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
-    """List extensions, manual points and comments: your own, or everyone's if you teach the problem."""
-    adjustments = sorted(visible_adjustments(get_visible_problem(path.problem)).items.items())
+def list_adjustments(path: AssignmentPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """List extensions, extra attempts, manual points and comments: your own, or all for staff."""
+    target = get_target(path.reference)
+    adjustments = sorted(visible_adjustments(target, is_staff=caller_grades(target)).items.items())
     items = [AdjustmentOut.from_sources(adjustment, user=name) for name, adjustment in adjustments]
     return json_response(AdjustmentsOut(items=items))
 
 
-@problems_api.patch(
-    "/<problem>/adjustments/<user>", responses={200: AdjustmentOut}, operation_id="adjust"
-)
+@assignments_api.patch("/adjustments/<user>", responses={200: AdjustmentOut}, operation_id="adjust")
 def patch_adjustment(path: StudentPath, query: NoQuery, body: AdjustmentIn) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Give a student an extension, or manual points with a comment."""
-    adjustment = save_adjustment(path.problem, path.user, body.model_dump(exclude_unset=True))
+    """Give a student an extension, extra attempts, or manual points with a comment."""
+    adjustment = save_adjustment(path.reference, path.user, body.model_dump(exclude_unset=True))
     return json_response(AdjustmentOut.from_sources(adjustment, user=path.user))

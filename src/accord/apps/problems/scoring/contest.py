@@ -13,11 +13,13 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.model import ProblemEntry
 from accord.apps.problems.courses.model import Contest
 from accord.apps.problems.scoring.deadlines import Adjustments
 from accord.apps.problems.scoring.model import (
     UNCOUNTED_STATUSES,
+    Combine,
     group_submissions,
     score_submissions,
 )
@@ -64,7 +66,7 @@ class ContestBoard(msgspec.Struct, frozen=True, kw_only=True):
     contest: Contest
     frozen: bool
     """Whether verdicts are withheld from this view."""
-    problems: tuple[ProblemEntry, ...]
+    problems: tuple[Target, ...]
     rows: tuple[ContestRow, ...]
 
 
@@ -75,18 +77,19 @@ def contest_minute(contest: Contest, time: float) -> int:
 
 def compute_cells(
     contest: Contest,
-    entry: ProblemEntry,
+    target: Target,
     attempts: Iterable[ProblemAttempt],
     adjustments: Adjustments,
     *,
     jury: bool,
+    combine: Combine | None = None,
 ) -> dict[UserName, ContestCell]:
     """Return each user's result in one problem. Only the ``jury`` sees through the freeze."""
     hidden_from = math.inf if jury else contest.freezes
-    submissions_by_user = group_submissions(attempts, entry.version)
+    submissions_by_user = group_submissions(attempts, target.entry.version)
     cells = {}
     for user in submissions_by_user.keys() | adjustments.items.keys():
-        end = max(contest.ends, adjustments.extension_of(user) or 0)
+        end = max(contest.ends, adjustments.of(user).extension or 0)
         submissions = [
             submission
             for submission in submissions_by_user.get(user, ())
@@ -97,9 +100,9 @@ def compute_cells(
             s for s in submissions if s.add_time < hidden_from and s.status not in OPEN_STATUSES
         ]
         if contest.ranking == "icpc":
-            cell = _icpc_cell(entry, submissions, judged)
+            cell = _icpc_cell(target.entry, submissions, judged)
         else:
-            score = score_submissions(user, judged, entry, adjustments)
+            score = score_submissions(user, judged, target, adjustments.of(user), combine)
             pending = len(submissions) - len(judged)
             cell = (
                 ContestCell(len(judged), pending, score.score, score.submitted, score.task)

@@ -1,11 +1,13 @@
-"""Deadlines, extensions, late penalties and manual points: what a teacher changes without a new version.
+"""Deadlines, extensions, late penalties and manual points: the arithmetic of an assignment.
 
-These are values and pure functions. ``rules`` enforces them, and ``scores`` applies the penalty.
+These are values and pure functions. ``rules`` enforces them, and ``model`` applies the penalty.
 """
 
 from __future__ import annotations
 
+import datetime
 import math
+import zoneinfo
 from collections.abc import Mapping
 from typing import Annotated, NamedTuple
 
@@ -13,7 +15,7 @@ import msgspec
 
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
-from accord.core.model.serialization import check_constraints, constraint
+from accord.core.model.serialization import constraint
 
 DAY_SECONDS = 24 * 3600
 MAX_TIME_SECONDS = 32_503_680_000
@@ -21,59 +23,10 @@ MAX_TIME_SECONDS = 32_503_680_000
 MAX_COMMENT_CHARS = 5000
 
 Moment = Annotated[float | None, constraint(minimum=0, maximum=MAX_TIME_SECONDS)]
-LateDays = Annotated[float, constraint(minimum=0, maximum=1000)]
-Percent = Annotated[float, constraint(minimum=0, maximum=100)]
-
-
-class Schedule(msgspec.Struct, frozen=True, kw_only=True):
-    """When a problem accepts submissions. The fields are those of ``ProblemSettings``."""
-
-    opens: Moment = None
-    closes: Moment = None
-    late_days: LateDays = 0.0
-    late_penalty: Percent = 0.0
-
-
-class ScheduleChange(msgspec.Struct, frozen=True, kw_only=True):
-    """A partial update of a schedule."""
-
-    fields: tuple[str, ...] = ()
-    """The fields to take from ``values``. The others are unchanged."""
-    values: Schedule = Schedule()
-
-
-def schedule_of(source: object) -> Schedule:
-    """Return the schedule in a problem's settings or entry."""
-    return Schedule(**{name: getattr(source, name) for name in Schedule.__struct_fields__})
-
-
-def check_schedule(schedule: Schedule) -> Schedule:
-    """Return the schedule. Raises Invalid if a value is out of range or could have no effect."""
-    check_constraints(schedule)
-    if schedule.late_penalty and not schedule.late_days:
-        raise Invalid(
-            "A late penalty needs late submissions. Set late_days, or remove the penalty.",
-            field="late_days",
-        )
-    if (schedule.opens or 0) >= (math.inf if schedule.closes is None else schedule.closes) > 0:
-        raise Invalid("The problem would close before it opens. Move one time.", field="closes")
-    return schedule
-
-
-def merge_schedules(current: Schedule, old_version: Schedule, new_version: Schedule) -> Schedule:
-    """Return the schedule after a change of version: only the values that the version changes are taken.
-
-    So correcting a test case does not undo a moved deadline.
-
-    >>> merge_schedules(Schedule(closes=9), Schedule(closes=5), Schedule(closes=5, opens=1))
-    Schedule(opens=1, closes=9, late_days=0.0, late_penalty=0.0)
-    """
-    old, new = msgspec.structs.asdict(old_version), msgspec.structs.asdict(new_version)
-    return msgspec.structs.replace(current, **{k: v for k, v in new.items() if v != old[k]})
 
 
 class Adjustment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a teacher has set for one student in one problem."""
+    """What a teacher has set for one student in one assignment."""
 
     extension: Moment = None
     """The student's own deadline, in seconds since the epoch."""
@@ -81,6 +34,11 @@ class Adjustment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Manual points. They are added to the score after the late penalty."""
     comment: Annotated[str, constraint(maxLength=MAX_COMMENT_CHARS)] = ""
     """Shown to the student."""
+    extra_attempts: Annotated[int, constraint(minimum=0, maximum=1_000_000)] = 0
+    """Added to the assignment's ``max_attempts``."""
+
+
+NO_ADJUSTMENT = Adjustment()
 
 
 class AdjustmentChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,19 +50,13 @@ class AdjustmentChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Adjustments(msgspec.Struct, frozen=True, kw_only=True):
-    """The adjustments in one problem."""
+    """The adjustments in one assignment."""
 
     items: Mapping[UserName, Adjustment] = {}
 
-    def extension_of(self, user: UserName) -> float | None:
-        adjustment = self.items.get(user)
-        return adjustment.extension if adjustment else None
-
-
-def changed_fields(change: ScheduleChange | AdjustmentChange) -> dict[str, object]:
-    """Return the new value of each field that a change names."""
-    values = msgspec.structs.asdict(change.values)
-    return {name: value for name, value in values.items() if name in change.fields}
+    def of(self, user: UserName) -> Adjustment:
+        """Return a user's adjustment, which is empty if they have none."""
+        return self.items.get(user, NO_ADJUSTMENT)
 
 
 class Deadline(NamedTuple):
@@ -116,28 +68,45 @@ class Deadline(NamedTuple):
     """Later submissions are refused."""
 
 
-def compute_deadline(
-    schedule: Schedule, extension: float | None, contest_end: float = math.inf
-) -> Deadline:
-    """Return a user's deadline. An extension never shortens it, and also outlasts a contest.
+def check_timezone(name: str) -> None:
+    """Raise Invalid unless this is the name of a zone in the IANA database."""
+    try:
+        zoneinfo.ZoneInfo(name)
+    except (KeyError, ValueError, OSError) as error:
+        raise Invalid(
+            f"There is no time zone {name[:100]!r}. Use a name such as Europe/Berlin or UTC.",
+            field="timezone",
+        ) from error
 
-    >>> compute_deadline(Schedule(closes=100, late_days=1), extension=200)
-    Deadline(due=200, cutoff=86600)
-    >>> compute_deadline(Schedule(), extension=None, contest_end=50)
-    Deadline(due=50, cutoff=50)
+
+def to_local(time: float, zone: str) -> datetime.datetime:
+    """Return the date and time of day in a zone, from seconds since the epoch."""
+    return datetime.datetime.fromtimestamp(time, zoneinfo.ZoneInfo(zone))
+
+
+def add_days(time: float, days: float, zone: str) -> float:
+    """Return the same time of day, so many calendar days later. A day may have 23 or 25 hours.
+
+    >>> (add_days(1_774_735_200, 1, "Europe/Berlin") - 1_774_735_200) / 3600
+    23.0
     """
-    closes = math.inf if schedule.closes is None else schedule.closes
-    due, end = max(closes, extension or 0), max(contest_end, extension or 0)
-    return Deadline(min(due, end), min(due + schedule.late_days * DAY_SECONDS, end))
+    if not days or math.isinf(time):
+        return time
+    return (to_local(time, zone) + datetime.timedelta(days=days)).timestamp()
 
 
-def count_days_late(submitted: float, due: float) -> int:
-    """Return the number of days that have begun since the deadline.
+def count_days_late(submitted: float, due: float, zone: str) -> int:
+    """Return the number of calendar days that have begun since the deadline.
 
-    >>> [count_days_late(time, due=10) for time in (10, 11, 10 + DAY_SECONDS, 11 + DAY_SECONDS)]
+    >>> [count_days_late(t, 10, "UTC") for t in (10, 11, 10 + DAY_SECONDS, 11 + DAY_SECONDS)]
     [0, 1, 1, 2]
     """
-    return math.ceil((submitted - due) / DAY_SECONDS) if submitted > due else 0
+    if submitted <= due:
+        return 0
+    days = max(1, int((submitted - due) // DAY_SECONDS) - 1)
+    while add_days(due, days, zone) < submitted:
+        days += 1
+    return days
 
 
 def apply_late_penalty(points: float, days_late: int, percent_per_day: float) -> float:

@@ -9,20 +9,23 @@ import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from accord.apps.problems.courses.roster import Roster, escape_formulas
+import msgspec
+
+from accord.apps.problems.courses.roster import Profile, Roster, escape_formulas
 from accord.apps.problems.scoring.contest import ContestBoard
 from accord.apps.problems.scoring.deadlines import Adjustment, Adjustments
 from accord.apps.problems.scoring.model import ExportedSubmission, Score
 from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts
 from accord.core.grading.cases import format_points
 from accord.core.model.errors import Corrupt, NotFound
-from accord.core.model.ids import ProblemName, TaskId, UserName
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
 
 _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
 """Windows has more separators, and drops dots and spaces from the end of a name: ".. " is the parent."""
 _DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment")
+_PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
     *("directory", "problem", "user", "submitted", "status", "points", "days late"),
     *("counts", "task", "note"),
@@ -33,9 +36,7 @@ Row = Sequence[object]
 # -- scores ----------------------------------------------------------------------------------
 
 
-def scores_csv(
-    board: Scoreboard, roster: Roster, adjustments: Mapping[ProblemName, Adjustments]
-) -> str:
+def scores_csv(board: Scoreboard, roster: Roster, adjustments: Mapping[str, Adjustments]) -> str:
     """Return the scores, followed by the details of each problem. A cell is empty if there is no verdict."""
     names = [problem.name for problem in board.problems]
     header = [*names, "total", *(f"{n} {column}" for n in names for column in _DETAIL_COLUMNS)]
@@ -65,7 +66,7 @@ def _details(score: Score | None, adjustment: Adjustment | None) -> Row:
 
 def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
     """Return one problem's per-case verdicts: 1 for a passed test case, otherwise 0."""
-    case_count, rows = board.problems[0].case_count, {}
+    case_count, rows = board.problems[0].entry.case_count, {}
     for row in board.rows:
         (score,) = row.scores
         case_verdicts = verdicts.items.get(score.task, ()) if score and score.task else ()
@@ -109,10 +110,17 @@ def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> s
     """Return CSV in which each row begins with the class list's columns and the user name."""
     kept = [index for index, column in enumerate(roster.columns) if column != "user"]
     blank = ("",) * len(roster.columns)
+    has_profiles = any(profile != Profile() for profile in roster.profiles.values())
     lines = (
-        (*(roster.rows.get(user, blank)[index] for index in kept), user, *row)
+        (
+            *(roster.rows.get(user, blank)[index] for index in kept),
+            user,
+            *row,
+            *(msgspec.structs.astuple(roster.profile_of(user)) if has_profiles else ()),
+        )
         for user, row in rows.items()
     )
+    header = [*header, *(_PROFILE_COLUMNS if has_profiles else ())]
     return _to_csv([(*(roster.columns[index] for index in kept), "user", *header), *lines])
 
 
@@ -156,7 +164,7 @@ class _Pipe(io.RawIOBase):
 
 
 def zip_submissions(
-    submissions: Iterable[tuple[ProblemName, ExportedSubmission, bool]],
+    submissions: Iterable[tuple[str, ExportedSubmission, bool]],
     get_source: Callable[[TaskId], Source | None],
     read: Callable[[Content], Iterator[bytes]],
 ) -> Iterator[bytes]:

@@ -1,13 +1,16 @@
 """The judicator's RPC handler for scores, contest scoreboards, extensions and manual points.
 
-Scores are never stored. They are computed from the index of submissions, and cached per problem for as long
-as its submissions, entry and adjustments stay the same.
+Scores are never stored. They are computed from the index of submissions, and cached per assignment for as
+long as its submissions, rules, students and adjustments stay the same.
 """
 
 from __future__ import annotations
 
+import functools
+import math
 import threading
-from collections.abc import Callable, Hashable
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -15,15 +18,22 @@ from typing import Any, TypeVar
 import msgspec
 from cachetools import LRUCache
 
+from accord.apps.problems.assignments.handler import AssignmentHandler
+from accord.apps.problems.assignments.model import changed_fields
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.handler import (
-    ADJUSTMENTS_PREFIX,
-    decode_adjustments,
-    find_adjustments,
-    find_entry,
+    find_version,
     problem_not_found,
 )
-from accord.apps.problems.catalog.model import ProblemEntry, courses_with, summarize_entry
-from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.catalog.model import (
+    GroupSummary,
+)
+from accord.apps.problems.courses.handler import (
+    ADJUSTMENTS_PREFIX,
+    CourseHandler,
+    decode_adjustments,
+    find_adjustments,
+)
 from accord.apps.problems.courses.model import Contest, Courses
 from accord.apps.problems.interface import ScoreCalls
 from accord.apps.problems.scoring.contest import (
@@ -33,14 +43,13 @@ from accord.apps.problems.scoring.contest import (
     rank_participants,
 )
 from accord.apps.problems.scoring.deadlines import (
+    NO_ADJUSTMENT,
     Adjustment,
     AdjustmentChange,
     Adjustments,
-    changed_fields,
-    compute_deadline,
-    schedule_of,
 )
 from accord.apps.problems.scoring.model import (
+    Combine,
     Score,
     ScoreList,
     SubmissionList,
@@ -48,17 +57,20 @@ from accord.apps.problems.scoring.model import (
     group_submissions,
     list_submissions,
 )
+from accord.apps.problems.scoring.subtasks import GroupPoints, combine_subtasks
+from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import UserName, validate_name
+from accord.core.model.ids import TaskId, UserName, validate_name
 from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.units import format_size
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import ScoresQuery
+from accord.ports.store import ProblemAttempt, ScoresQuery
 
 MAX_ADJUSTMENTS_BYTES = 3 << 20
-"""The adjustments of a problem must fit in one RPC response."""
+"""The adjustments of an assignment must fit in one RPC response."""
 _MAX_CACHE_ENTRIES = 1000
+_MAX_CACHED_RESULTS = 100_000
 
 T = TypeVar("T")
 replace = msgspec.structs.replace
@@ -67,21 +79,43 @@ replace = msgspec.structs.replace
 class ScoreHandler(ScoreCalls):
     """Implements ``ScoreCalls``."""
 
-    def __init__(self, context: JudicatorContext, courses: CourseHandler) -> None:
+    def __init__(
+        self, context: JudicatorContext, courses: CourseHandler, assignments: AssignmentHandler
+    ) -> None:
+        self._assignments = assignments
         self._courses = courses
         self._store = context.store
         self._storage = context.storage
         self._lock = threading.Lock()
         self._cache: LRUCache[Hashable, tuple[object, Any]] = LRUCache(_MAX_CACHE_ENTRIES)
-        """Results for one problem, each with the inputs that it was computed from."""
+        """Results for one target, each with the inputs that it was computed from."""
+        self._group_points: LRUCache[TaskId, GroupPoints] = LRUCache(_MAX_CACHED_RESULTS)
+        """Of judged submissions, which never change."""
 
-    def _cached(
-        self, key: Hashable, entry: ProblemEntry, mark: object, compute: Callable[[Adjustments], T]
-    ) -> T:
-        """Call ``compute`` unless the problem's entry, adjustments and attempt ``mark`` are unchanged."""
-        adjustments = find_adjustments(self._store, entry.name)
+    def get_target(self, key: str) -> Target:
+        """Return an active assignment or a problem. Raises NotFound."""
+        if (target := self._assignments.find_by_key(key)) is None:
+            raise problem_not_found(key)
+        return target
+
+    def _students_of(self, target: Target) -> tuple[UserName, ...]:
+        return self._courses.get_course(target.course).students if target.course else ()
+
+    def read_attempts(self, target: Target, user: UserName | None) -> list[ProblemAttempt]:
+        """Return the tasks of one user, or else those of the course's students or of a problem's users."""
+        attempts = self._store.attempts(ScoresQuery(problems=target.keys, user=user))
+        if user is not None or not target.course:
+            return attempts
+        students = {*self._students_of(target)}
+        return [attempt for attempt in attempts if attempt.user in students]
+
+    def _cached(self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
+        """Call ``compute`` unless the target, its attempts, students and adjustments are unchanged."""
+        adjustments = find_adjustments(self._store, target.key)
+        marks = self._store.attempt_fingerprints(target.keys)
+        inputs = (marks, target, adjustments, self._students_of(target))
         with self._lock:
-            inputs, cached = (mark, entry, adjustments), self._cache.get(key)
+            cached = self._cache.get(key)
         if cached is None or cached[0] != inputs:
             cached = inputs, compute(adjustments)
             with self._lock:
@@ -90,26 +124,65 @@ class ScoreHandler(ScoreCalls):
         return result
 
     def scores(self, query: ScoresQuery) -> ScoreList:
-        marks = self._store.attempt_fingerprints(query.problems)
         scores = []
-        for name in query.problems:
-            if entry := find_entry(self._store, name):
-                single = replace(query, problems=(name,))
-                compute = partial(self._compute_scores, single, entry)
-                scores += self._cached(single, entry, marks.get(name), compute)
+        for key in query.problems:
+            if target := self._assignments.find_by_key(key):
+                single = replace(query, problems=(key,))
+                scores += self._cached(
+                    single, target, partial(self._compute_scores, single, target)
+                )
         return ScoreList(items=tuple(sorted(scores, key=attrgetter("user"))))
 
     def _compute_scores(
-        self, query: ScoresQuery, entry: ProblemEntry, adjustments: Adjustments
+        self, query: ScoresQuery, target: Target, adjustments: Adjustments
     ) -> list[Score]:
-        selected = adjustments if query.user is None else _select(adjustments, query.user)
-        return compute_scores(self._store.attempts(query), entry, selected, versions=query.versions)
+        users = self._students_of(target) if query.user is None else [query.user]
+        return compute_scores(
+            self.read_attempts(target, query.user),
+            target,
+            _select(adjustments, users),
+            versions=query.versions,
+            combine=self._make_combiner(target),
+        )
 
-    def submissions(self, name: str) -> SubmissionList:
-        entry = self._get_entry(name)
-        attempts = self._store.attempts(ScoresQuery(problems=(entry.name,)))
-        by_user = group_submissions(attempts, entry.version)
-        return list_submissions(by_user, entry, find_adjustments(self._store, name))
+    def _make_combiner(self, target: Target) -> Combine | None:
+        """Return what scores by subtask, or None if the target does not."""
+        if not target.combines_subtasks:
+            return None
+
+        @functools.cache
+        def read_groups(number: int) -> Sequence[GroupSummary]:
+            version = find_version(self._store, target.entry.name, number)
+            return version.groups if version else ()
+
+        def combine(submissions: Sequence[tuple[ProblemAttempt, float]]) -> float:
+            # The groups of different versions need not correspond.
+            by_version: defaultdict[int, list[tuple[TaskId, float]]] = defaultdict(list)
+            for attempt, fraction in submissions:
+                by_version[attempt.version].append((attempt.task, fraction))
+            scores = (
+                combine_subtasks(groups, [(self._read_group_points(t), f) for t, f in tasks])
+                for number, tasks in by_version.items()
+                if len(tasks) > 1 and len(groups := read_groups(number)) > 1
+            )
+            return max(scores, default=-math.inf)
+
+        return combine
+
+    def _read_group_points(self, task_id: TaskId) -> GroupPoints:
+        with self._lock:
+            points = self._group_points.get(task_id)
+        if points is None:
+            task = self._store.get([task_id]).get(task_id)
+            points = result.group_points if task and (result := result_of(task)) else {}
+            with self._lock:
+                self._group_points[task_id] = points
+        return points
+
+    def submissions(self, key: str) -> SubmissionList:
+        target = self.get_target(key)
+        by_user = group_submissions(self.read_attempts(target, None), target.entry.version)
+        return list_submissions(by_user, target, find_adjustments(self._store, key))
 
     def contest_board(self, name: str, user: str) -> ContestBoard:
         return self._build_board(name, self._courses.list_courses(user), jury=False)
@@ -122,50 +195,39 @@ class ScoreHandler(ScoreCalls):
         if course is None or (contest := course.contest) is None:
             raise NotFound(f"There is no contest {name[:100]}, or you are not in it.")
         now = self._store.now()
-        entries = [
-            entry
-            for problem in course.problems
-            if (entry := find_entry(self._store, problem))
-            and entry.version
-            and course.is_taught_by(entry.owner)
-            and (jury or max(contest.starts, entry.opens or 0) <= now)
-        ]
-        marks = self._store.attempt_fingerprints([entry.name for entry in entries])
+        assigned = (self._assignments.build_target(course, a) for a in course.assignments)
+        targets = [t for t in assigned if (t.is_active if jury else t.is_published(now))]
         columns = [
             self._cached(
-                (entry.name, contest, jury),
-                entry,
-                marks.get(entry.name),
-                partial(self._compute_cells, contest, entry, jury=jury),
+                (target.key, jury), target, partial(self._compute_cells, contest, target, jury=jury)
             )
-            for entry in entries
+            for target in targets
         ]
         return ContestBoard(
             contest=contest,
             frozen=not jury and contest.freezes <= now,
-            problems=tuple(map(summarize_entry, entries)),
+            problems=tuple(targets),
             rows=rank_participants(contest, course.students, columns),
         )
 
     def _compute_cells(
-        self, contest: Contest, entry: ProblemEntry, adjustments: Adjustments, *, jury: bool
+        self, contest: Contest, target: Target, adjustments: Adjustments, *, jury: bool
     ) -> dict[UserName, ContestCell]:
-        attempts = self._store.attempts(ScoresQuery(problems=(entry.name,)))
-        return compute_cells(contest, entry, attempts, adjustments, jury=jury)
+        attempts, combine = self.read_attempts(target, None), self._make_combiner(target)
+        return compute_cells(contest, target, attempts, adjustments, jury=jury, combine=combine)
 
     # -- adjustments -------------------------------------------------------------------------
 
-    def adjustments(self, name: str, user: str) -> Adjustments:
-        return _select(find_adjustments(self._store, name), user)
+    def all_adjustments(self, key: str) -> Adjustments:
+        target = self.get_target(key)
+        return _select(find_adjustments(self._store, key), self._students_of(target))
 
-    def all_adjustments(self, name: str) -> Adjustments:
-        return find_adjustments(self._store, name)
-
-    def adjust(self, name: str, user: str, change: AdjustmentChange) -> Adjustment:
-        entry, student = self._get_entry(name), UserName(validate_name(user, "user"))
+    def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:
+        target, student = self.get_target(key), UserName(validate_name(user, "user"))
         check_constraints(change.values)
-        self._check_adjustment(entry, student, change.values)
-        self._storage.charge(entry.owner, len(encode(change.values)))
+        self._check_adjustment(target, student, change.values)
+        owner = self._courses.get_course(target.course).owner
+        self._storage.charge(owner, len(encode(change.values)))
 
         def apply(stored: bytes | None) -> tuple[bytes, Adjustment]:
             items = dict(decode_adjustments(stored).items)
@@ -175,47 +237,37 @@ class ScoreHandler(ScoreCalls):
             document = encode(Adjustments(items=items))
             if len(document) > MAX_ADJUSTMENTS_BYTES:
                 raise Invalid(
-                    f"The comments on one problem can have {format_size(MAX_ADJUSTMENTS_BYTES)} in total. "
+                    f"The comments on one assignment can have {format_size(MAX_ADJUSTMENTS_BYTES)} in total. "
                     "Shorten some.",
                     field="comment",
                 )
             return document, adjustment
 
-        return update_value(self._store, ADJUSTMENTS_PREFIX + name, apply, subject="problem")
+        return update_value(self._store, ADJUSTMENTS_PREFIX + key, apply, subject="assignment")
 
-    def _check_adjustment(self, entry: ProblemEntry, user: UserName, values: Adjustment) -> None:
-        """Raise Invalid for a misspelled user, or an extension that would have no effect."""
-        if values == Adjustment():
-            return
-        courses = courses_with(entry, self._courses.list_courses(user).items)
-        if not (
-            courses
-            or user in entry.audience.users
-            or (entry.audience.everyone and any(u.name == user for u in self._store.users()))
-        ):
+    def _check_adjustment(self, target: Target, user: UserName, values: Adjustment) -> None:
+        """Raise Invalid for a misspelled user, or a value that would have no effect."""
+        if user not in self._students_of(target):
             raise Invalid(
-                f"{user} is not a student of the problem {entry.name}. "
-                "Check that their course has the problem, and use the full user name from its scores.",
+                f"{user} is not a student of the course {target.course}. Use the full user name "
+                "from its scores.",
                 field="user",
             )
-        ends = [course.contest.ends for course in courses if course.contest]
-        due = min([compute_deadline(schedule_of(entry), None).due, *ends])
-        unchanged = find_adjustments(self._store, entry.name).extension_of(user)
-        if values.extension not in (None, unchanged) and (values.extension or 0) <= due:
+        current = find_adjustments(self._store, target.key).of(user)
+        due = target.deadline(NO_ADJUSTMENT).due
+        if values.extension not in (None, current.extension) and (values.extension or 0) <= due:
             raise Invalid(
-                "An extension must be later than the problem's deadline. Choose a later time, or set "
-                "the deadline first.",
+                "An extension must be later than the assignment's deadline. Choose a later time, or "
+                "set the deadline first.",
                 field="extension",
             )
+        if values.extra_attempts > current.extra_attempts and not target.rules.max_attempts:
+            raise Invalid(
+                "This assignment has unlimited attempts. Set its max_attempts first.",
+                field="extra_attempts",
+            )
 
-    def _get_entry(self, name: str) -> ProblemEntry:
-        entry = find_entry(self._store, name)
-        if entry is None or not entry.version:
-            raise problem_not_found(name)
-        return entry
 
-
-def _select(adjustments: Adjustments, user: str) -> Adjustments:
-    """Return the adjustments of one user."""
-    own = adjustments.items.get(UserName(user))
-    return Adjustments(items={UserName(user): own} if own else {})
+def _select(adjustments: Adjustments, users: Iterable[UserName]) -> Adjustments:
+    """Return the adjustments of these users."""
+    return Adjustments(items={u: adjustments.items[u] for u in users if u in adjustments.items})

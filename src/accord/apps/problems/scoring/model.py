@@ -7,28 +7,29 @@ of the first, and the result of the one that fits the active version.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
 
 import msgspec
 
-from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.scoring.deadlines import (
+    Adjustment,
     Adjustments,
     apply_late_penalty,
-    compute_deadline,
     count_days_late,
-    schedule_of,
 )
+from accord.core.lifecycle.status import Status
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import ProblemAttempt
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One user's effective score for one problem."""
+    """One user's effective score in one assignment or problem."""
 
     user: UserName
     problem: ProblemName
+    """The key of the target."""
     score: float | None = None
     """Includes the late penalty and the manual points. None if there is no verdict and no manual points."""
     task: TaskId | None = None
@@ -41,7 +42,7 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The days that had begun between the user's deadline and that time."""
     manual_points: float | None = None
     attempts: int = 1
-    """The number of submissions. Rejudging does not increase it."""
+    """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[int, float] = {}
     """The points under each problem version, without penalty or manual points, if requested."""
 
@@ -76,6 +77,10 @@ _ABANDONED = "abandoned"
 """Replaces the status of a submission that uses an attempt without having a verdict."""
 
 
+Combine = Callable[[Sequence[tuple[ProblemAttempt, float]]], float]
+"""Returns the score by subtask of a user's submissions, each with the fraction that its penalty leaves."""
+
+
 def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt]:
     return sorted(
         attempt._replace(status=_ABANDONED, points=None)
@@ -85,25 +90,41 @@ def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt
     )
 
 
-def used_attempts(attempts: Iterable[ProblemAttempt]) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
-    """Return the submissions that use an attempt, by their first task, and the first task of each retry."""
+def _uses_attempt(submission: ProblemAttempt, target: Target) -> bool:
+    if submission.status == Status.COMPILE_FAILED:
+        return target.rules.count_compile_errors
+    return submission.status not in UNCOUNTED_STATUSES
+
+
+def used_attempts(
+    attempts: Iterable[ProblemAttempt], target: Target
+) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
+    """Return one user's submissions that use an attempt, by their first task, and the first task of each
+    retry.
+    """
     roots: dict[TaskId, TaskId] = {}
-    statuses = [(_original_task(a, roots), a.status) for a in _ordered_attempts(attempts)]
-    return {root for root, status in statuses if status not in UNCOUNTED_STATUSES}, roots
+    counted: dict[TaskId, ProblemAttempt] = {}
+    version = target.entry.version
+    for attempt in _ordered_attempts(attempts):
+        root = _original_task(attempt, roots)
+        if root not in counted or _rank(counted[root], version) < _rank(attempt, version):
+            counted[root] = attempt
+    return {root for root, attempt in counted.items() if _uses_attempt(attempt, target)}, roots
 
 
 def compute_scores(
     attempts: Sequence[ProblemAttempt],
-    entry: ProblemEntry,
+    target: Target,
     adjustments: Adjustments = Adjustments(),
     *,
     versions: bool = False,
+    combine: Combine | None = None,
 ) -> list[Score]:
-    """Return the score of each user who has a submission to the problem or manual points in it."""
-    by_user = group_submissions(attempts, entry.version)
-    by_version = _scores_by_version(attempts, entry) if versions else {}
+    """Return the score of each user who has a submission or manual points."""
+    by_user = group_submissions(attempts, target.entry.version)
+    by_version = _scores_by_version(attempts, target, adjustments) if versions else {}
     scores = (
-        score_submissions(user, by_user.get(user, ()), entry, adjustments)
+        score_submissions(user, by_user.get(user, ()), target, adjustments.of(user), combine)
         for user in by_user.keys() | adjustments.items.keys()
     )
     return [
@@ -118,61 +139,66 @@ def compute_scores(
 def score_submissions(
     user: UserName,
     submissions: Sequence[ProblemAttempt],
-    entry: ProblemEntry,
-    adjustments: Adjustments,
+    target: Target,
+    adjustment: Adjustment,
+    combine: Combine | None,
 ) -> Score | None:
     """Return a user's score from their submissions, oldest first. None if there is nothing to score.
 
-    The best submission is the one that is worth most after its late penalty.
+    The best submission is the one that is worth most after its late penalty. With ``combine``, the score
+    may exceed that one's.
     """
-    adjustment = adjustments.items.get(user)
-    manual = adjustment.points if adjustment else None
+    manual = adjustment.points
     if not submissions:
         manual_only = Score(
-            user=user, problem=entry.name, score=manual, attempts=0, manual_points=manual
+            user=user, problem=target.key, score=manual, attempts=0, manual_points=manual
         )
         return None if manual is None else manual_only
-    due = _due_time(entry, adjustments, user)
-    judged = [attempt for attempt in submissions if attempt.status not in UNCOUNTED_STATUSES]
+    due, zone = target.due_time(adjustment), target.timezone
+
+    def penalize(points: float, time: float) -> float:
+        days = count_days_late(time, due, zone)
+        return apply_late_penalty(points, days, target.rules.late_penalty)
+
+    used = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
+    eligible = used[: target.max_attempts(adjustment)] or submissions
     candidates = [
-        attempt._replace(
-            points=apply_late_penalty(
-                attempt.points, count_days_late(attempt.add_time, due), entry.late_penalty
-            )
-        )
+        attempt._replace(points=penalize(attempt.points, attempt.add_time))
         if attempt.points and attempt.add_time > due
         else attempt
-        for attempt in judged[: entry.max_attempts] or submissions
+        for attempt in eligible
     ]
-    counted = _counted_submission(candidates, entry)
+    counted = _counted_submission(candidates, target)
+    points = counted.points
+    if combine and points is not None:
+        points = max(points, combine([(a, penalize(1, a.add_time)) for a in eligible if a.points]))
     return Score(
         user=user,
-        problem=entry.name,
-        score=counted.points if manual is None else (counted.points or 0.0) + manual,
+        problem=target.key,
+        score=points if manual is None else (points or 0.0) + manual,
         task=counted.task,
         version=counted.version,
         submitted=counted.add_time,
-        days_late=count_days_late(counted.add_time, due),
+        days_late=count_days_late(counted.add_time, due, zone),
         manual_points=manual,
-        attempts=len(judged),
+        attempts=len(used),
     )
 
 
-def _due_time(entry: ProblemEntry, adjustments: Adjustments, user: UserName) -> float:
-    return compute_deadline(schedule_of(entry), adjustments.extension_of(user)).due
-
-
 def list_submissions(
-    by_user: Mapping[UserName, Sequence[ProblemAttempt]],
-    entry: ProblemEntry,
-    adjustments: Adjustments,
+    by_user: Mapping[UserName, Sequence[ProblemAttempt]], target: Target, adjustments: Adjustments
 ) -> SubmissionList:
     """Return the result of ``group_submissions`` for an export."""
-    due_by_user = {user: _due_time(entry, adjustments, user) for user in by_user}
+    due_by_user = {user: target.due_time(adjustments.of(user)) for user in by_user}
     return SubmissionList(
         items=tuple(
             ExportedSubmission(
-                s.task, user, s.add_time, s.status, s.points, count_days_late(s.add_time, due)
+                s.task,
+                user,
+                s.add_time,
+                s.status,
+                s.points,
+                count_days_late(s.add_time, due, target.timezone),
             )
             for user, due in due_by_user.items()
             for s in by_user[user]
@@ -226,17 +252,15 @@ def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, boo
 _by_points, _by_time = attrgetter("points"), attrgetter("add_time")
 
 
-def _counted_submission(
-    submissions: Sequence[ProblemAttempt], entry: ProblemEntry
-) -> ProblemAttempt:
+def _counted_submission(submissions: Sequence[ProblemAttempt], target: Target) -> ProblemAttempt:
     judged = [attempt for attempt in submissions if attempt.points is not None]
-    if entry.scoring_submission == "last" or not judged:
+    if target.rules.scoring_submission == "last" or not judged:
         return (judged or submissions)[-1]
     return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
 
 
 def _scores_by_version(
-    attempts: Iterable[ProblemAttempt], entry: ProblemEntry
+    attempts: Iterable[ProblemAttempt], target: Target, adjustments: Adjustments
 ) -> dict[UserName, dict[int, float]]:
     attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
     for attempt in _ordered_attempts(attempts):
@@ -245,9 +269,9 @@ def _scores_by_version(
     scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
     for version, judged in sorted(attempts_by_version.items()):
         for user, submissions in group_submissions(judged, version).items():
-            scores[user][version] = (
-                _counted_submission(submissions[: entry.max_attempts], entry).points or 0.0
-            )
+            used = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
+            eligible = used[: target.max_attempts(adjustments.of(user))] or submissions
+            scores[user][version] = _counted_submission(eligible, target).points or 0.0
     return scores
 
 

@@ -6,6 +6,7 @@ Table rows are rendered here, because a template is many times slower for a larg
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from flask import Blueprint, current_app, redirect, render_template, request, url_for
 from markupsafe import Markup
@@ -14,8 +15,9 @@ from werkzeug.wrappers import Response
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.model import Contest, Course
 from accord.apps.problems.courses.services import (
+    caller_grades_course,
     caller_teaches_course,
-    get_editable_course,
+    get_graded_course,
     get_visible_course,
     visible_courses,
 )
@@ -25,13 +27,13 @@ from accord.apps.problems.scoring.contest import (
     contest_minute,
     problem_label,
 )
-from accord.apps.problems.scoring.deadlines import Adjustments
 from accord.apps.problems.scoring.model import Score
 from accord.apps.problems.scoring.scoreboard import Standing, Verdicts
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
     fetch_contest_board,
     fetch_verdicts,
+    visible_roster,
 )
 from accord.core.grading.cases import format_points
 from accord.gateway.http.auth import TtlCache, current_caller, current_services
@@ -55,31 +57,37 @@ def index() -> str | Response:
 def show(name: str) -> str:
     """Show users by problem, or by test case of one problem."""
     problem = request.args.get("problem", "")
-    course = get_editable_course(name) if problem else get_visible_course(name)
+    course = get_graded_course(name) if problem else get_visible_course(name)
     if course.contest and not problem:
         return _render_contest(course)
-    board = build_scoreboard(course, problem)
+    section = request.args.get("section", "")
+    board, roster = build_scoreboard(course, problem, section), visible_roster(course)
+    target = board.problems[0] if problem else None
+    profiles = {user: roster.profile_of(user) for user in course.students}
     return render_template(
         "scores.html",
         course=course,
         board=board,
-        cells=_render_score_cells,
-        tests=(fetch_verdicts(board) if problem else Verdicts()).items,
-        adjustments=(problem_client().all_adjustments(problem) if problem else Adjustments()).items,
-        problem=board.problems[0] if problem else None,
-        teaches=caller_teaches_course(course),
+        cells=partial(_render_score_cells, f"{request.script_root}/tasks/"),
+        tests=(fetch_verdicts(board) if target else Verdicts()).items,
+        adjustments=problem_client().all_adjustments(target.key).items if target else {},
+        problem=target,
+        profiles=profiles,
+        sections=sorted({profile.section for profile in profiles.values()} - {""}),
+        section=section,
+        teaches=caller_grades_course(course),
     )
 
 
-def _render_score_cells(row: Standing) -> Markup:
-    cells = (_render_score_cell(score) if score else "<td></td>" for score in row.scores)
+def _render_score_cells(tasks_url: str, row: Standing) -> Markup:
+    cells = (_render_score_cell(tasks_url, s) if s else "<td></td>" for s in row.scores)
     return Markup("".join(cells))  # noqa: S704  # only ids and numbers
 
 
-def _render_score_cell(score: Score) -> str:
+def _render_score_cell(tasks_url: str, score: Score) -> str:
     text = "…" if score.score is None else format_points(score.score)
     if score.task:
-        text = f'<a href="{request.script_root}/tasks/{score.task}">{text}</a>'
+        text = f'<a href="{tasks_url}{score.task}">{text}</a>'
     return f'<td class="text-end">{"<small>late</small> " if score.days_late else ""}{text}</td>'
 
 
@@ -87,7 +95,7 @@ def _render_score_cell(score: Score) -> str:
 
 
 def _render_contest(course: Course) -> str:
-    teaches, user = caller_teaches_course(course), current_caller().user
+    teaches, user = caller_grades_course(course), current_caller().user
     key = f"{course.name} {hash(course)}"  # a change of the course shows at once
     board, rows = _load_board(key) if teaches else _participant_cache()(key)
     own_row = f'<tr data-user="{user}"'
@@ -98,6 +106,7 @@ def _render_contest(course: Course) -> str:
         rows=Markup(rows.replace(own_row, f'{own_row} class="table-active"')),  # noqa: S704  # only names and numbers
         label=problem_label,
         teaches=teaches,
+        can_unfreeze=caller_teaches_course(course),
         now=current_services().clock.now(),
     )
 

@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from accord.apps.problems.catalog.schemas import ProblemPath
+from accord.apps.problems.assignments.schemas import AssignmentPath
 from accord.apps.problems.forms import TIME_FORMAT
 from accord.apps.problems.scoring.deadlines import MAX_COMMENT_CHARS, Adjustment
 from accord.apps.problems.scoring.model import Score
@@ -18,9 +18,11 @@ class ScoreOut(ApiDocument):
     """One user's effective score."""
 
     SOURCES = (Score,)
-    COMPUTED = frozenset({"versions"})
+    COMPUTED = frozenset({"versions", "assignment", "max_score"})
 
     user: str
+    assignment: str | None = Field(description="COURSE/NAME; null for the problem by itself.")
+    max_score: float
     score: float | None = Field(
         description="With the late penalty and manual points. Null if there is no verdict yet."
     )
@@ -29,7 +31,9 @@ class ScoreOut(ApiDocument):
     submitted: OptionalTime = Field(description="When it was submitted.")
     days_late: int = Field(description="The days that had begun since the user's deadline.")
     manual_points: float | None
-    attempts: int = Field(description="The number of submissions. Rejudging does not increase it.")
+    attempts: int = Field(
+        description="The number of attempts used. Rejudging does not increase it."
+    )
     versions: dict[str, float] = Field(description="The unadjusted points under each version.")
 
 
@@ -37,28 +41,13 @@ class ScoresOut(BaseModel):
     """The scores in a problem, by user."""
 
     problem: str
-    version: int = Field(description="The active version.")
+    version: int = Field(description="The version that judges it.")
     max_score: float
     items: list[ScoreOut]
 
 
-class ScheduleIn(BaseModel):
-    """A partial update of a problem's schedule. Omitted fields are unchanged, and null removes a time."""
-
-    model_config = ConfigDict(extra="forbid", allow_inf_nan=False)
-
-    opens: str | float | None = Field(default=None, description=TIME_FORMAT)
-    closes: str | float | None = Field(default=None, description=f"The deadline. {TIME_FORMAT}")
-    late_days: float = Field(
-        default=0.0, description="For how many days after the deadline submissions are accepted."
-    )
-    late_penalty: float = Field(
-        default=0.0, description="The percentage of its points that a submission loses per day."
-    )
-
-
-class StudentPath(ProblemPath):
-    """A student of a problem."""
+class StudentPath(AssignmentPath):
+    """A student of an assignment."""
 
     user: str = Field(description="The student's user name.")
 
@@ -74,11 +63,12 @@ class AdjustmentIn(BaseModel):
     points: float | None = Field(
         default=None, description="Added to the score after the late penalty. May be negative."
     )
+    extra_attempts: int = Field(default=0, description="Added to max_attempts for this student.")
     comment: str = Field(default="", max_length=MAX_COMMENT_CHARS)
 
 
 class AdjustmentOut(ApiDocument):
-    """What a teacher has set for one student in one problem."""
+    """What a teacher has set for one student in one assignment."""
 
     SOURCES = (Adjustment,)
     COMPUTED = frozenset({"user"})
@@ -86,11 +76,12 @@ class AdjustmentOut(ApiDocument):
     user: str
     extension: OptionalTime = Field(description="The student's own deadline.")
     points: float | None = Field(description="Manual points.")
+    extra_attempts: int
     comment: str
 
 
 class AdjustmentsOut(BaseModel):
-    """The adjustments in a problem, by user."""
+    """The adjustments in an assignment, by user."""
 
     items: list[AdjustmentOut]
 
@@ -99,12 +90,13 @@ class ScoresParameters(QueryModel):
     """Selects the score table and its format."""
 
     problem: str = Field(
-        default="", description="Show this problem's test cases instead of all problems."
+        default="", description="Show this assignment's test cases instead of all assignments."
     )
+    section: str = Field(default="", description="For staff: only the students of this section.")
     format: Literal["json", "csv"] = "json"
 
 
 class ExportParameters(QueryModel):
     """Selects the submissions to export."""
 
-    problem: str = Field(default="", description="Only those to this problem.")
+    problem: str = Field(default="", description="Only those to this assignment.")

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.scoring.model import Score
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Verdict
@@ -25,7 +25,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
 class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
     """The scores of a course as one user may see them."""
 
-    problems: list[ProblemEntry]
+    problems: list[Target]
     rows: list[Standing]
 
 
@@ -37,7 +37,7 @@ class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def standings(
-    students: Iterable[UserName], problems: Sequence[ProblemEntry], scores: Iterable[Score]
+    students: Iterable[UserName], problems: Sequence[Target], scores: Iterable[Score]
 ) -> list[Standing]:
     """Return the table, in the order of ``students``."""
     scores_by_user: defaultdict[UserName, dict[ProblemName, Score]] = defaultdict(dict)
@@ -46,7 +46,7 @@ def standings(
         user = score.user
         scores_by_user[user][score.problem] = score
         totals[user] += score.score or 0.0
-    names = [problem.name for problem in problems]
+    names = [problem.key for problem in problems]
     rows = []
     for user in students:
         user_scores, total = scores_by_user.get(user, {}), totals.get(user, 0.0)

@@ -1,4 +1,4 @@
-"""Read scores and change deadlines and adjustments as the caller. The API and the pages share this."""
+"""Read scores and change adjustments as the caller. The API and the pages share this."""
 
 from __future__ import annotations
 
@@ -6,31 +6,35 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from accord.apps.problems.catalog.model import ProblemEntry, ProblemQuery, ProblemVersion
+import msgspec
+
+from accord.apps.problems.assignments.services import visible_assignments
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.services import (
-    caller_teaches_problem,
-    get_taught_problem,
-    list_visible_problems,
+    caller_grades,
+    get_graded_assignment,
+    list_related_targets,
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.model import Course
 from accord.apps.problems.courses.roster import Roster
-from accord.apps.problems.courses.services import caller_teaches_course
+from accord.apps.problems.courses.services import caller_grades_course
 from accord.apps.problems.forms import parse_times
 from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.contest import ContestBoard
 from accord.apps.problems.scoring.deadlines import (
+    NO_ADJUSTMENT,
     Adjustment,
     AdjustmentChange,
     Adjustments,
-    Schedule,
-    ScheduleChange,
 )
-from accord.apps.problems.scoring.model import ExportedSubmission, Score
+from accord.apps.problems.scoring.model import ExportedSubmission
+from accord.apps.problems.scoring.schemas import ScoreOut, ScoresOut
 from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts, standings
-from accord.core.model.errors import NotFound
-from accord.core.model.ids import ProblemName, TaskId
+from accord.core.model.errors import Forbidden, NotFound
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Verdict
+from accord.core.model.serialization import check_constraints
 from accord.gateway.http.auth import current_caller
 from accord.gateway.http.fairness import run_in_thread
 from accord.ports.store import ScoresQuery
@@ -39,61 +43,93 @@ VERDICTS_PAGE_SIZE = 100
 """The most submissions that one ``verdicts`` call accepts."""
 
 
-def visible_scores(version: ProblemVersion) -> tuple[Score, ...]:
-    """Return the scores in a problem: the caller's own, or all for its teachers."""
-    user = None if caller_teaches_problem(version) else current_caller().user
-    query = ScoresQuery(problems=(version.name,), user=user, versions=True)
-    return problem_client().scores(query).items
+def scores_out(target: Target) -> ScoresOut:
+    """Return the caller's own score, or all for staff. A problem's owner also gets its assignments'."""
+    user = None if caller_grades(target) else current_caller().user
+    targets = {related.key: related for related in list_related_targets(target)}
+    query = ScoresQuery(problems=tuple(targets), user=user, versions=True)
+    scores = problem_client().scores(query).items
+    migrated = {score.user for score in scores if targets[score.problem].rules.migrated}
+    items = [
+        ScoreOut.from_sources(
+            score,
+            assignment=scored.reference if scored.course else None,
+            max_score=scored.points,
+            versions={str(number): points for number, points in score.versions.items()},
+        )
+        for score in scores
+        if (scored := targets[score.problem]).course or score.user not in migrated
+    ]
+    return ScoresOut(
+        problem=target.entry.name,
+        version=target.entry.version,
+        max_score=target.points,
+        items=items,
+    )
 
 
-def visible_adjustments(version: ProblemVersion) -> Adjustments:
-    """Return the adjustments in a problem: the caller's own, or all for its teachers."""
-    if caller_teaches_problem(version):
-        return problem_client().all_adjustments(version.name)
-    return problem_client().adjustments(version.name, current_caller().user)
+def visible_adjustments(target: Target, *, is_staff: bool) -> Adjustments:
+    """Return the adjustments in an assignment: all for its staff, and otherwise the caller's own."""
+    if is_staff and target.course:
+        return problem_client().all_adjustments(target.key)
+    own = target.adjustment
+    return Adjustments(items={} if own == NO_ADJUSTMENT else {current_caller().user: own})
 
 
-def save_schedule(name: str, fields: Mapping[str, Any]) -> None:
-    """Change fields of a problem's schedule as the caller. Raises NotFound, Forbidden or Invalid."""
-    change = ScheduleChange(fields=tuple(fields), values=Schedule(**parse_times(fields)))
-    problem_client().change_schedule(get_taught_problem(name).name, change)
-
-
-def save_adjustment(name: str, user: str, fields: Mapping[str, Any]) -> Adjustment:
+def save_adjustment(reference: str, user: str, fields: Mapping[str, Any]) -> Adjustment:
     """Change fields of a student's adjustment as the caller. Raises NotFound, Forbidden or Invalid."""
-    change = AdjustmentChange(fields=tuple(fields), values=Adjustment(**parse_times(fields)))
-    return problem_client().adjust(get_taught_problem(name).name, user, change)
+    target = get_graded_assignment(reference)
+    values = Adjustment(**parse_times(fields, target.timezone))
+    check_constraints(values)  # the RPC cannot carry every number
+    change = AdjustmentChange(fields=tuple(fields), values=values)
+    return problem_client().adjust(target.key, user, change)
 
 
-def list_course_problems(course: Course, problem: str) -> list[ProblemEntry]:
-    """Return the course's problems that the caller may see, or only ``problem``. Raises NotFound."""
-    names = tuple(ProblemName(name) for name in course.problems if problem in {"", name})
-    query = ProblemQuery(names=names, limit=1000)
-    visible = list_visible_problems(query).items if names else ()
-    problems = [entry for entry in visible if course.is_taught_by(entry.owner)]
-    if problem and not problems:
-        raise NotFound(f"The course {course.name} has no problem {problem[:100]}.")
-    return problems
+def list_scored_assignments(course: Course, name: str) -> list[Target]:
+    """Return the active assignments that the caller may see, or only the named one. Raises NotFound."""
+    targets = [t for t in visible_assignments(course) if t.is_active and name in ("", t.name)]
+    if name and not targets:
+        raise NotFound(f"The course {course.name} has no assignment {name[:100]}.")
+    return targets
 
 
-def build_scoreboard(course: Course, problem: str = "") -> Scoreboard:
-    """Return all scores for teachers, and the caller's own otherwise.
+def visible_roster(course: Course) -> Roster:
+    """Return the class list, which is empty for students."""
+    return problem_client().roster(course.name) if caller_grades_course(course) else Roster()
 
-    Raises NotFound if ``problem`` is not in the course.
+
+def _select_students(course: Course, section: str) -> tuple[UserName, ...]:
+    if not section:
+        return course.students
+    if not caller_grades_course(course):
+        raise Forbidden("Only teachers and assistants can choose a section. Remove 'section'.")
+    roster = visible_roster(course)
+    students = tuple(u for u in course.students if roster.profile_of(u).section == section)
+    if not students:
+        raise NotFound(f"The course {course.name} has no students in the section {section[:100]}.")
+    return students
+
+
+def build_scoreboard(course: Course, problem: str = "", section: str = "") -> Scoreboard:
+    """Return all scores for staff, and the caller's own otherwise.
+
+    Raises NotFound if the course lacks the assignment ``problem``, or the ``section``.
     """
-    user = None if caller_teaches_course(course) else current_caller().user
-    problems = list_course_problems(course, problem)
-    query = ScoresQuery(problems=tuple(entry.name for entry in problems), user=user)
+    user = None if caller_grades_course(course) else current_caller().user
+    problems, students = list_scored_assignments(course, problem), _select_students(course, section)
+    query = ScoresQuery(problems=tuple(target.key for target in problems), user=user)
     scores = problem_client().scores(query).items if problems else ()
-    students = course.students if user is None else [user]
-    return Scoreboard(problems=problems, rows=standings(students, problems, scores))
+    rows = standings(students if user is None else [user], problems, scores)
+    return Scoreboard(problems=problems, rows=rows)
 
 
-def fetch_contest_board(course: Course) -> ContestBoard:
-    """Return a contest's scoreboard as the caller may see it."""
-    if caller_teaches_course(course):
-        return problem_client().jury_board(course.name)
-    return problem_client().contest_board(course.name, current_caller().user)
+def fetch_contest_board(course: Course, section: str = "") -> ContestBoard:
+    """Return a contest's scoreboard as the caller may see it. A section keeps its overall ranks."""
+    students = {*_select_students(course, section)}
+    if not caller_grades_course(course):
+        return problem_client().contest_board(course.name, current_caller().user)
+    board = problem_client().jury_board(course.name)
+    return msgspec.structs.replace(board, rows=tuple(r for r in board.rows if r.user in students))
 
 
 def fetch_verdicts(board: Scoreboard) -> Verdicts:
@@ -105,34 +141,27 @@ def fetch_verdicts(board: Scoreboard) -> Verdicts:
     return Verdicts(items=by_task)
 
 
-def build_csv(course: Course, problem: str) -> str:
-    teaches, client = caller_teaches_course(course), problem_client()
-    roster = client.roster(course.name) if teaches else Roster()
+def build_csv(course: Course, problem: str, section: str) -> str:
+    roster, is_staff = visible_roster(course), caller_grades_course(course)
     if course.contest and not problem:
-        return run_in_thread(partial(exports.contest_csv, fetch_contest_board(course), roster))
-    board = build_scoreboard(course, problem)
+        ranking = fetch_contest_board(course, section)
+        return run_in_thread(partial(exports.contest_csv, ranking, roster))
+    board = build_scoreboard(course, problem, section)
     if problem:
         return run_in_thread(partial(exports.verdicts_csv, board, roster, fetch_verdicts(board)))
-    fetch = (
-        client.all_adjustments
-        if teaches
-        else partial(client.adjustments, user=current_caller().user)
-    )
-    adjustments = {entry.name: fetch(entry.name) for entry in board.problems}
+    adjustments = {t.name: visible_adjustments(t, is_staff=is_staff) for t in board.problems}
     return run_in_thread(partial(exports.scores_csv, board, roster, adjustments))
 
 
 def iter_course_submissions(
-    course: Course, problems: list[ProblemEntry]
-) -> Iterator[tuple[ProblemName, ExportedSubmission, bool]]:
+    course: Course, problems: list[Target]
+) -> Iterator[tuple[str, ExportedSubmission, bool]]:
     """Yield the students' submissions, each with whether it counts."""
-    students = {*course.students}
     if course.contest:
         cells = (cell for row in fetch_contest_board(course).rows for cell in row.cells)
         counted = {cell.task for cell in cells if cell and cell.score is not None}
     else:
         counted = {s.task for row in build_scoreboard(course).rows for s in row.scores if s}
     for problem in problems:
-        for submission in problem_client().submissions(problem.name).items:
-            if submission.user in students:
-                yield problem.name, submission, submission.task in counted
+        for submission in problem_client().submissions(problem.key).items:
+            yield problem.name, submission, submission.task in counted

@@ -11,20 +11,22 @@ from flask import Response, request
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
+from accord.apps.problems.assignments.schemas import ASSIGNMENT_RULE, AssignmentPath
 from accord.apps.problems.catalog.schemas import ProblemPath
-from accord.apps.problems.catalog.services import get_visible_problem
-from accord.apps.problems.submissions.schemas import RejudgeIn, SubmissionsQuery
+from accord.apps.problems.catalog.services import get_target
+from accord.apps.problems.submissions.schemas import RejudgeIn, SubmissionsQuery, SubmitQuery
 from accord.apps.problems.submissions.services import (
     add_submission,
     list_visible_submissions,
     start_rejudge,
     submission_factory,
 )
+from accord.core.model.errors import Invalid
 from accord.gateway.api.batches import batch_created_response, create_custom_batch
 from accord.gateway.api.intake.uploads import idempotency_key, idempotency_key_openapi
 from accord.gateway.api.responses import API_PREFIX, BatchOut, PageOut, TaskOut, json_response
 from accord.gateway.api.tasks import task_created_response
-from accord.gateway.http.errors import ERROR_RESPONSES
+from accord.gateway.http.errors import ERROR_RESPONSES, api_blueprint
 from accord.gateway.http.parsing import NDJSON_TYPE, NoQuery
 
 api = APIBlueprint(
@@ -34,6 +36,7 @@ api = APIBlueprint(
     abp_tags=[Tag(name="Problems")],
     abp_responses=ERROR_RESPONSES,
 )
+assignments_api = api_blueprint("assignment_submissions", "Courses", API_PREFIX + ASSIGNMENT_RULE)
 _SUBMIT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": True,
@@ -62,22 +65,52 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
     openapi_extensions=_SUBMIT_OPENAPI,
     operation_id="submit_to_problem",
 )
-def submit(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch."""
-    factory = submission_factory(path.problem)
-    if request.mimetype == NDJSON_TYPE:
-        return create_custom_batch(path.problem, None, factory)
-    document = request.get_json()
-    if isinstance(document, list):
-        return create_custom_batch(path.problem, document, factory)
-    return task_created_response(add_submission(path.problem, document, idempotency_key(request)))
+def submit(path: ProblemPath, query: SubmitQuery) -> Response:
+    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch.
+
+    If you have an assignment of this name or problem, the submission is made to that.
+    """
+    return _submit(path.problem, query.user)
+
+
+@assignments_api.post(
+    "/submissions",
+    responses={201: TaskOut},
+    openapi_extensions=_SUBMIT_OPENAPI,
+    operation_id="submit_to_assignment",
+)
+def submit_to_assignment(path: AssignmentPath, query: SubmitQuery) -> Response:
+    """Submit a program to an assignment: your own, or that of one of your students."""
+    return _submit(path.reference, query.user)
+
+
+def _submit(reference: str, student: str | None) -> Response:
+    is_stream = request.mimetype == NDJSON_TYPE
+    document = None if is_stream else request.get_json()
+    if not (is_stream or isinstance(document, list)):
+        task = add_submission(reference, document, idempotency_key(request), student)
+        return task_created_response(task)
+    if student is not None:
+        raise Invalid("Submit one program at a time for a student.", field="user")
+    return create_custom_batch(reference, document, submission_factory(reference))
 
 
 @api.get("/<problem>/submissions", responses={200: PageOut}, operation_id="list_submissions")
 def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
-    """List a problem's submissions, newest first: your own, or everyone's if you teach it."""
-    version = get_visible_problem(path.problem)
-    page = list_visible_submissions(version, query.user, query.limit, query.cursor)
+    """List a problem's submissions, newest first: your own, or everyone's if you own it."""
+    return _list_submissions(path.problem, query)
+
+
+@assignments_api.get(
+    "/submissions", responses={200: PageOut}, operation_id="list_assignment_submissions"
+)
+def assignment_submissions(path: AssignmentPath, query: SubmissionsQuery) -> Response:
+    """List an assignment's submissions, newest first: your own, or everyone's for its staff."""
+    return _list_submissions(path.reference, query)
+
+
+def _list_submissions(reference: str, query: SubmissionsQuery) -> Response:
+    page = list_visible_submissions(get_target(reference), query.user, query.limit, query.cursor)
     return json_response(PageOut.from_sources(page))
 
 
@@ -88,3 +121,9 @@ def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # 
     The new tasks form a batch. The old tasks and their scores are kept.
     """
     return batch_created_response(start_rejudge(path.problem, body.user or ""))
+
+
+@assignments_api.post("/rejudge", responses={201: BatchOut}, operation_id="rejudge_assignment")
+def rejudge_assignment(path: AssignmentPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Rejudge the students' submissions that the assignment's version has not judged yet."""
+    return batch_created_response(start_rejudge(path.reference, body.user or ""))

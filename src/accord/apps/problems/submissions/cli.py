@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-from typer import Argument, Exit
+from typer import Argument, Exit, Option
 
-from accord.apps.problems.cli_options import ProblemName
+from accord.apps.problems.cli_options import Reference
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_FAILURE
 from accord.cli.options import Json, Language, Token, Url, UserFilter, Wait
@@ -18,24 +18,27 @@ from accord.client import Client, Task
 
 
 def submit(
-    name: ProblemName,
+    name: Reference,
     files: Annotated[
         list[Path],
         Argument(metavar="FILE…", help="A program: a source file, a directory or a .zip."),
     ],
     language: Language = None,
+    student: Annotated[
+        str | None, Option("--for", metavar="USER", help="Submit for one of your students.")
+    ] = None,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Submit programs to a problem, wait, and show their scores.
+    """Submit programs to a problem or an assignment, wait, and show their scores.
 
     Each file is a program. The exit code is that of accord run, or 1 if one of several programs failed.
 
     Example: accord problem submit two-sum main.py
     """
     with connect(url, token) as client:
-        submitted = [_submit_file(client, name, path, language) for path in files]
+        submitted = [_submit_file(client, name, path, language, student) for path in files]
         done = [wait_for_task(client, task.id) for task in submitted]
     if json:
         print_json([task.raw for task in done])
@@ -49,18 +52,20 @@ def submit(
     raise Exit(codes[0] if len(codes) == 1 else EXIT_FAILURE if any(codes) else 0)
 
 
-def _submit_file(client: Client, problem: str, path: Path, language: str | None) -> Task:
+def _submit_file(
+    client: Client, problem: str, path: Path, language: str | None, student: str | None
+) -> Task:
     fields = program_fields(str(path), language, None, None)
     source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
     if "source" in source_fields and fields["name"]:  # included code may import it by this name
         source_fields["source"] = {fields["name"]: fields["source"]}
     return client.submit_to(
-        problem, language=fields["language"], name=fields["name"], **source_fields
+        problem, language=fields["language"], name=fields["name"], user=student, **source_fields
     )
 
 
 def rejudge(
-    name: ProblemName,
+    name: Reference,
     user: UserFilter = None,
     wait: Wait = False,
     json: Json = False,

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from accord.apps.problems.catalog.services import teaches_problem
-from accord.core.model.ids import ProblemName
+from accord.apps.problems.assignments.target import assignment_key, submission_keys
+from accord.apps.problems.client import problem_client
 from accord.core.model.task import Task
+from accord.core.model.user import Role
 from accord.gateway.http.auth import Caller, TaskPolicy
 
 
 class SubmissionPolicy(TaskPolicy):
-    """Teachers see the submissions to their problems."""
+    """The teachers and assistants of a course see the submissions to its assignments."""
 
     def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
-        case_pack = task.spec.case_pack
-        return case_pack is not None and teaches_problem(
-            caller, ProblemName(case_pack.problem), case_pack.owner
+        if (pack := task.spec.case_pack) is None:
+            return False
+        may_teach = caller.role.includes(Role.TEACHER)
+        return any(
+            pack.submitted_to in submission_keys(assignment_key(course, assignment), assignment)
+            for course in problem_client().list_courses(caller.user).items
+            if caller.user in course.assistants or (may_teach and course.is_taught_by(caller.user))
+            if course.is_taught_by(pack.owner)
+            for assignment in course.assignments
+            if assignment.problem == pack.problem
         )

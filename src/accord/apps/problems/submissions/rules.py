@@ -1,7 +1,7 @@
 """The rules for submissions: visibility, deadlines, contest times and attempts. Only this enforces them.
 
 The judicator consults them whenever a submission is added, cancelled, retried or purged, through whichever
-API. A problem's teachers and administrators are exempt.
+API. A problem's owner, a course's teachers and assistants, and administrators are exempt.
 """
 
 from __future__ import annotations
@@ -12,14 +12,19 @@ from contextlib import ExitStack, contextmanager
 
 import msgspec
 
+from accord.apps.problems.assignments.handler import AssignmentHandler
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.handler import (
     RESERVATION_PREFIX,
-    find_deadline,
     find_entry,
     problem_not_found,
 )
-from accord.apps.problems.catalog.model import ProblemEntry, courses_with, is_visible, teaches
-from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.catalog.model import (
+    ProblemEntry,
+    is_shared_with,
+)
+from accord.apps.problems.courses.handler import CourseHandler, find_adjustments
+from accord.apps.problems.scoring.deadlines import Adjustment
 from accord.apps.problems.scoring.model import used_attempts
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Forbidden, NotFound
@@ -38,7 +43,7 @@ _MAX_REPEATED_SUBMISSIONS = 100
 
 
 class _Reservations(msgspec.Struct, frozen=True):
-    """The attempts of one user at one problem that are being stored right now."""
+    """The attempts of one user at one assignment that are being stored right now."""
 
     serial: int = 0
     """Rises with each write, so that a compare-and-swap notices a reservation that came and went."""
@@ -51,73 +56,118 @@ _reservations_decoder = Decoder(_Reservations)
 class ProblemRules(SubmissionRules):
     """Implements ``SubmissionRules`` for the problems in the store."""
 
-    def __init__(self, store: Store, courses: CourseHandler) -> None:
+    def __init__(
+        self, store: Store, courses: CourseHandler, assignments: AssignmentHandler
+    ) -> None:
         self._store = store
         self._courses = courses
+        self._assignments = assignments
 
     @contextmanager
     def admit(self, tasks: Sequence[Task], actor: str) -> Iterator[None]:
-        groups: defaultdict[tuple[str, UserName], list[Task]] = defaultdict(list)
+        groups: defaultdict[tuple[str, UserName, bool], list[Task]] = defaultdict(list)
         for task in tasks:
-            if pack := task.spec.case_pack:
-                groups[pack.problem, UserName(actor or task.user)].append(task)
+            if (pack := task.spec.case_pack) is None:
+                continue
+            by_staff = bool(pack.submitted_by) and task.retry_of is None
+            user = UserName(task.user if by_staff else actor or task.user)
+            if user != pack.owner:
+                groups[pack.submitted_to, user, by_staff].append(task)
         with ExitStack() as reservations:
-            for (problem, user), group in groups.items():
-                entry = find_entry(self._store, problem)
-                if entry is None or user == entry.owner:
-                    continue
-                try:
-                    self._check_open(entry, user)
-                    _check_version(entry, group)
-                    if entry.max_attempts:
-                        reservations.enter_context(self._reserve(entry, user, group))
-                except (Forbidden, NotFound):
-                    if not (self._is_exempt(entry, user) or self._are_stored(entry, user, group)):
-                        raise
+            for (key, user, by_staff), group in groups.items():
+                if not (targets := self._find_targets(key, user)):
+                    raise problem_not_found(key.rpartition("/")[0] or key)
+                for target in targets:
+                    adjustment = find_adjustments(self._store, target.key).of(user)
+                    try:
+                        self._check_open(target, user, adjustment, by_staff=by_staff)
+                        _check_version(target.entry, group)
+                        if limit := target.max_attempts(adjustment):
+                            reservations.enter_context(self._reserve(target, user, group, limit))
+                    except (Forbidden, NotFound):
+                        if not (
+                            self._is_exempt(target, user) or self._are_stored(target, user, group)
+                        ):
+                            raise
             yield
+
+    def _find_targets(self, key: str, user: UserName) -> list[Target]:
+        """Return the assignments in which a user's submission counts, or else the problem."""
+        courses = () if "/" in key else self._courses.list_courses(user).items
+        migrated = (
+            self._assignments.build_target(course, assignment)
+            for course in courses
+            for assignment in course.assignments
+            if assignment.migrated and assignment.problem == key
+        )
+        targets = [target for target in migrated if target.is_active]
+        return targets or [*filter(None, [self._assignments.find_by_key(key)])]
 
     def check_change(
         self, change: Change, problem: str, actor: UserName, task: Task | None
     ) -> None:
-        entry = find_entry(self._store, problem)
-        if entry is None or not entry.version:
-            return  # there is no score to change, and ``admit`` refuses retries
-        reason = self._refusal_reason(change, entry, actor, task)
-        if reason and not self._is_exempt(entry, actor):
-            raise Forbidden(
-                f"Only the teachers of the problem {problem} can {change} this: {reason}."
-            )
+        # Without a target there is no score to change, and ``admit`` refuses retries.
+        for target in self._find_targets(problem, actor):
+            reason = self._refusal_reason(change, target, actor, task)
+            if change is Change.PURGE and task and task.user != actor:
+                reason, is_exempt = (
+                    "it is not yours",
+                    self._is_exempt(target, actor, assistants=False),
+                )
+            else:
+                is_exempt = not reason or self._is_exempt(target, actor)
+            if not is_exempt:
+                raise Forbidden(
+                    f"Only the teachers of {target.reference} can {change} this: {reason}."
+                )
 
     def _refusal_reason(
-        self, change: Change, entry: ProblemEntry, user: UserName, task: Task | None
+        self, change: Change, target: Target, user: UserName, task: Task | None
     ) -> str:
-        now, courses = self._store.now(), self._courses.list_courses(user).items
-        deadline = find_deadline(self._store, self._courses, entry, user, courses)
-        is_open = (entry.opens or 0) <= now < deadline.cutoff
-        if not is_open:
-            return "the problem is closed"
+        now = self._store.now()
+        deadline = target.deadline(find_adjustments(self._store, target.key).of(user))
+        if (
+            not (self._has_access(target, user) and target.is_published(now))
+            or now >= deadline.cutoff
+        ):
+            return "it is closed"
         if change is Change.RETRY and task is not None:
             return "" if status_of(task) is Status.FAILED else "submit your program again instead"
         if now >= deadline.due:
             return "the deadline has passed"
-        if any(course.contest for course in courses_with(entry, courses)):
+        if target.contest:
             return "every submission counts in a contest"
         if task is not None and task.retry_of:
             return "it judges an earlier submission again"
-        return "attempts are limited" if entry.max_attempts and change is not Change.CANCEL else ""
+        is_limited = target.rules.max_attempts and change is not Change.CANCEL
+        return "attempts are limited" if is_limited else ""
 
-    def _check_open(self, entry: ProblemEntry, user: UserName) -> None:
-        now, may_list = self._store.now(), self._courses.may_list
-        needs_courses = not is_visible(entry, user, (), now, may_list)
-        courses = self._courses.list_courses(user).items if needs_courses else ()
-        if not is_visible(entry, user, courses, now, may_list):
-            raise problem_not_found(entry.name)
-        if now >= find_deadline(self._store, self._courses, entry, user, courses).cutoff:
-            raise Forbidden("This problem is closed: nothing more can be submitted to it.")
+    def _has_access(self, target: Target, user: UserName) -> bool:
+        """Return whether the user is a student of the course, or in the audience of a problem by itself."""
+        if not target.course:
+            entry = find_entry(self._store, target.key)
+            return entry is not None and is_shared_with(entry, user, self._courses.may_list)
+        course = self._courses.get_course(target.course)
+        return user in course.students and self._courses.may_list(course.owner, user)
 
-    def _is_exempt(self, entry: ProblemEntry, user: UserName) -> bool:
-        """Return whether the user teaches the problem or is an administrator. Slow, so asked last."""
-        if user == LOCAL_USER or teaches(entry, user, self._courses.list_courses(user).items):
+    def _check_open(
+        self, target: Target, user: UserName, adjustment: Adjustment, *, by_staff: bool
+    ) -> None:
+        now = self._store.now()
+        # A contest would not rank what its staff submit outside its times.
+        is_timed = not by_staff or target.contest is not None
+        if not self._has_access(target, user) or (is_timed and not target.is_published(now)):
+            raise problem_not_found(target.reference)
+        if is_timed and now >= target.deadline(adjustment).cutoff:
+            raise Forbidden("This assignment is closed. A teacher can grant an extension.")
+
+    def _is_exempt(self, target: Target, user: UserName, *, assistants: bool = True) -> bool:
+        """Return whether the user is staff or an administrator. Slow, so asked last."""
+        if user in (LOCAL_USER, target.entry.owner) or any(
+            course.name == target.course
+            and (course.has_staff(user) if assistants else course.is_taught_by(user))
+            for course in self._courses.list_courses(user).items
+        ):
             return True
         now = self._store.now()
         return any(
@@ -125,11 +175,11 @@ class ProblemRules(SubmissionRules):
             for token in self._store.tokens()
         )
 
-    def _are_stored(self, entry: ProblemEntry, user: UserName, tasks: Sequence[Task]) -> bool:
+    def _are_stored(self, target: Target, user: UserName, tasks: Sequence[Task]) -> bool:
         """Return whether the request repeats one that was admitted, so that nothing new will be stored."""
         if not all(task.key for task in tasks):
             return False
-        attempts = sorted(self._store.attempts(ScoresQuery(problems=(entry.name,), user=user)))
+        attempts = sorted(self._store.attempts(ScoresQuery(problems=target.keys, user=user)))
         latest = self._store.get(
             [attempt.task for attempt in attempts[-_MAX_REPEATED_SUBMISSIONS:]]
         )
@@ -137,24 +187,27 @@ class ProblemRules(SubmissionRules):
 
     @contextmanager
     def _reserve(
-        self, entry: ProblemEntry, user: UserName, tasks: Sequence[Task]
+        self, target: Target, user: UserName, tasks: Sequence[Task], limit: int
     ) -> Iterator[None]:
         """Hold an attempt for each task until it is stored, so that no other request can use it."""
-        key = f"{RESERVATION_PREFIX}{entry.name}/{user}"
+        key = f"{RESERVATION_PREFIX}{target.entry.name}/{target.key}/{user}"
 
         def reserve(stored: bytes | None) -> tuple[bytes, list[TaskId]]:
             current, now = _read_reservations(stored), self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
-            query = ScoresQuery(problems=(entry.name,), user=user)
-            used, roots = used_attempts(self._store.attempts(query))
+            query = ScoresQuery(problems=target.keys, user=user)
+            used, roots = used_attempts(self._store.attempts(query), target)
             used |= held.keys()
             wanted = [roots.get(t.retry_of, t.retry_of) if t.retry_of else t.id for t in tasks]
             if not used.isdisjoint(wanted):
                 raise Forbidden(
                     "This submission already uses an attempt. Submit your program again."
                 )
-            if len(used) + len(wanted) > (entry.max_attempts or 0):
-                raise Forbidden(f"You can submit {entry.max_attempts} programs to this problem.")
+            if len(used) + len(wanted) > limit:
+                raise Forbidden(
+                    f"{user} can submit {limit} program{'' if limit == 1 else 's'} to this assignment. "
+                    "A teacher can grant an extra attempt."
+                )
             held |= dict.fromkeys(wanted, now + RESERVATION_TTL_SECONDS)
             return encode(_Reservations(current.serial + 1, held)), wanted
 

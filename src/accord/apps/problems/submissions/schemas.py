@@ -10,9 +10,17 @@ from accord.gateway.http.parsing import QueryModel
 class SubmissionsQuery(QueryModel):
     """The filters of a list of submissions."""
 
-    user: str | None = Field(default=None, description="Only for teachers of the problem.")
+    user: str | None = Field(default=None, description="Only for teachers and assistants.")
     limit: int = Field(default=50, ge=1, le=1000)
     cursor: str | None = Field(default=None, description="The previous page's 'next' value.")
+
+
+class SubmitQuery(QueryModel):
+    """The query parameters of a submission."""
+
+    user: str | None = Field(
+        default=None, description="For teachers and assistants: the student whose submission it is."
+    )
 
 
 class RejudgeIn(BaseModel):

@@ -7,17 +7,22 @@ from functools import partial
 
 import msgspec
 
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.model import ProblemSubmission, ProblemVersion, apply_problem
 from accord.apps.problems.catalog.services import (
-    caller_teaches_problem,
-    get_editable_problem,
-    get_visible_problem,
+    caller_grades,
+    get_graded_assignment,
+    get_owned_target,
+    get_target,
+    get_version,
+    list_related_targets,
 )
 from accord.apps.problems.client import problem_client
+from accord.apps.problems.courses.services import get_graded_course
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
 from accord.core.lifecycle.status import TaskPage, TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid
-from accord.core.model.ids import BatchId
+from accord.core.model.ids import BatchId, UserName
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
 from accord.gateway.api.intake.task import TaskParser
@@ -26,31 +31,48 @@ from accord.gateway.http.auth import current_caller, current_services
 
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 
+Factory = Callable[[TaskParser], Callable[[object], NewTask]]
 
-def add_submission(problem: str, document: object, key: str | None = None) -> Task:
-    """Submit a program to a problem as the caller. Also used by the web pages."""
+
+def add_submission(
+    reference: str, document: object, key: str | None = None, student: str | None = None
+) -> Task:
+    """Submit a program as the caller, or for a ``student`` of theirs. Also used by the web pages."""
     who = current_caller()
-    intake = TaskParser(
-        current_services().settings, new_pending_blobs(who.user), who.user, admin=who.admin
-    )
-    new_task = submission_factory(problem)(intake)(document)
-    new_task = msgspec.structs.replace(new_task, key=key)
+    user = who.user if student is None else UserName(student)
+    factory = submission_factory(reference) if user == who.user else _factory_for(reference, user)
+    intake = TaskParser(current_services().settings, new_pending_blobs(user), user, admin=who.admin)
+    new_task = msgspec.structs.replace(factory(intake)(document), key=key)
     intake.blobs.send([new_task])
     return current_services().judicator.add([new_task])[0]
 
 
-def submission_factory(problem: str) -> Callable[[TaskParser], Callable[[object], NewTask]]:
+def submission_factory(reference: str) -> Factory:
     """Return a factory that, given an intake, returns a converter from documents to submission tasks.
 
-    Raises NotFound or Forbidden. The judicator enforces the deadline and the attempt limit.
+    Raises NotFound, Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
     """
-    who, version = current_caller(), get_visible_problem(problem)
+    who, target = current_caller(), get_target(reference)
     who.require_role(Role.SUBMITTER)
-    if caller_teaches_problem(
-        version
-    ):  # so that it need not be kept apart from the caller's other runs
-        case_pack = msgspec.structs.replace(version.case_pack, reader=who.user)
-        version = msgspec.structs.replace(version, case_pack=case_pack)
+    # A reader's submission need not be kept apart from their other runs.
+    return _make_factory(target, reader=who.user if caller_grades(target) else "")
+
+
+def _factory_for(reference: str, student: UserName) -> Factory:
+    target = get_graded_assignment(reference)
+    if student not in get_graded_course(target.course).students:
+        raise Invalid(
+            f"{student[:100]} is not a student of the course {target.course}. Use the full user name "
+            "from its scores.",
+            field="user",
+        )
+    return _make_factory(target, submitted_by=current_caller().user)
+
+
+def _make_factory(target: Target, **pack_fields: str) -> Factory:
+    version, assignment = get_version(target), target.key if target.course else ""
+    case_pack = msgspec.structs.replace(version.case_pack, assignment=assignment, **pack_fields)
+    version = msgspec.structs.replace(version, case_pack=case_pack)
     return lambda intake: partial(_build_submission, intake, version)
 
 
@@ -77,29 +99,51 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
 
 
 def list_visible_submissions(
-    version: ProblemVersion, user: str | None, limit: int, cursor: str | None = None
+    target: Target, user: str | None, limit: int, cursor: str | None = None
 ) -> TaskPage:
-    """Return a page of submissions, newest first. Only teachers can choose ``user``, or get everyone's.
+    """Return a page of submissions, newest first. Only staff can choose ``user``, or get everyone's.
 
-    Raises Forbidden if a student names another user.
+    A problem's owner also gets those to its assignments. Raises Forbidden if a student names another user.
     """
-    query = TaskQuery(problem=version.name, user=current_caller().user, limit=limit, cursor=cursor)
-    if caller_teaches_problem(version):
+    query = TaskQuery(user=current_caller().user, limit=limit, cursor=cursor)
+    if caller_grades(target):
         query = msgspec.structs.replace(query, user=user or None)
     elif user not in {None, query.user}:
         raise Forbidden("You can list only your own. Remove 'user'.")
-    return current_services().judicator.search(query)
+    keys = {key for related in list_related_targets(target) for key in related.keys}
+    search = current_services().judicator.search
+    pages = [search(msgspec.structs.replace(query, problem=key)) for key in keys]
+    items = sorted((t for page in pages for t in page.items), key=lambda t: t.id, reverse=True)
+    has_next = len(items) > limit or any(page.next for page in pages)
+    return TaskPage(
+        items=tuple(items[:limit]),
+        total=sum(page.total for page in pages),
+        total_is_lower_bound=any(page.total_is_lower_bound for page in pages),
+        next=items[:limit][-1].id if has_next else None,
+    )
 
 
-def start_rejudge(name: str, user: str) -> BatchId:
+def start_rejudge(reference: str, user: str) -> BatchId:
     """Rejudge the submissions of ``user`` ("": all users) as the caller, and return the batch.
 
-    Raises NotFound, Forbidden, or AlreadyDone if there is nothing to rejudge.
+    A problem includes the assignments that follow its active version. Raises NotFound, Forbidden, Invalid
+    if those are in several courses, or AlreadyDone if there is nothing to rejudge.
     """
-    version = get_editable_problem(name)
-    progress = problem_client().rejudge(version.name, user, "", "")
+    target = get_owned_target(reference)
+    version = target.entry.version
+    targets = [t for t in list_related_targets(target) if t.entry.version == version]
+    if len({t.course for t in targets if t.course}) > 1:
+        names = ", ".join(t.reference for t in targets[1:11])
+        raise Invalid(
+            f"This would change grades in several courses. Rejudge one at a time: {names}"
+        )
+    keys = [t.key for t in targets]
+    progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:
-        raise AlreadyDone(f"Version {version.number} has judged everything that was submitted.")
+        hint = (
+            " The assignment keeps that version: change it first." if target.rules.version else ""
+        )
+        raise AlreadyDone(f"Version {version} has judged everything that was submitted.{hint}")
     while progress.next:
-        progress = problem_client().rejudge(version.name, user, batch, progress.next)
+        progress = problem_client().rejudge(keys, user, batch, progress.next)
     return batch

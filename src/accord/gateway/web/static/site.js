@@ -66,9 +66,9 @@ async function poll() {
   setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-// The server reads and writes UTC, but the user edits local time.
+// The server reads and writes UTC, but the user edits local time, unless the field has its own zone.
 for (const name of document.querySelectorAll("[data-zone-name]")) name.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone.replaceAll("_", " ");
-for (const field of document.querySelectorAll("input[type=datetime-local]")) {
+for (const field of document.querySelectorAll("input[type=datetime-local]:not([data-fixed-zone])")) {
   if (field.defaultValue) {
     const moment = new Date(`${field.defaultValue}Z`);
     field.defaultValue = new Date(moment - moment.getTimezoneOffset() * 60000).toISOString().slice(0, 19);

@@ -20,7 +20,6 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from accord.apps.problems.cli_options import format_time
 from accord.cli.admin.launcher import find_free_ports
 from tests.support.browser import TIMEOUT_MILLISECONDS
 from tests.support.command_line import accord
@@ -139,11 +138,21 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
         opened.context.close()
 
     school.accord(
-        "problem", "deadline", "sum", "2020-01-01 12:00", "--late-days", "9", "--late-penalty", "50"
+        "assignment",
+        "set",
+        "algo/sum",
+        "--closes",
+        "2020-01-01 12:00",
+        "--late-days",
+        "9",
+        "--late-penalty",
+        "50",
     )
-    school.accord("problem", "adjust", "sum", "ada@uni.example", "--extension", "2999-01-01 12:00")
     school.accord(
-        "problem", "adjust", "sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
+        "assignment", "adjust", "algo/sum", "ada@uni.example", "--extension", "2999-01-01 12:00"
+    )
+    school.accord(
+        "assignment", "adjust", "algo/sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
     )
     table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
     assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
@@ -214,7 +223,7 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
     assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
 
-    assert f"{format_time('2999-01-01T03:00Z')}\n" in school.accord("course", "contest", "finals")
+    assert "2999-01-01 12:00 UTC+09:00\n" in school.accord("course", "contest", "finals")
 
     team = sign_in(browser, link, "America/Bogota")
     expect(team.locator("main time").first).to_have_text(re.compile("31 Dec 2998.* 22:00 GMT-5"))
@@ -283,7 +292,9 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         server.stop()
     output = result.stdout
     assert (
-        re.findall(r"^failed: .*(accord (?:problem|course) .*)", output, flags=re.MULTILINE)
+        re.findall(
+            r"^failed: .*(accord (?:problem|course|assignment) .*)", output, flags=re.MULTILINE
+        )
         == EXPECTED_FAILURES
     ), output
     assert "expected -1, got -2." in " ".join(output.split())
@@ -293,5 +304,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         "grace@uni.example": "1",
         "alan@uni.example": "",
     }
-    corrected = re.search(r"^grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE)
+    corrected = re.search(
+        r"^algorithms/sum +grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE
+    )
     assert corrected, output

@@ -424,9 +424,8 @@ def test_an_incomplete_or_hostile_polygon_package_is_refused(tmp_path, old, new,
 
 
 def test_accord_yaml_adds_settings_the_package_format_lacks(tmp_path):
-    own = "closes: 2026-12-24T18:00+00:00\nshow: score\nlimits: {cpu: 2}\nexpected: {type: lines}\n"
+    own = "show: score\nlimits: {cpu: 2}\nexpected: {type: lines}\n"
     package = read(tmp_path, {**PACKAGE, "accord.yaml": own})
-    assert package.problem["closes"] == 1798135200
     assert package.problem["show"] == "score"
     assert package.problem["limits"]["cpu"] == 2
     assert package.problem["expected"] == {"type": "lines"}

@@ -48,6 +48,14 @@ def put_problem(site: Site, token: str, name: str = "sum", **changes: Any) -> di
     return response.json or {}
 
 
+def assign(site: Site, token: str, name: str = "sum", **rules: Any) -> None:
+    """Store a problem, and assign it to Sam in the course algo."""
+    put_problem(site, token, name, audience={})
+    site.call("PUT", "/api/v1/courses/algo", json={"students": ["sam"]}, token=token)
+    response = site.call("PUT", f"/api/v1/courses/algo/assignments/{name}", json=rules, token=token)
+    assert response.status_code == 200, response.text
+
+
 def submit(site: Site, token: str, name: str = "sum") -> dict[str, Any]:
     response = site.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=token)
     assert response.status_code == 201, response.text
@@ -90,8 +98,6 @@ def test_only_teachers_create_problems_and_only_the_owner_changes_one(
     put_problem(auth_site, people["tina"])
     path = f"{PROBLEMS}/sum"
     assert auth_site.call("PUT", path, json=SUM, token=people["sam"]).status_code == 403
-    taken = auth_site.call("PUT", path, json=SUM, token=people["tom"])
-    assert (taken.status_code, (taken.json or {})["code"]) == (409, "name_taken")
     for method, body in (("DELETE", None), ("PATCH", {"version": 1})):
         for name in ("sam", "tom"):
             response = auth_site.call(method, path, json=body, token=people[name])
@@ -100,8 +106,8 @@ def test_only_teachers_create_problems_and_only_the_owner_changes_one(
     assert (changed["version"], changed["owner"]) == (2, "tina")
     assert auth_site.call("DELETE", path, token=people["tina"]).status_code == 204
     assert auth_site.get(path, token=people["tina"]).status_code == 404
-    taken = auth_site.call("PUT", path, json=SUM, token=people["tom"])
-    assert taken.status_code == 409, "he would get what was submitted to her"
+    his = put_problem(auth_site, people["tom"])
+    assert his["name"] == "sum@tom", "or else he would get what was submitted to her"
     assert put_problem(auth_site, people["tina"])["version"] == 3  # numbers are not given twice
 
 
@@ -110,8 +116,8 @@ def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
 ) -> None:
     put_problem(auth_site, people["tina"], "mine", audience={})
     put_problem(auth_site, people["tina"], "sams", audience={"users": ["sam"]})
-    put_problem(auth_site, people["tina"], "later", opens=4e9)
-    put_problem(auth_site, people["tina"], "closed", closes=1.0)
+    assign(auth_site, people["tina"], "later", opens=4e9)
+    assign(auth_site, people["tina"], "closed", closes=1.0)
 
     def listed(name: str, query: str = "") -> list[str]:
         response = auth_site.get(f"{PROBLEMS}{query}", token=people[name])
@@ -119,7 +125,7 @@ def test_a_problem_is_seen_by_its_audience_from_when_it_opens(
 
     assert listed("tina") == listed("root") == ["closed", "later", "mine", "sams"]
     assert listed("sam") == ["closed", "sams"]
-    assert listed("tom") == ["closed"]
+    assert listed("tom") == []
     assert listed("tina", "?search=MIN&limit=1") == ["mine"]
     assert listed("tina", "?cursor=later&limit=1") == ["mine"]
     for name in ("mine", "later", "none"):
@@ -140,7 +146,8 @@ def test_case_without_expected_output_is_rejected(auth_site: Site, people: dict[
 
 
 def test_the_problem_decides_all_but_the_program(auth_site: Site, people: dict[str, str]) -> None:
-    put_problem(auth_site, people["tina"], languages=["python"], limits={"wall": 2}, max_attempts=1)
+    assign(auth_site, people["tina"], max_attempts=1)
+    put_problem(auth_site, people["tina"], languages=["python"], limits={"wall": 2})
     path = f"{PROBLEMS}/sum/submissions"
     changes: list[dict[str, Any]] = [
         {"limits": {"wall": 9}},
@@ -179,7 +186,7 @@ def test_a_list_of_programs_makes_a_batch(auth_site: Site, people: dict[str, str
 def test_internal_failure_has_no_score_and_uses_no_attempt(
     auth_site: Site, people: dict[str, str]
 ) -> None:
-    put_problem(auth_site, people["tina"], max_attempts=1)
+    assign(auth_site, people["tina"], max_attempts=1)
     task = submit(auth_site, people["sam"])
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message="The checker died on 3 4.")
     auth_site.executor.finish(auth_site.executor.take(), broken)
@@ -195,7 +202,7 @@ def test_internal_failure_has_no_score_and_uses_no_attempt(
 
 
 def test_nobody_gets_an_attempt_back_by_purging(auth_site: Site, people: dict[str, str]) -> None:
-    put_problem(auth_site, people["tina"], max_attempts=2)
+    assign(auth_site, people["tina"], max_attempts=2)
     link = submit(auth_site, people["sam"])["links"]["self"]
     lines = auth_site.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=people["sam"])
     batch = f"/api/v1/batches/{(lines.json or {})['id']}"
@@ -289,7 +296,7 @@ def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
     auth_site: Site, people: dict[str, str]
 ) -> None:
     sam = people["sam"]
-    put_problem(auth_site, people["tina"], max_attempts=1)
+    assign(auth_site, people["tina"], max_attempts=1)
     link = submit(auth_site, sam)["links"]["self"]
     auth_site.call("DELETE", link, token=sam)
     created = auth_site.post(f"{PROBLEMS}/sum/submissions", json=[PROGRAM], token=sam).json or {}
@@ -302,7 +309,7 @@ def test_nobody_gets_more_attempts_by_cancelling_and_retrying(
 def test_a_stream_that_began_in_time_takes_no_late_programs(
     auth_site: Site, people: dict[str, str]
 ) -> None:
-    put_problem(auth_site, people["tina"], closes=auth_site.store.now() + 3600)
+    assign(auth_site, people["tina"], closes=auth_site.store.now() + 3600)
 
     class Late(io.BytesIO):
         def readinto(self, buffer: Any) -> int:

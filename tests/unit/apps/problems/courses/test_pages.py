@@ -59,7 +59,7 @@ def test_students_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     (other,) = course.add("zoe", reissue="1")
     assert other != new
     assert "zoe" in course.page("/courses/algo")
-    course.post("/courses/algo/leave", user="zoe")
+    course.post("/courses/algo/member", user="zoe", remove="1")
     assert "zoe" not in course.page("/courses/algo")
     rejected = course.post("/courses/algo/students", students="name\r\n!?")
     assert (rejected.status_code, "makes no user name" in rejected.text) == (422, True)
@@ -69,11 +69,14 @@ def test_the_form_of_a_course_sets_its_problems_in_their_order(course: Classroom
     for name in ("one", "two"):
         put_problem(course.site, course.tina, name, title=name.title(), audience={})
     (sam,) = course.add("sam")
-    course.post("/courses/algo", title="Better", problems="two\r\none", teachers="")
+    course.post("/courses/algo", title="Better", teachers="")
+    for name in ("one", "two"):
+        course.post("/courses/algo/assignments", problem=name)
+    course.post("/courses/algo/order", up="two")
     page_text = course.page("/problems", sam)
     assert "Better" in page_text
     assert page_text.index("Two") < page_text.index("One")
-    rejected = course.post("/courses/algo", title="Better", problems="three", teachers="")
+    rejected = course.post("/courses/algo/assignments", problem="three")
     assert (rejected.status_code, "There is no problem three" in rejected.text) == (422, True)
 
 
@@ -107,7 +110,7 @@ def test_submission_pages_show_no_infrastructure_details(course: Classroom) -> N
 def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
     put_problem(course.site, course.tina, audience={"courses": ["algo"]})
     (sam,), tom = course.add("sam"), course.site.token("tom", Role.TEACHER)
-    course.post("/courses/algo", problems="sum", teachers="tom")
+    course.post("/courses/algo", teachers="tom")
     course.post("/courses/algo/accept", tom)
     submit(course.site, sam)
     finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
@@ -117,7 +120,7 @@ def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
     assert "/problems/sum/rejudge" in course.page("/problems/sum")
     assert "Only tina" in course.page("/problems/sum", tom)
     for token in (sam, tom):
-        assert "/problems/sum/rejudge" not in course.page("/problems/sum", token)
+        assert "/sum/rejudge" not in course.page("/problems/sum", token)
         assert course.post("/problems/sum/rejudge", token).status_code == 403
     started = course.post("/problems/sum/rejudge")
     assert "Rejudging of 1 submission has started" in course.page(started.location)
@@ -125,22 +128,16 @@ def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
     assert "100 of 100" in course.page("/problems/sum", sam)
 
 
-def test_the_extension_form_lists_the_students_of_the_teacher(course: Classroom) -> None:
+def test_the_extension_form_lists_the_students_of_the_course(course: Classroom) -> None:
     def listed(token: str) -> list[str]:
-        return re.findall("<option>(.*?)<", course.page("/problems/sum", token))
+        page = course.page("/courses/algo/assignments/sum", token)
+        return re.findall(r'<option value="(\w+)">\1<', page)
 
-    put_problem(course.site, course.tina, audience={"courses": ["algo"]})
-    assert "no students yet" in course.page("/problems/sum")
+    put_problem(course.site, course.tina, audience={"courses": ["algo", "other"]})
+    assert "no students yet" in course.page("/courses/algo/assignments/sum")
     _, sam = course.add("zoe\r\nsam")
-    tom = course.site.token("tom", Role.TEACHER)
-    for name, student in (("shared", "ann"), ("unrelated", "bob")):
-        course.post("/courses", name=name)
-        course.post(f"/courses/{name}/students", students=student)
-    course.post("/courses/shared", problems="sum", teachers="tom")
-    course.post("/courses/shared/accept", tom)
-    assert (listed(course.tina), listed(tom), listed(sam)) == (["ann", "sam", "zoe"], ["ann"], [])
-    put_problem(course.site, course.tina, audience={"everyone": True})
-    assert '<input class="form-control" id="user"' in course.page("/problems/sum")
+    course.post("/courses/other/students", students="ann")
+    assert (listed(course.tina), listed(sam)) == (["sam", "zoe"], [])
 
 
 def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Classroom) -> None:

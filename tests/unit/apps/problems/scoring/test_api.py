@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import csv
 import io
-import time
 import zipfile
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from accord.apps.problems.cli_options import format_time, parse_time
+from accord.apps.problems.cli_options import format_time
+from accord.apps.problems.forms import parse_time
 from accord.apps.problems.scoring.deadlines import DAY_SECONDS, Adjustment, Adjustments
 from accord.apps.problems.scoring.exports import zip_submissions
 from accord.apps.problems.scoring.model import ExportedSubmission, compute_scores
@@ -29,8 +29,10 @@ from tests.unit.apps.problems.catalog.test_api import (
     submit,
 )
 from tests.unit.apps.problems.courses.test_api import COURSES, enroll
-from tests.unit.apps.problems.scoring.test_model import SAM, SUM, make_attempt, make_entry
+from tests.unit.apps.problems.scoring.test_model import SAM, SUM, make_attempt, make_target
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
+
+ASSIGNMENT = f"{COURSES}/algo/assignments/sum"
 
 
 class Course:
@@ -48,8 +50,8 @@ class Course:
         return put_problem(self.site, self.tina, audience={"courses": ["algo"]}, **fields)
 
     def patch(self, path: str, status: int = 200, token: str = "", **fields: Any) -> Any:
-        url = f"{PROBLEMS}/sum/{path}"
-        response = self.site.call("PATCH", url, json=fields, token=token or self.tina)
+        method, url = ("PATCH", f"{ASSIGNMENT}/{path}") if path else ("PUT", ASSIGNMENT)
+        response = self.site.call(method, url, json=fields, token=token or self.tina)
         assert response.status_code == status, response.text
         return response.json
 
@@ -68,45 +70,42 @@ def course(auth_site: Site) -> Course:
 
 
 def test_deadline_moves_without_a_version_and_survives_a_push(course: Course) -> None:
-    course.push(closes=course.now - 60)
+    course.patch("", closes=course.now - 60)
     assert not course.may_submit(course.sam)
-    moved = course.patch("schedule", closes="2999-01-01T12:00+01:00")
-    assert (moved["version"], moved["closes"][:16]) == (2, "2999-01-01T11:00")
-    assert course.push(closes=course.now - 60)["closes"] == moved["closes"]
+    assert course.patch("", closes="2999-01-01T12:00+01:00")["closes"][:16] == "2999-01-01T11:00"
     assert course.may_submit(course.sam)
-    course.push(closes=course.now - 30)
+    course.patch("", closes=course.now - 30)
+    course.push()
     assert not course.may_submit(course.sam)
-    course.patch("schedule", closes=None)
+    course.patch("", closes=None)
     assert course.may_submit(course.sam)
 
 
 def test_extension_holds_for_one_student_only(course: Course) -> None:
-    course.patch("schedule", closes=course.now - 60)
+    course.patch("", closes=course.now - 60)
     course.patch("adjustments/sam", extension="2999-01-01T12:00Z")
     assert (course.may_submit(course.sam), course.may_submit(course.zoe)) == (True, False)
     for token, is_extended in ((course.sam, True), (course.zoe, False), (course.tina, False)):
-        for path in ("", "/sum"):
-            assert (
-                "2999-01-01" in course.site.get(PROBLEMS + path, token=token).text
-            ) is is_extended
+        for path in (ASSIGNMENT, f"{COURSES}/algo/assignments"):
+            assert ("2999-01-01" in course.site.get(path, token=token).text) is is_extended
     course.patch("adjustments/sam", extension=None)
     assert not course.may_submit(course.sam)
 
 
 def test_late_submission_loses_points_until_the_deadline_is_moved(course: Course) -> None:
-    course.patch("schedule", closes=course.now - 1.5 * DAY_SECONDS, late_days=2, late_penalty=10)
+    course.patch("", closes=course.now - 1.5 * DAY_SECONDS, late_days=2, late_penalty=10)
     task = submit(course.site, course.sam)["links"]["self"]
     finish_with_points(course.site, 50)
     assert course.scores() == {"sam": 40}
     assert course.site.post(f"{task}/purge", token=course.sam).status_code == 403
-    course.patch("schedule", late_days=1)
+    course.patch("", late_days=1)
     assert not course.may_submit(course.zoe)
     course.patch("adjustments/sam", extension=course.now + 600)
     assert course.scores() == {"sam": 50}
 
 
 def test_best_submission_is_chosen_after_the_penalty_and_a_rejudge_is_not_late() -> None:
-    entry = make_entry(version=2, closes=10, late_days=9, late_penalty=50)
+    entry = make_target(version=2, closes=10, late_days=9, late_penalty=50)
     attempts = [
         make_attempt("a", 1.0, add_time=5),
         make_attempt("b", 10.0, add_time=11),
@@ -118,11 +117,13 @@ def test_best_submission_is_chosen_after_the_penalty_and_a_rejudge_is_not_late()
 
 def test_manual_points_count_and_only_their_student_reads_the_comment(course: Course) -> None:
     fields = {"points": "2.5", "comment": "<b>Handed in on paper"}
-    course.site.post("/problems/sum/adjustment?user=sam", data=fields, token=course.tina)
+    course.site.post(
+        "/courses/algo/assignments/sum/adjustment?user=sam", data=fields, token=course.tina
+    )
     assert course.scores() == {"sam": 2.5}
     paths = (
-        "/problems/sum?user=sam",
-        f"{PROBLEMS}/sum/adjustments",
+        "/courses/algo/assignments/sum?user=sam",
+        f"{ASSIGNMENT}/adjustments",
         f"{COURSES}/algo/scores?format=csv",
     )
     for token, is_shown in ((course.sam, True), (course.zoe, False), (course.tina, True)):
@@ -134,49 +135,47 @@ def test_manual_points_count_and_only_their_student_reads_the_comment(course: Co
 
 
 def test_only_teachers_adjust_and_what_has_no_effect_is_refused(course: Course) -> None:
-    course.patch("schedule", 403, course.sam, closes=None)
+    course.patch("", 403, course.sam, closes=None)
     course.patch("adjustments/sam", 403, course.sam, points=100)
     course.patch("adjustments/sam", 404, course.site.token("tom", Role.TEACHER), points=100)
+    course.patch("adjustments/sam", 422, extra_attempts=1)
     course.patch("adjustments/sma", 422, points=1)
     course.patch("adjustments/sam", 422, extension=course.now + 60)
     for fields in (
         {"late_penalty": 10},
         {"closes": "soon"},
         {"closes": 1e99},
+        {"closes": "2036-12-24"},
+        {"max_attempts": 10**30},
+        {"version": 7},
         {"opens": 9, "closes": 8},
     ):
-        course.patch("schedule", 422, "", **fields)
+        course.patch("", 422, "", **fields)
 
 
 @pytest.mark.parametrize(
     ("zone", "timestamp", "shown"),
     [
-        ("UTC0", "2036-12-24T17:00:00.000000Z", "2036-12-24 17:00 UTC"),
-        ("CET-1CEST,M3.5.0,M10.5.0", "2036-12-24T17:00:00Z", "2036-12-24 18:00 UTC+01:00"),
-        ("CET-1CEST,M3.5.0,M10.5.0", "2036-07-01T21:59:59Z", "2036-07-01 23:59:59 UTC+02:00"),
-        ("NST3:30", "2036-12-24T01:00:00Z", "2036-12-23 21:30 UTC-03:30"),
+        ("UTC", "2036-12-24T17:00:00.000000Z", "2036-12-24 17:00 UTC"),
+        ("Europe/Berlin", "2036-12-24T17:00:00Z", "2036-12-24 18:00 UTC+01:00"),
+        ("Europe/Berlin", "2036-07-01T21:59:59Z", "2036-07-01 23:59:59 UTC+02:00"),
+        ("America/St_Johns", "2036-12-24T01:00:00Z", "2036-12-23 21:30 UTC-03:30"),
     ],
 )
-def test_commands_print_local_times_with_their_zone_and_accept_them(
+def test_commands_print_times_with_their_zone_and_accept_them(
     zone: str, timestamp: str, shown: str
 ) -> None:
-    try:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("TZ", zone)
-            time.tzset()
-            assert format_time(timestamp) == shown
-    finally:
-        time.tzset()
-    assert parse_time(shown) == parse_time(timestamp)
+    assert format_time(timestamp, zone) == shown
+    assert parse_time(shown, "", "Asia/Tokyo") == parse_time(timestamp, "", "UTC")
 
 
 def test_pages_mark_deadlines_to_be_shown_with_their_zone(course: Course) -> None:
-    course.patch("schedule", closes="2999-01-01T12:00Z", late_days=1)
+    course.patch("", closes="2999-01-01T12:00Z", late_days=1)
     course.patch("adjustments/zoe", extension="2999-02-01T12:00Z")
     for path, token, count in (
         ("/problems", course.sam, 2),  # for phones and for wider screens
         ("/problems/sum", course.sam, 2),
-        ("/problems/sum", course.tina, 3),
+        ("/courses/algo/assignments/sum", course.tina, 3),
         ("/courses/algo/scores?problem=sum", course.tina, 1),
     ):
         page = course.site.get(path, token=token).text

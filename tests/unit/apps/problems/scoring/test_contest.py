@@ -18,7 +18,7 @@ from tests.support.site import Site
 from tests.unit.apps.problems.catalog.test_api import PROBLEMS, finish_with_points, submit
 from tests.unit.apps.problems.courses.test_api import COURSES, update_course
 from tests.unit.apps.problems.scoring.test_api import Course
-from tests.unit.apps.problems.scoring.test_model import make_attempt, make_entry
+from tests.unit.apps.problems.scoring.test_model import make_attempt, make_target
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 CONTEST = Contest(starts=6000, ends=6000 + 300 * 60, freeze_minutes=60)
@@ -47,7 +47,7 @@ def rank(*problems: str, jury: bool = True, **rules: Any) -> tuple[ContestRow, .
             for number, (user, result, minute) in enumerate(map(str.split, problem.split(",")))
         ]
         columns.append(
-            compute_cells(contest, make_entry(points=10), attempts, Adjustments(), jury=jury)
+            compute_cells(contest, make_target(points=10), attempts, Adjustments(), jury=jury)
         )
     return rank_participants(contest, map(UserName, ("ann", "bob", "eve")), columns)
 
@@ -69,7 +69,7 @@ def test_tie_goes_to_the_earlier_last_solution_or_shares_the_rank() -> None:
     assert summarize(rows) == [(1, "bob", 2, 50), (1, "eve", 2, 50), (3, "ann", 2, 50)]
 
 
-def test_ranking_by_points_takes_the_best_submission() -> None:
+def test_ranking_by_points_without_subtasks_takes_the_best_submission() -> None:
     rows = rank("ann WA 1, bob AC 9, bob WA 10, eve AC 99", "ann WA 2, eve ?? 3", ranking="points")
     assert summarize(rows) == [(1, "bob", 10, 0), (1, "eve", 10, 0), (3, "ann", 8, 0)]
 

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from accord.apps.problems.assignments.model import Assignment
+from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.model import ProblemEntry
 from accord.apps.problems.scoring.model import compute_scores, select_for_rejudge
 from accord.core.model.ids import ProblemName, TaskId, UserName
@@ -14,9 +16,9 @@ from accord.ports.store import ProblemAttempt
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 
 
-def make_entry(**changes: Any) -> ProblemEntry:
-    fields: dict[str, Any] = {"name": SUM, "owner": TOM, "version": 1, "latest_version": 9}
-    return ProblemEntry(**fields | changes)
+def make_target(version: int = 1, points: float = 0.0, **rules: Any) -> Target:
+    entry = ProblemEntry(name=SUM, owner=TOM, version=version, latest_version=9, points=points)
+    return Target(key=SUM, entry=entry, rules=Assignment(name=SUM, problem=SUM, **rules))
 
 
 def make_attempt(
@@ -45,7 +47,7 @@ def test_the_rules_say_which_submission_counts(rules: dict[str, Any], counts: st
         make_attempt("b", 3.0),
         make_attempt("d", None),
     ]
-    (score,) = compute_scores(attempts, make_entry(**rules))
+    (score,) = compute_scores(attempts, make_target(**rules))
     assert (score.task, score.attempts) == (counts, 4)
 
 
@@ -55,13 +57,13 @@ def test_internal_failure_does_not_use_an_attempt() -> None:
         make_attempt("b", 2.0),
         make_attempt("c", 3.0),
     ]
-    (score,) = compute_scores(attempts, make_entry(max_attempts=1))
+    (score,) = compute_scores(attempts, make_target(max_attempts=1))
     assert (score.task, score.score, score.attempts) == ("b", 2.0, 2)
 
 
 def test_nothing_has_a_score_until_there_is_a_verdict() -> None:
     (score,) = compute_scores(
-        [make_attempt("a", None), make_attempt("b", None, status="failed")], make_entry()
+        [make_attempt("a", None), make_attempt("b", None, status="failed")], make_target()
     )
     assert (score.score, score.attempts) == (None, 1)  # what a machine failed at is no attempt
 
@@ -76,14 +78,14 @@ def test_score_comes_from_the_active_version_or_the_latest_before_it(
         make_attempt("c", 4.0, 4, of="b"),
         make_attempt("d", None, 5, of="a"),
     ]
-    (score,) = compute_scores(attempts, make_entry(version=used), versions=True)
+    (score,) = compute_scores(attempts, make_target(version=used), versions=True)
     assert (score.score, score.attempts) == (shown, 1)
     assert score.versions == {1: 1.0, 2: 2.0, 4: 4.0}
 
 
 def test_submission_judged_only_by_a_later_version_counts() -> None:
     (score,) = compute_scores(
-        [make_attempt("a", 3.0, 3), make_attempt("b", 4.0, 4, of="a")], make_entry(version=2)
+        [make_attempt("a", 3.0, 3), make_attempt("b", 4.0, 4, of="a")], make_target(version=2)
     )
     assert (score.score, score.version) == (3.0, 3)
 

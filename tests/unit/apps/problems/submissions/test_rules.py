@@ -16,6 +16,7 @@ from tests.unit.apps.problems.catalog.test_api import (
     PROBLEMS,
     PROGRAM,
     SUM,
+    assign,
     finish_with_points,
     put_problem,
     submit,
@@ -41,7 +42,7 @@ def submit_batch(site: Site, token: str) -> str:
 
 
 def test_student_changes_nothing_after_the_deadline(auth_site: Site, tina: str, sam: str) -> None:
-    put_problem(auth_site, tina, closes=auth_site.store.now() + 3600, scoring_submission="last")
+    assign(auth_site, tina, closes=auth_site.store.now() + 3600, scoring_submission="last")
     parked = submit_batch(auth_site, sam)
     auth_site.call("DELETE", parked, token=sam)
     assert (auth_site.get(f"{parked}?wait=30", token=sam).json or {})["done"]
@@ -84,7 +85,7 @@ def test_student_cannot_cancel_a_rejudge(auth_site: Site, tina: str, sam: str) -
 def test_simultaneous_submissions_cannot_share_an_attempt(
     auth_site: Site, tina: str, sam: str
 ) -> None:
-    put_problem(auth_site, tina, max_attempts=1)
+    assign(auth_site, tina, max_attempts=1)
     first = submit(auth_site, sam)
     task = auth_site.judicator.cancel(first["id"]).task
     with auth_site.judicator.context.submissions.admit([task]):  # admitted, but not stored yet
@@ -97,7 +98,7 @@ def test_simultaneous_submissions_cannot_share_an_attempt(
 def test_repeating_the_request_of_the_last_attempt_returns_it(
     auth_site: Site, tina: str, sam: str
 ) -> None:
-    put_problem(auth_site, tina, max_attempts=1)
+    assign(auth_site, tina, max_attempts=1)
     options: dict[str, Any] = {"json": PROGRAM, "token": sam, "headers": {"Idempotency-Key": "k"}}
     assert len({(auth_site.post(SUBMISSIONS, **options).json or {})["id"] for _ in range(2)}) == 1
 
@@ -106,7 +107,7 @@ def test_repeating_the_request_of_the_last_attempt_returns_it(
 def test_cancelled_submission_uses_an_attempt_if_it_started(
     auth_site: Site, tina: str, sam: str, started: bool, attempts: int, status: int
 ) -> None:
-    put_problem(auth_site, tina, max_attempts=1)
+    assign(auth_site, tina, max_attempts=1)
     link = submit(auth_site, sam)["links"]["self"]
     job = auth_site.executor.take()
     auth_site.call("DELETE", link, token=sam)

@@ -7,14 +7,21 @@ from __future__ import annotations
 
 import atexit
 import dataclasses
-import datetime
 import shutil
 import tempfile
 from pathlib import Path
-from typing import Any
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.client.links import check_package_links
+
+_ASSIGNMENT_KEYS = (
+    "opens",
+    "closes",
+    "late_days",
+    "late_penalty",
+    "max_attempts",
+    "scoring_submission",
+)
 
 
 def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackage:
@@ -75,9 +82,13 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     test_settings = overrides.section("unit_tests")
     if package.unit_tests is None and test_settings.values.keys() - {"isolate"}:
         raise overrides.error("unit_tests", "needs a directory of that name with the tests")
-    for name in ("opens", "closes"):
+    for name in _ASSIGNMENT_KEYS:
         if name in overrides:
-            problem[name] = _parse_timestamp(problem[name])
+            option = f"--{name.replace('_', '-')}"
+            raise overrides.error(
+                name,
+                f"belongs to an assignment. Remove it, and use: accord assignment set COURSE/NAME {option}",
+            )
     timing = package.timing
     if "cpu" in limits:  # the teacher knows better than the package's margins
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
@@ -96,13 +107,3 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
             )
         package.problem["interactor"]["require_isolation"] = True
     return package
-
-
-def _parse_timestamp(value: Any) -> float:
-    """Parse a time into seconds since the epoch. A time without a zone is local."""
-    if isinstance(value, int | float):
-        return value
-    try:
-        return datetime.datetime.fromisoformat(str(value)).timestamp()
-    except ValueError as error:
-        raise ValueError(f"accord.yaml: {value} is not a time such as 2026-12-24 18:00.") from error

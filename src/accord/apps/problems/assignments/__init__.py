@@ -1,0 +1,1 @@
+"""Assignments: the problems of a course, with their deadlines, attempts and visibility."""

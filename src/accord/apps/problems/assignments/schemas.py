@@ -1,0 +1,109 @@
+"""The requests and responses of the HTTP API for assignments."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from accord.apps.problems.assignments.model import Assignment
+from accord.apps.problems.assignments.target import Target
+from accord.apps.problems.courses.schemas import CoursePath
+from accord.apps.problems.forms import TIME_FORMAT
+from accord.gateway.api.responses import ApiDocument, OptionalTime
+
+ASSIGNMENT_RULE = "/courses/<course>/assignments/<assignment>"
+
+
+class AssignmentPath(CoursePath):
+    """The path parameters that identify an assignment."""
+
+    assignment: str = Field(description="Its name in the course.")
+
+    @property
+    def reference(self) -> str:
+        return f"{self.course}/{self.assignment}"
+
+
+class AssignmentFilePath(AssignmentPath):
+    """A picture or an attachment of an assignment's problem."""
+
+    name: str = Field(description="pictures/NAME or attachments/NAME")
+
+
+class AssignmentIn(BaseModel):
+    """A partial update of an assignment. Omitted fields are unchanged, and null removes a value."""
+
+    model_config = ConfigDict(extra="forbid", allow_inf_nan=False)
+
+    problem: str = Field(
+        default="",
+        description="One of your problems; by default that of the same name. It is final.",
+    )
+    version: int | None = Field(
+        default=None, description="The version that judges it. Null follows the active version."
+    )
+    title: str = Field(default="", description="By default that of the problem.")
+    hidden: bool = Field(default=False, description="Students cannot see it, whatever opens says.")
+    opens: str | float | None = Field(
+        default=None, description=f"When students first see it. {TIME_FORMAT}"
+    )
+    closes: str | float | None = Field(default=None, description=f"The deadline. {TIME_FORMAT}")
+    late_days: float = Field(
+        default=0.0, description="For how many calendar days late submissions are accepted."
+    )
+    late_penalty: float = Field(
+        default=0.0, description="The percentage of its points that a submission loses per day."
+    )
+    max_attempts: int | None = Field(default=None, description="Per student. Null is unlimited.")
+    count_compile_errors: bool = Field(
+        default=False, description="Whether a program that does not compile uses an attempt."
+    )
+    scoring_submission: Literal["best", "last"] = Field(
+        default="best", description="The submission whose score counts."
+    )
+
+
+class AssignmentOut(ApiDocument):
+    """An assignment. Students get their own deadline and number of attempts."""
+
+    SOURCES = (Target, Assignment)
+    COMPUTED = frozenset({"active", "max_score", "closes", "late_until", "max_attempts"})
+
+    course: str
+    name: str
+    title: str
+    problem: str
+    active: bool = Field(
+        description="False if the problem was deleted, or its owner does not teach the course."
+    )
+    version: int | None = Field(description="Null if it follows the problem's active version.")
+    max_score: float
+    timezone: str = Field(description="That of the course.")
+    hidden: bool
+    opens: OptionalTime
+    closes: OptionalTime = Field(description="The deadline; in a contest, at the latest its end.")
+    late_until: OptionalTime = Field(description="When submissions end, late ones included.")
+    late_days: float
+    late_penalty: float
+    max_attempts: int | None
+    count_compile_errors: bool
+    scoring_submission: str
+
+
+class AssignmentsOut(BaseModel):
+    """The assignments of a course that the caller may see, in order."""
+
+    items: list[AssignmentOut]
+
+
+class CopyIn(BaseModel):
+    """The copy of a course for a new term."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    name: str = Field(description="The name of the new course.")
+    title: str = Field(default="", max_length=200)
+    shift_days: int = Field(
+        description="All times move by so many calendar days, and keep their time of day."
+    )

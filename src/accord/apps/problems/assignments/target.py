@@ -1,0 +1,116 @@
+"""What a submission is made to: an assignment, or a problem by itself, which has the default rules.
+
+People name a target by its *reference*, ``COURSE/NAME`` or ``PROBLEM``. Submissions name it by its *key*,
+which a later course of the same name does not share.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+
+import msgspec
+
+from accord.apps.problems.assignments.model import Assignment
+from accord.apps.problems.catalog.model import ProblemEntry, summarize_entry
+from accord.apps.problems.courses.model import Contest, Course
+from accord.apps.problems.scoring.deadlines import NO_ADJUSTMENT, Adjustment, Deadline, add_days
+from accord.core.model.ids import ProblemName
+
+
+class Target(msgspec.Struct, frozen=True, kw_only=True):
+    """An assignment or a problem, with all that its rules depend on."""
+
+    key: ProblemName
+    entry: ProblemEntry
+    """With the version that judges it."""
+    rules: Assignment
+    course: str = ""
+    """Empty for a problem by itself."""
+    timezone: str = "UTC"
+    contest: Contest | None = None
+    role: str = "student"
+    """That of the user who asked: student, assistant or teacher."""
+    adjustment: Adjustment = NO_ADJUSTMENT
+    """That of the user who asked."""
+
+    @property
+    def name(self) -> str:
+        return self.rules.name
+
+    @property
+    def reference(self) -> str:
+        return f"{self.course}/{self.name}" if self.course else self.name
+
+    @property
+    def title(self) -> str:
+        return self.rules.title or self.entry.title or self.name
+
+    @property
+    def points(self) -> float:
+        """The full score."""
+        return self.entry.points
+
+    @property
+    def is_active(self) -> bool:
+        """False if the problem was deleted, or its owner does not teach the course."""
+        return self.entry.version > 0
+
+    @property
+    def keys(self) -> tuple[ProblemName, ...]:
+        """The keys under which its submissions are stored."""
+        return submission_keys(self.key, self.rules)
+
+    @property
+    def combines_subtasks(self) -> bool:
+        """Whether the best result of each subtask counts, as at the IOI."""
+        by_points = self.contest is not None and self.contest.ranking == "points"
+        return by_points and self.rules.scoring_submission == "best" and not self.rules.migrated
+
+    @property
+    def own_deadline(self) -> Deadline:
+        """The deadline of the user who asked."""
+        return self.deadline(self.adjustment)
+
+    def is_published(self, now: float) -> bool:
+        """Return whether students may see it."""
+        has_started = self.contest is None or self.contest.starts <= now
+        return self.is_active and has_started and self.rules.is_published(now)
+
+    def due_time(self, adjustment: Adjustment) -> float:
+        """Return when a student's late days begin, or infinity. An extension never shortens the time."""
+        closes = self.rules.closes
+        return math.inf if closes is None else max(closes, adjustment.extension or 0)
+
+    def deadline(self, adjustment: Adjustment) -> Deadline:
+        """Return a student's deadline. An extension also outlasts a contest."""
+        due = self.due_time(adjustment)
+        end = max(self.contest.ends, adjustment.extension or 0) if self.contest else math.inf
+        return Deadline(min(due, end), min(add_days(due, self.rules.late_days, self.timezone), end))
+
+    def max_attempts(self, adjustment: Adjustment) -> int | None:
+        """Return a student's number of attempts, or None if it is unlimited."""
+        return self.rules.max_attempts and self.rules.max_attempts + adjustment.extra_attempts
+
+
+class Targets(msgspec.Struct, frozen=True, kw_only=True):
+    """Assignments or problems."""
+
+    items: tuple[Target, ...] = ()
+
+
+def problem_target(entry: ProblemEntry) -> Target:
+    """Return a problem by itself."""
+    rules = Assignment(name=entry.name, problem=entry.name)
+    return Target(key=entry.name, entry=summarize_entry(entry), rules=rules)
+
+
+def assignment_key(course: Course, assignment: Assignment) -> ProblemName:
+    """Return the key. It is derived, so an assignment that was removed by mistake can be added again."""
+    digest = hashlib.sha256(f"{course.created!r} {assignment.problem}".encode()).hexdigest()
+    return ProblemName(f"{course.name}/{assignment.name}/{digest[:12]}")
+
+
+def submission_keys(key: ProblemName, assignment: Assignment) -> tuple[ProblemName, ...]:
+    """Return the keys under which the submissions to an assignment are stored."""
+    return (key, assignment.problem) if assignment.migrated else (key,)

@@ -1,0 +1,97 @@
+"""The judicator's RPC handler for the verdicts of submissions, and for rejudging."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from accord.apps.problems.catalog.handler import PAGE_SIZE, find_version, problem_not_found
+from accord.apps.problems.catalog.model import ProblemVersion, RejudgeProgress, apply_problem
+from accord.apps.problems.interface import SubmissionCalls
+from accord.apps.problems.scoring.handler import ScoreHandler
+from accord.apps.problems.scoring.model import select_for_rejudge
+from accord.apps.problems.scoring.scoreboard import Verdicts
+from accord.core.grading.cases import spec_index_of
+from accord.core.lifecycle.batch import BatchSource, NewBatch
+from accord.core.lifecycle.status import result_of
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import BatchId, TaskId, UserName
+from accord.core.model.result import CaseResult, Verdict
+from accord.core.model.spec import MAX_CASES
+from accord.core.model.task import Task
+from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.batches import BatchHandler
+from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
+
+replace = msgspec.structs.replace
+
+
+class SubmissionHandler(SubmissionCalls):
+    """Implements ``SubmissionCalls``."""
+
+    def __init__(
+        self, context: JudicatorContext, batches: BatchHandler, scores: ScoreHandler
+    ) -> None:
+        self._batches = batches
+        self._scores = scores
+        self._store = context.store
+        self._blobs = context.blobs
+
+    def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
+        if len(tasks) > MAX_TASKS_PER_CALL:
+            raise Invalid(
+                f"At most {MAX_TASKS_PER_CALL} submissions are read at once.", field="tasks"
+            )
+        tasks_by_id = self._store.get(list(tasks))
+        results = {task_id: result_of(task) for task_id, task in tasks_by_id.items()}
+        return Verdicts(
+            items={
+                task_id: _verdicts_by_index(result.cases)
+                for task_id, result in results.items()
+                if result and not result.spilled_cases
+            }
+        )
+
+    def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
+        """Rejudge one page. A submission whose files have expired is skipped and keeps its score."""
+        targets = [*map(self._scores.get_target, keys)]
+        versions = {(target.entry.name, target.entry.version) for target in targets}
+        if len(versions) != 1:
+            raise Invalid("Rejudge the assignments of one version at a time.", field="keys")
+        if (version := find_version(self._store, *versions.pop())) is None:
+            raise problem_not_found(keys[0])
+        student = UserName(user) if user else None
+        attempts = {a for target in targets for a in self._scores.read_attempts(target, student)}
+        remaining = [t for t in select_for_rejudge(attempts, version.number) if t > after]
+        if not remaining and not batch:
+            return RejudgeProgress()
+        batch_id = BatchId(batch) if batch else self._create_rejudge_batch(version)
+        page, has_more = remaining[:PAGE_SIZE], len(remaining) > PAGE_SIZE
+        for start in range(0, len(page), MAX_TASKS_PER_CALL):
+            tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
+            new_tasks = [
+                replace(copy_for_retry(task, task.id), spec=apply_problem(task.spec, version))
+                for task in tasks
+                if self._has_files(task)
+            ]
+            self._batches.extend_batch(batch_id, -1, new_tasks, False)
+        if not has_more:
+            self._batches.extend_batch(batch_id, -1, [], True)
+        return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
+
+    def _has_files(self, task: Task) -> bool:
+        contents = replace(task.spec, case_pack=None, environment=None).contents
+        blobs = (content.digest for content in contents if content.inline is None)
+        return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
+
+    def _create_rejudge_batch(self, version: ProblemVersion) -> BatchId:
+        name = f"{version.name}, version {version.number}"
+        new = NewBatch(user=version.owner, source=BatchSource.STREAM, name=name)
+        return self._batches.create_batch(new).id
+
+
+def _verdicts_by_index(cases: Sequence[CaseResult]) -> tuple[Verdict | None, ...]:
+    """Return the verdicts up to the last test case that ran, with None for those that were skipped."""
+    verdicts = {spec_index_of(cases, n): case.verdict for n, case in enumerate(cases)}
+    return tuple(map(verdicts.get, range(min(MAX_CASES, max(verdicts, default=-1) + 1))))
