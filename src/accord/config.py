@@ -222,6 +222,11 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Give network access to tasks that request it. The executor starts only if a firewall protects the
     cluster from such tasks. This also turns on ``policy.network_allowed``, unless that is set.
     """
+    allowed_hosts: tuple[str, ...] = ()
+    """The hosts that workspaces, and tasks that request the network, may reach through an HTTP proxy:
+    ``pypi.example``, ``*.example.org`` or ``mirror:3142``. Without a port, 80 and 443. A name may lead to a
+    private address only if that is listed too, as ``10.0.0.5`` or ``10.0.0.0/24``.
+    """
     network_unguarded: bool = False
     """Start without that firewall. A program with network access can then take over the cluster."""
     cgroup: str = "auto"
@@ -239,9 +244,16 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_output_bytes: int = 256 << 20
     """The maximum total size of a replica's output files, in bytes."""
 
+    @property
+    def has_network(self) -> bool:
+        """True if tasks can get the host's network, or a proxy to some hosts."""
+        return self.network or bool(self.allowed_hosts)
+
 
 _MAX_HELD_REQUESTS_PER_PROCESS = 1024
-COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp")
+MAX_STREAMS_PER_PROCESS = 1024
+"""Long requests of apps that a gateway process serves in addition to ``gateway.concurrency``."""
+COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp", "e2b")
 
 
 _CORES_PER_GATEWAY_PROCESS = 4
@@ -314,7 +326,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     compat_apis: tuple[str, ...] = ()
     """The compatible APIs to serve, for clients of other code execution services: ``sandboxfusion``,
-    ``piston``, ``judge0`` and ``mcp``. ``accord up --compat`` enables all of them.
+    ``piston``, ``judge0``, ``mcp`` and ``e2b``. ``accord up --compat`` enables all of them.
     """
     compat_environments: tuple[str, ...] = ()
     """The environment or image in which a compatible API runs programs, as ``API=NAME``, such as
@@ -487,6 +499,25 @@ class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The pools of executors that Accord starts and stops; see docs/howto/administration/autoscaling.md."""
 
 
+class WorkspaceSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of workspaces; see docs/howto/training/workspaces.md."""
+
+    memory_share: float = 0.5
+    """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
+    disk_bytes: int = 10 << 30
+    """The maximum size of the files that one workspace adds to its image."""
+    idle_seconds: float = 600.0
+    """After this long without requests, a workspace that is paused or has no processes frees its memory."""
+    domain: str = ""
+    """The gateway serves a workspace's ports at ``PORT-ID.DOMAIN``, and E2B's API at ``api.DOMAIN``. Use a
+    domain that the website does not share. Empty: ports can be reached only with E2B's headers.
+    """
+    registries: tuple[str, ...] = ()
+    """The registries from which the gateway pulls images for template builds, such as ``docker.io``, or
+    ``docker.io=mirror.example:5000`` for a mirror.
+    """
+
+
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings."""
 
@@ -509,6 +540,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     audits: AuditPolicy = AuditPolicy()
     """Audits of executors that returned wrong results."""
     scaling: ScalingSettings = ScalingSettings()
+    workspaces: WorkspaceSettings = WorkspaceSettings()
 
 
 def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Settings:
@@ -578,7 +610,7 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
     if node.role and node.name:
         judicator = replace(judicator, name=node.name)
     if "network_allowed" not in given.get("policy", {}):
-        policy = replace(policy, network_allowed=settings.sandbox.network)
+        policy = replace(policy, network_allowed=settings.sandbox.has_network)
     executor = replace(settings.executor, lease=judicator.lease)
     return replace(settings, judicator=judicator, executor=executor, policy=policy)
 

@@ -22,6 +22,7 @@ from pathlib import Path
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import ServiceSpec
 from accord.config import (
+    MAX_STREAMS_PER_PROCESS,
     GatewaySettings,
     debug_service_settings,
     format_address,
@@ -86,6 +87,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         for socket in listen_addresses(listener.host, listener.port)
     ]
     proxy_socket_lines = [f"http-socket = {GATEWAY_SOCKET_NAME}"] if settings.uses_proxy else []
+    greenlets = settings.concurrency * _GREENLETS_PER_CONNECTION
     lines = [
         "[uwsgi]",
         "master = true",
@@ -94,7 +96,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         *proxy_socket_lines,
         f"listen = {_listen_backlog()}",
         f"processes = {settings.process_count}",
-        f"gevent = {settings.concurrency * _GREENLETS_PER_CONNECTION + settings.max_held_requests}",
+        f"gevent = {greenlets + settings.max_held_requests + MAX_STREAMS_PER_PROCESS}",
         "gevent-monkey-patch = true",
         "lazy-apps = true",
         "need-app = true",

@@ -124,6 +124,13 @@ class JobTable:
                 self.changed.notify_all()
                 self.idle_slots.wake(len(self.queue.waiting))
 
+    def withhold_memory(self, size: int) -> None:
+        """Set the bytes of memory that jobs cannot have."""
+        with self.lock:
+            has_shrunk, self.queue.withheld_memory = size < self.queue.withheld_memory, size
+            if has_shrunk and self.queue.waiting:
+                self.idle_slots.wake(len(self.queue.waiting))
+
     def all_jobs(self) -> list[Job]:
         with self.lock:
             return list(self._jobs.values())

@@ -27,10 +27,17 @@ class RunQueue:
         """In the order in which they started."""
         self.reserved = Resources(0, 0)
         """Resources of running and waiting jobs."""
+        self.withheld_memory = 0
+        """The bytes that apps have reserved."""
         self._in_use = Resources(0, 0)
         """Resources of running jobs and helpers."""
         self._helpers: list[Activity] = []
         """These use otherwise idle slots, which count as free: a waiting job preempts them."""
+
+    @property
+    def memory(self) -> int:
+        """The bytes of memory that jobs share."""
+        return self.machine.memory - self.withheld_memory
 
     @property
     def has_backlog(self) -> bool:
@@ -54,9 +61,7 @@ class RunQueue:
         needed = self._in_use.plus(self.waiting[0].resources)
         # The caller is a free slot, so single-slot jobs need no slot check.
         all_single_slot = needed.slots == len(self.running) + len(self._helpers) + 1
-        return needed.memory <= self.machine.memory and (
-            all_single_slot or needed.slots <= self.slots
-        )
+        return needed.memory <= self.memory and (all_single_slot or needed.slots <= self.slots)
 
     def start_next(self) -> Activity:
         job = self.waiting.popleft()
@@ -103,7 +108,7 @@ class RunQueue:
         return surplus
 
     def _fits(self, usage: Resources) -> bool:
-        return usage.slots <= self.slots and usage.memory <= self.machine.memory
+        return usage.slots <= self.slots and usage.memory <= self.memory
 
 
 class Demand:
@@ -127,7 +132,7 @@ class Demand:
         """Return the total bytes of memory available to new tasks."""
         machine = self._queue.machine
         prefetch_bytes = self._prefetch_count() * (machine.memory // machine.slots)
-        return max(0, machine.memory - self._queue.reserved.memory + prefetch_bytes)
+        return max(0, self._queue.memory - self._queue.reserved.memory + prefetch_bytes)
 
     def needs_work(self) -> bool:
         """Return whether a slot is free or the prefetch queue is running low."""

@@ -23,7 +23,7 @@ from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.result import ErrorClass, Failure
-from accord.core.scheduling.executor import SETUP_SLOT, Isolation
+from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -32,6 +32,7 @@ from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate
+from accord.executor.extension import ExecutorKernel
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.network_guard import check_firewall
@@ -240,6 +241,8 @@ class ExecutorService:
         self._failure: str | None = None
         self._hung = False
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
+        self.kernel: ExecutorKernel | None = None
+        """What apps may use, once the executor has started."""
 
     @property
     def failure(self) -> str | None:
@@ -330,7 +333,7 @@ class ExecutorService:
             registration=RegistrationId(self._ids.random_string()),
             languages=self._toolchains.versions,
             isolation=isolation,
-            network=self._settings.sandbox.network,
+            network=self._settings.sandbox.has_network,
             no_images_reason=self._sandbox_provider.check_images(str(self._data / "environments")),
         )
         self._jobs.restore(self._spool.restore())
@@ -375,7 +378,7 @@ class ExecutorService:
                 self._sandbox_provider, self._judicators, range(first_uid, first_uid + self._slots)
             )
 
-    def _create_shared_parts(self) -> SharedParts:
+    def _create_shared_parts(self, info: ExecutorInfo) -> SharedParts:
         settings, provider, clock = self._settings.executor, self._sandbox_provider, self._clock
         ledger, calls = CacheIndex(self._data / "cache", settings.cache_bytes), SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
@@ -389,6 +392,13 @@ class ExecutorService:
             settings.first_uid,
         )
         self._caches = ledger, environments
+        self.kernel = ExecutorKernel(
+            info=info,
+            inputs=inputs,
+            environments=environments,
+            gate=self._gate,
+            withhold_memory=self._jobs.withhold_memory,
+        )
         return SharedParts(
             blobs=self._pushes,
             live_input=LiveInputFeeder(self._pushes, clock, self._ids),
@@ -407,7 +417,7 @@ class ExecutorService:
             jobs=self._jobs,
             dispatcher=self._dispatcher,
             launcher=self._workers,
-            shared=self._create_shared_parts(),
+            shared=self._create_shared_parts(state.info),
             spool=self._spool,
             gate=self._gate,
             on_no_slots=self._on_no_slots,

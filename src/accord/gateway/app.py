@@ -136,6 +136,9 @@ def make_app(
     if settings.gateway.external_url:
         app.config["EXTERNAL_URL"] = settings.gateway.external_url
         app.after_request(urls.make_redirect_relative)
+    for extension in extensions:
+        if extension.wrap_wsgi:
+            app.wsgi_app = extension.wrap_wsgi(app.wsgi_app, app.extensions["accord"])  # type: ignore[method-assign]  # as Flask documents
     if prefix := settings.gateway.path_prefix:
         urls.mount_at(app, prefix)
         app.spec.servers = [Server(url=prefix)]

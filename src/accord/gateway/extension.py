@@ -9,7 +9,7 @@ import msgspec
 from flask import Blueprint, current_app
 from flask_openapi3.blueprint import APIBlueprint
 
-from accord.gateway.http.auth import Caller, TaskPolicy
+from accord.gateway.http.auth import Caller, Services, TaskPolicy
 from accord.metrics.catalog import Sample
 
 EXTENSIONS_KEY = "accord.extensions"
@@ -28,6 +28,17 @@ class MenuItem(msgspec.Struct, frozen=True):
     is_visible_to: Callable[[Caller], bool]
     related_paths: Sequence[str] = ()
     """The section is also highlighted at and below these paths, unless the menu has a page for them."""
+
+
+class McpTool(msgspec.Struct, frozen=True, kw_only=True):
+    """A tool for language models."""
+
+    description: str
+    properties: Mapping[str, Any]
+    """The JSON schema of each argument."""
+    required: Sequence[str]
+    call: Callable[[Mapping[str, Any]], str]
+    """Takes the arguments, and returns text. May raise AccordError."""
 
 
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,6 +60,9 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     metrics: Callable[[], Iterable[Sample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None
+    mcp_tools: Mapping[str, McpTool] = {}
+    wrap_wsgi: Callable[[Any, Services], Any] | None = None
+    """Wraps the website's WSGI application, to take the requests with their own hosts or credentials."""
 
 
 def current_extensions() -> Sequence[GatewayExtension]:

@@ -77,7 +77,7 @@ class Authorizer:
     """Gives each node a channel that authorizes its calls before forwarding them to ``inner``.
 
     ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives the
-    node of each authorized call.
+    node of each authorized call. ``may_read_blob`` is ``JudicatorExtension.may_read_blob``.
     """
 
     def __init__(
@@ -86,12 +86,13 @@ class Authorizer:
         store: Store,
         get_revoked_serials: Callable[[], Collection[str]],
         on_call: Callable[[Peer], None] = lambda _: None,
+        may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False,
     ) -> None:
         self._on_call = on_call
         self._inner = inner
         self._judicator = JudicatorStub(inner)
         self._get_revoked_serials = get_revoked_serials
-        self._access = _ExecutorAccess(store)
+        self._access = _ExecutorAccess(store, may_read_blob)
 
     def channel_for(self, peer: Peer | None) -> Channel:
         """Return the channel for a node. ``peer`` is None if it has no certificate."""
@@ -124,6 +125,12 @@ class _AuthorizedChannel(Channel):
         self._check_not_revoked()
         authorize_call(self._peer, call)
         if self._peer is not None:
+            if (
+                call.names_caller
+                and self._peer.role == EXECUTOR
+                and arguments[0] != self._peer.name
+            ):
+                raise Forbidden(f"The executor {self._peer.name} cannot speak for another one.")
             self._on_call(self._peer)
         guard = self._guards.get(call)
         result = guard(*arguments) if guard else self._inner.send(call, arguments)
@@ -228,8 +235,11 @@ class _ExecutorGuard(ExecutorCalls):
 class _ExecutorAccess:
     """Tracks the blobs that executors were assigned and have uploaded, across all their connections."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(
+        self, store: Store, is_needed_by_app: Callable[[ExecutorName, Digest], bool]
+    ) -> None:
         self._store = store
+        self._is_needed_by_app = is_needed_by_app
         self._lock = threading.Lock()
         self._assigned_blobs: defaultdict[str, LRUCache[Digest, None]] = defaultdict(
             lambda: LRUCache(MAX_ASSIGNED_BLOBS_PER_EXECUTOR)
@@ -281,7 +291,9 @@ class _ExecutorAccess:
         # Cache miss: the entry was evicted, or another judicator made the assignment.
         held_tasks = self._store.tasks_held_by(ExecutorName(name))
         assigned = (t for task in held_tasks for t in _tasks_as_assigned(task, ExecutorName(name)))
-        return digest in self.record_assignment(name, assigned)
+        return digest in self.record_assignment(name, assigned) or self._is_needed_by_app(
+            ExecutorName(name), digest
+        )
 
     def record_assignment(self, name: str, tasks: Iterable[Task]) -> Collection[Digest]:
         """Let an executor read the blobs of these tasks, and return their digests."""

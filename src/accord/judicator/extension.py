@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 
 import msgspec
 
-from accord.core.model.ids import Digest, UserName
+from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.user import Token
 from accord.core.scheduling.matching import Forecast, RequirementClass
 from accord.judicator.context import JudicatorContext
@@ -27,6 +27,10 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     context: JudicatorContext
     ids: IdGenerator
     batches: BatchHandler
+    list_peer_addresses: Callable[[], Sequence[str]]
+    """Returns those of the other judicators. Raises Unavailable."""
+    charge_usage: Callable[[UserName, float], None]
+    """Adds slot-seconds to a user's fair share."""
 
 
 class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +44,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the blobs that the file deleter must keep."""
     storage_usage: Callable[[], Mapping[UserName, int]] = dict
     """Returns the bytes that the app stores for each user. They count towards the user's quota."""
+    may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False
+    """Returns whether an executor needs a blob for something other than a task."""
     check_token: Callable[[Token], Token | None] | None = None
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
     submission_rules: SubmissionRules | None = None
@@ -78,6 +84,10 @@ class CompositeExtension:
         return sum(
             (Counter(extension.storage_usage()) for extension in self._extensions), Counter()
         )
+
+    def may_read_blob(self, executor: ExecutorName, digest: Digest) -> bool:
+        """Return whether any app lets an executor read a blob."""
+        return any(extension.may_read_blob(executor, digest) for extension in self._extensions)
 
     def check_token(self, token: Token) -> Token | None:
         """Return the token as restricted by the apps, or None if one rejects it.

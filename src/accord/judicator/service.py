@@ -184,7 +184,15 @@ class JudicatorService(JudicatorStub):
         )
         executor_admin = ExecutorAdminHandler(context)
         batches = BatchHandler(context, ids, task_factory)
-        kernel = Kernel(context=context, ids=ids, batches=batches)
+        kernel = Kernel(
+            context=context,
+            ids=ids,
+            batches=batches,
+            list_peer_addresses=lambda: [
+                peer.address for peer in registry.judicators() if peer.name != member.name
+            ],
+            charge_usage=lambda user, usage: evaluator.shares.charge(user, usage, store.now()),
+        )
         self.extensions = extensions = CompositeExtension(
             create_extension(kernel) for create_extension in apps
         )

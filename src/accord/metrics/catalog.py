@@ -114,6 +114,15 @@ POOL_FAILING = _gateway_metric(
     "1 if the scaler of the pool fails to start or stop executors, else 0.",
     "pool",
 )
+WORKSPACES = _gateway_metric(
+    "accord_workspaces", "Workspaces that are running, idle or paused.", "state"
+)
+WORKSPACE_MEMORY = _gateway_metric(
+    "accord_workspace_memory_bytes", "Memory that the running workspaces reserve."
+)
+WORKSPACES_RESTARTED = _gateway_metric(
+    "accord_workspaces_restarted", "Existing workspaces that have been restarted at least once."
+)
 SLOTS = _gateway_metric("accord_slots", "Slots of all online executors.")
 JUDICATORS = _gateway_metric(
     "accord_judicators",

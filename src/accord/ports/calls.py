@@ -109,6 +109,8 @@ class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     visibility: Visibility
     waits: bool
     """True if the last argument, ``wait``, is the seconds for which the judicator may hold the call."""
+    names_caller: bool
+    """True if the first argument, ``executor``, must be the caller's own name if that is an executor."""
 
 
 class _Declaration(msgspec.Struct, frozen=True):
@@ -148,6 +150,7 @@ def remote(service: ThriftService) -> Callable[[C], C]:
                 retry=declaration.retry,
                 visibility=declaration.visibility,
                 waits=list(inspect.signature(method).parameters)[-1] == "wait",
+                names_caller=list(inspect.signature(method).parameters)[1:2] == ["executor"],
             )
         return protocol
 

@@ -190,6 +190,23 @@ class LinuxSandboxProvider:
         return self._backends.rejected
 
     @property
+    def accounting(self) -> Accounting:
+        return self._accounting
+
+    @property
+    def namespace_launcher(self) -> BwrapLauncher | None:
+        """What starts sandboxes with user namespaces, if they work here.
+
+        Final once ``isolation`` has returned.
+        """
+        launcher = self._backends.launcher
+        return (
+            launcher
+            if isinstance(launcher, BwrapLauncher) and self.backend == BWRAP_USERNS
+            else None
+        )
+
+    @property
     def python(self) -> str:
         return self._backends.launcher.interpreter
 
@@ -218,6 +235,8 @@ class LinuxSandboxProvider:
     def _test_backend(self) -> Isolation:
         """Run the self-test on the current backend, and return its isolation."""
         backend, launcher = self._backends.backend, self._backends.launcher
+        if self._settings.allowed_hosts and not isinstance(launcher, BwrapLauncher):
+            raise SandboxError("sandbox.allowed_hosts needs sandboxes with a network namespace.")
         notes = [self._accounting.fallback_reason] if self._accounting.fallback_reason else []
         try:
             checks = self._run_self_test()
@@ -256,8 +275,7 @@ class LinuxSandboxProvider:
         return ""
 
     def _attack_image(self, directory: str) -> dict[str, str]:
-        launcher = self._backends.launcher
-        if not isinstance(launcher, BwrapLauncher) or self.backend != BWRAP_USERNS:
+        if (launcher := self.namespace_launcher) is None:
             raise SandboxError(_IMAGES_NEED_BWRAP)
         with create_test_image(directory) as (image, mounts):
             return self._attack_sandbox((*mounts, *launcher.interpreter_mounts), image)
@@ -367,24 +385,29 @@ class LinuxSandboxProvider:
         return self._accounting.counts_all_memory
 
     def _start_sandbox(self, key: PoolKey) -> RunningSandbox:
-        launcher = self._backends.launcher
-        start = launcher.start
+        start = self._backends.launcher.start
         if key.image is not None:
-            if not isinstance(launcher, BwrapLauncher) or self.backend != BWRAP_USERNS:
+            if self.namespace_launcher is None:
                 raise SandboxError(_IMAGES_NEED_BWRAP)
-            start = partial(launcher.start, image=key.image)
+            start = partial(self.namespace_launcher.start, image=key.image)
+        uses_proxy = (
+            key.network and bool(self._settings.allowed_hosts) and not self._settings.network
+        )
         started = start(
             self._uid_for_slot(key.slot),
             key.disk,
             key.mounts,
-            network=key.network,
+            network=key.network and not uses_proxy,
             preload_module=key.preload_module,
             confidential=key.confidential,
         )
         name = f"{key.slot}-{next(_SANDBOX_IDS)}"
-        return RunningSandbox(
+        running = RunningSandbox(
             started, name, self._accounting, self._copy_ups, confidential=key.confidential
         )
+        if uses_proxy:
+            running.start_proxy(self._settings.allowed_hosts)
+        return running
 
     def _uid_for_slot(self, slot: int) -> int:
         return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
@@ -539,6 +562,9 @@ class LinuxSandbox:
     def run(
         self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
+        if self._running.proxy_variables:
+            env = {**self._running.proxy_variables, **command.env}
+            command = msgspec.structs.replace(command, env=env)
         argv_and_env = _encode_argv_and_env(command)
         self._begin_use()
         meter = self._running.account.create_meter(command.limits)

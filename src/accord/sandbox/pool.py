@@ -11,7 +11,7 @@ import os
 import select
 import signal
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
@@ -62,6 +62,8 @@ class RunningSandbox:
         )
         self.reused_files: ReusedFiles | None = None
         """The files kept from the previous test case for the next one."""
+        self.proxy_variables: Mapping[str, str] = {}
+        self._close_proxy: Callable[[], None] = lambda: None
         try:
             self.account: Account = accounting.create_account(name, started.pid)
         except SandboxError:
@@ -76,6 +78,19 @@ class RunningSandbox:
             self.reused_files is not None
             and self._restored_usage[0].used_bytes > _LARGE_FILES_BYTES
         )
+
+    def start_proxy(self, allowed_hosts: Sequence[str]) -> None:
+        """Let its programs reach these hosts. On failure, it is closed and this raises SandboxError."""
+        from accord.sandbox import egress  # slow to import, and rarely needed
+
+        try:
+            self.started.connection.send(b"listen", b"%d" % egress.PROXY_PORT)
+            (fd,) = self.started.connection.recv().fds
+        except (ConnectionBroken, ValueError) as error:
+            self.close()
+            raise SandboxError("The sandbox's proxy could not be started.") from error
+        self._close_proxy = egress.EgressProxy(fd, egress.HostRules(allowed_hosts)).close
+        self.proxy_variables = egress.PROXY_VARIABLES
 
     def retain_files(self, snapshot_fd: int) -> None:
         """Keep the files just restored from ``snapshot_fd`` for the next test case, if they can be
@@ -210,6 +225,7 @@ class RunningSandbox:
 
     def _release(self) -> None:
         self._released = True
+        self._close_proxy()
         if self._copy_up_watch is not None:
             self._copy_ups.forget(self._copy_up_watch)
         self._drop_reused_files()

@@ -16,15 +16,16 @@ import socket
 import stat
 import tempfile
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
 from accord import syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB, Limits
-from accord.ports.sandbox import Command, ImageRoot, Mount, Sandbox
+from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, OutputSink, Sandbox
 from accord.sandbox.guest.attacks import (
     ATTACKS,
     KILL_ATTACK,
@@ -52,6 +53,16 @@ class NoHold(SandboxError):
     """An attack succeeded in the sandbox."""
 
 
+class TestedSandbox(Protocol):
+    """The part of ``Sandbox`` that the attacks need."""
+
+    def write(self, path: str, chunks: Iterable[bytes], /) -> None: ...
+
+    def run(
+        self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event, /
+    ) -> CommandResult: ...
+
+
 class SelfTest:
     """Runs the attacks. ``init_pid`` is the init's pid as seen from inside the sandbox."""
 
@@ -62,8 +73,11 @@ class SelfTest:
         self.uid = uid
         self._source = read_source("accord.sandbox.guest.attacks")
 
-    def run(self, sandbox: Sandbox) -> dict[str, str]:
-        """Return the outcome of each attack. Raises SandboxError if one succeeded."""
+    def run(self, sandbox: TestedSandbox, harmless: Collection[str] = ()) -> dict[str, str]:
+        """Return the outcome of each attack.
+
+        Raises SandboxError if one succeeded that is not ``harmless``.
+        """
         with contextlib.ExitStack() as stack:
             targets, udp = stack.enter_context(_create_targets(self.uid))
             attack_victim, control_victim = (
@@ -86,9 +100,9 @@ class SelfTest:
             )
             if outside.get(PACKET_ATTACK) == "":
                 outside[PACKET_ATTACK] = _check_packet(udp, targets, _TIMEOUT_SECONDS)
-        return _evaluate_attacks(inside, outside)
+        return _evaluate_attacks({n: e for n, e in inside.items() if n not in harmless}, outside)
 
-    def _run_inside(self, sandbox: Sandbox, targets: AttackTargets) -> dict[str, str]:
+    def _run_inside(self, sandbox: TestedSandbox, targets: AttackTargets) -> dict[str, str]:
         sandbox.write("attacks.py", [self._source.encode()])
         argv = (self._interpreter, "-I", "-S", "attacks.py", *_attack_args(ATTACKS, targets))
         output: list[bytes] = []

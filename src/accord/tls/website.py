@@ -23,7 +23,10 @@ def ensure_certificate(settings: Settings, now: float) -> None:
     """
     certificate, key = website_files(settings)
     if not settings.gateway.certificate and not _is_fresh(certificate, now):
-        pem = generate_website_certificate([platform.node(), *_local_ip_addresses()], now)
+        wildcards = [f"*.{domain}" for domain in (settings.workspaces.domain,) if domain]
+        pem = generate_website_certificate(
+            [platform.node(), *wildcards, *_local_ip_addresses()], now
+        )
         Credentials(certificate.parent).install({certificate: pem})
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key)

@@ -24,6 +24,7 @@ from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
 from accord.gateway.api.responses import format_timestamp, plain_json_response, short_form, task_out
 from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
+from accord.gateway.extension import McpTool, current_extensions
 from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
 from accord.ports.judicator import TaskView
 
@@ -181,8 +182,16 @@ def _initialize(params: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _list_tools(_: Mapping[str, Any]) -> dict[str, Any]:
-    tools = [{"name": name, **definition} for name, definition in TOOLS.items()]
+    definitions = TOOLS | {
+        name: _define_tool(tool.description, " ".join(tool.required), tool.properties)
+        for name, tool in _list_app_tools().items()
+    }
+    tools = [{"name": name, **definition} for name, definition in definitions.items()]
     return {"tools": tools, "ttlMs": _TOOL_LIST_TTL_MS, "cacheScope": "public"}
+
+
+def _list_app_tools() -> dict[str, McpTool]:
+    return {name: tool for app in current_extensions() for name, tool in app.mcp_tools.items()}
 
 
 # -- tools -----------------------------------------------------------------------------------
@@ -190,9 +199,12 @@ def _list_tools(_: Mapping[str, Any]) -> dict[str, Any]:
 
 def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
     name, arguments = str(params.get("name")), params.get("arguments") or {}
-    if name not in TOOLS or not isinstance(arguments, dict):
+    app_tool = _list_app_tools().get(name)
+    if not (name in TOOLS or app_tool) or not isinstance(arguments, dict):
         raise _JsonRpcError(_INVALID_PARAMS, f"There is no tool {name[:50]}.", 200)
     try:
+        if app_tool:
+            return _text_result(app_tool.call(arguments))
         if name not in ("run_code", "judge"):
             return _TOOL_HANDLERS[name](arguments)
         view = _run_program(

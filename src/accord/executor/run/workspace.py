@@ -132,7 +132,7 @@ class Workspace:
         files = spec.source.files if spec.source else {}
         if sum(content.size for content in files.values()) > self._disk_bytes:
             raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
-        if spec.network and not context.settings.network:
+        if spec.network and not context.settings.has_network:
             raise SandboxError(
                 "The task needs the network, but the network is off on this executor."
             )

@@ -23,6 +23,10 @@ from accord.tls.credentials import PROXY_PEER_PREFIX
 
 MARK_AUTHENTICATED_KEY = "accord.greet"
 """The WSGI environ key of a function to call with the user name after authentication."""
+MARK_STREAM_KEY = "accord.mark_stream"
+"""The WSGI environ key of a function that exempts the connection from the limit and from its count. The
+caller must keep to ``config.MAX_STREAMS_PER_PROCESS``.
+"""
 IS_DISCONNECTED_KEY = "accord.is_disconnected"
 """The WSGI environ key of a function that returns whether the client has disconnected."""
 AUTH_TIMEOUT_SECONDS = 15.0
@@ -103,6 +107,10 @@ class SlowClientReaper:
     def mark_authenticated(self, fd: int, user: str) -> None:
         """Record the connection's user. An empty name exempts the connection from the limit."""
         self._users[os.fstat(fd).st_ino] = user
+
+    def mark_stream(self, fd: int) -> None:
+        """Treat a connection as if it were not a client's."""
+        self._connections[os.fstat(fd).st_ino] = None
 
     def step(self) -> float:
         """Reap once, and return the seconds until the next time."""

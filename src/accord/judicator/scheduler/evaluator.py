@@ -551,6 +551,13 @@ class FairShareTracker:
                 user.last_turn = self._turn
                 self._update_rank(name, user, now)
 
+    def charge(self, name: UserName, slot_seconds: float, now: float) -> None:
+        """Add usage that is not a run's."""
+        with self._lock:
+            user = self._usage_of(name)
+            user.past_usage += slot_seconds
+            self._update_rank(name, user, now)
+
     def sync_held_runs(
         self, executor: ExecutorName, held_runs: Collection[ReplicaKey], now: float
     ) -> None:

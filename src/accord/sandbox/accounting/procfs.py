@@ -70,7 +70,7 @@ class _ProcMeter:
         self._limits = limits
         self._init_pid = init_pid
         self._reaped_cpu_before = self._reaped_cpu()
-        self._oom_kills_before = _count_oom_kills()
+        self._oom_kills_before = count_oom_kills()
         self._write_counter = write_counter
         self._balancer = CpuBalancer()
         self._peak_memory = 0
@@ -118,7 +118,7 @@ class _ProcMeter:
             peak_memory=self._peak_memory,
             processes=self._peak_threads,
             out_of_memory=False,
-            saw_oom_kill=_count_oom_kills() > self._oom_kills_before,
+            saw_oom_kill=count_oom_kills() > self._oom_kills_before,
             hit_process_limit=self._peak_threads >= self._limits.processes,
             written_bytes=self._write_counter.total(),
         )
@@ -129,7 +129,7 @@ class _ProcMeter:
         return (int(fields[13]) + int(fields[14])) / _TICKS_PER_SECOND if fields else 0.0
 
 
-def _count_oom_kills() -> int:
+def count_oom_kills() -> int:
     """Return how many processes of this machine the kernel has killed for lack of memory; 0 if unknown."""
     try:
         text = _VMSTAT_PATH.read_bytes()

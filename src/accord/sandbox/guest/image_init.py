@@ -33,10 +33,10 @@ _ACCOUNT_FILES = (b"/etc/passwd", b"/etc/group")
 _MAX_ACCOUNTS_BYTES = 1 << 20
 _MAX_LOOKUP_STEPS = _MAX_PATH_BYTES = 255
 """For following an image's links, so that it can neither delay the init nor make it fail."""
-_CLONE_NEWNS = 0x20000
+CLONE_NEWNS = 0x20000
 _MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 1, 2, 4, 0x400
-_MS_RECURSIVE_BIND = 0x1000 | 0x4000
-_MNT_DETACH = 2
+MS_RECURSIVE_BIND = 0x1000 | 0x4000
+MNT_DETACH = 2
 _SYS_PIVOT_ROOT = {"x86_64": 155, "aarch64": 41}
 _PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, _PR_CAPBSET_DROP = 22, 2, 24
 _BPF_INSTRUCTION_BYTES = 8
@@ -51,12 +51,13 @@ class _CFunction(_ctypes.CFuncPtr):
     _flags_ = _ctypes.FUNCFLAG_CDECL | _ctypes.FUNCFLAG_USE_ERRNO
 
 
-def _call(name: str, *arguments: object) -> None:
-    """Call a function of the C library. Raises OSError."""
+def call_libc(name: str, *arguments: object) -> int:
+    """Call a function of the C library, and return its result. Raises OSError."""
     address = _ctypes.dlsym(_ctypes.dlopen(None, 0), name)  # type: ignore[arg-type]  # this process
-    if _CFunction(address)(*arguments) != 0:
+    if (result := _CFunction(address)(*arguments)) < 0:
         code = _ctypes.get_errno()
         raise OSError(code, f"{name}{arguments[:3]}: {os.strerror(code)}")
+    return int(result)
 
 
 def main(
@@ -75,8 +76,8 @@ def main(
     _forbid_imports()
     try:
         overlay_fds = _enter_image(scratch_dir, layers.split(b":"), kept_paths)
-        _drop_capabilities()
-        _load_filter(int(filter_fd))
+        drop_capabilities()
+        load_filter(int(filter_fd))
     except OSError as error:
         raise SystemExit(f"the init cannot mount an image: {error}") from None
     try:
@@ -95,9 +96,9 @@ def _enter_image(
 ) -> list[int]:
     """Make the image the root, and return descriptors of the overlay's upper and work directory."""
     # bubblewrap's mount namespace belongs to an outer user namespace.
-    _call("unshare", _CLONE_NEWNS)
+    call_libc("unshare", CLONE_NEWNS)
     lower_dirs = [LAYERS_DIR + b"/" + layer for layer in reversed(layers)]
-    _call("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755")
+    call_libc("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755")
     # What is inside a mount comes with that mount.
     kept_paths = [
         path
@@ -108,21 +109,26 @@ def _enter_image(
     account_files = [path for path in _ACCOUNT_FILES if not _is_inside(path + b"/", kept_paths)]
     targets = _choose_targets({*kept_paths, *account_files}, lower_dirs)
     mounts = [
-        path for path in targets if path in kept_paths and _add_to_scaffold(path, targets[path])
+        path for path in targets if path in kept_paths and add_to_scaffold(path, targets[path])
     ]
     for path in account_files:
         _add_accounts(path, targets[path], lower_dirs)
     overlay_dir = scratch_dir + b"/.overlay"
-    overlay_fds = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
+    overlay_fds = mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
     for path in mounts:
-        _call("mount", path, NEW_ROOT + targets[path], None, _MS_RECURSIVE_BIND, None)
+        call_libc("mount", path, NEW_ROOT + targets[path], None, MS_RECURSIVE_BIND, None)
     # Changing the upper directory behind the overlay's back is undefined.
-    _call("mount", b"tmpfs", NEW_ROOT + overlay_dir, b"tmpfs", _MS_RDONLY, b"mode=555")
-    os.chdir(NEW_ROOT)
-    _call("syscall", _SYS_PIVOT_ROOT[os.uname().machine], b".", b".")
-    _call("umount2", b".", _MNT_DETACH)
-    os.chdir(b"/")
+    call_libc("mount", b"tmpfs", NEW_ROOT + overlay_dir, b"tmpfs", _MS_RDONLY, b"mode=555")
+    pivot_to_new_root()
     return overlay_fds
+
+
+def pivot_to_new_root() -> None:
+    """Make ``NEW_ROOT`` the root, and detach the old one."""
+    os.chdir(NEW_ROOT)
+    call_libc("syscall", _SYS_PIVOT_ROOT[os.uname().machine], b".", b".")
+    call_libc("umount2", b".", MNT_DETACH)
+    os.chdir(b"/")
 
 
 def _is_inside(path: bytes, directories: Iterable[bytes]) -> bool:
@@ -188,7 +194,7 @@ def _look_up(name: bytes, directories: Sequence[bytes]) -> list[bytes]:
     return found
 
 
-def _add_to_scaffold(path: bytes, target: bytes) -> bool:
+def add_to_scaffold(path: bytes, target: bytes) -> bool:
     """Copy a link, or create a mount point and return True. Either replaces what the image has there."""
     copy = SCAFFOLD_DIR + target
     os.makedirs(os.path.dirname(copy), exist_ok=True)
@@ -218,7 +224,8 @@ def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> No
         file.write(b"\n".join(lines) + b"\n")
 
 
-def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
+def mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
+    """Mount an overlay on ``NEW_ROOT``, the top layer first. Return its upper and its work directory."""
     upper, work = overlay_dir + b"/upper", overlay_dir + b"/work"
     for path in (overlay_dir, upper, work):
         os.mkdir(path, 0o755)
@@ -227,23 +234,29 @@ def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]
     os.chdir(b"/proc/self/fd")
     lower = b":".join(b"%d" % fd for fd in lower_fds)
     options = b"lowerdir=%s,upperdir=%s,workdir=%s,userxattr" % (lower, upper, work)
-    _call("mount", b"overlay", NEW_ROOT, b"overlay", _MS_NOSUID | _MS_NODEV | _MS_NOATIME, options)
+    call_libc(
+        "mount", b"overlay", NEW_ROOT, b"overlay", _MS_NOSUID | _MS_NODEV | _MS_NOATIME, options
+    )
     for fd in lower_fds:
         os.close(fd)
     os.chmod(work + b"/work", 0o500)  # an ordinary user could not watch it otherwise
     return [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in (upper, work + b"/work")]
 
 
-def _drop_capabilities() -> None:
+def drop_capabilities(kept: Sequence[int] = ()) -> None:
+    """Give up all capabilities for good, except for these numbers, which are below 32."""
     with open("/proc/sys/kernel/cap_last_cap", "rb") as file:
         for capability in range(int(file.read()) + 1):
-            _call("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
-    _call("capset", _CAPSET_HEADER, bytes(24))  # this also empties the ambient set
+            if capability not in kept:
+                call_libc("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
+    mask = sum(1 << capability for capability in kept).to_bytes(4, "little")
+    call_libc("capset", _CAPSET_HEADER, 2 * mask + bytes(16))  # this also empties the ambient set
 
 
-def _load_filter(filter_fd: int) -> None:
+def load_filter(filter_fd: int) -> None:
+    """Load the seccomp filter in this file, and close it."""
     with open(filter_fd, "rb") as file:
         code = file.read()
     length = (len(code) // _BPF_INSTRUCTION_BYTES).to_bytes(8, "little")
     sock_fprog = length + bytes(_CharPointer(code))
-    _call("prctl", _PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, sock_fprog, 0, 0)
+    call_libc("prctl", _PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, sock_fprog, 0, 0)

@@ -86,11 +86,7 @@ def serve(
 
     ``overlay_fds`` are the upper and the work directory of an image's overlay, if there is one.
     """
-    libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
-    _make_undumpable(libc)
-    _reset_ignored_signals(libc)
-    for name in os.listdir("/proc/self/fd"):  # noqa: PTH208 - pathlib is slow to import
-        _set_cloexec(int(name))
+    libc = protect_init()
     connection = FrameSocket(_socket.socket(fileno=socket_fd))
     root_fds = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in writable_dirs]
     confinement.set_up_init(root_fds)
@@ -106,6 +102,7 @@ def serve(
         b"open": _handle_open,
         b"save": _handle_save,
         b"restore": _handle_restore,
+        b"listen": _handle_listen,
     }
     may_fork_natively = bool(prepare_fork_server and prepare_fork_server())
     forked_pid = 0
@@ -132,6 +129,30 @@ def serve(
         frame.close()
         if prepare_fork_server:
             os._exit(0)
+
+
+def protect_init() -> int:
+    """Keep programs out of this process, and its state out of programs. Return the C library's handle."""
+    libc: int = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
+    _make_undumpable(libc)
+    _reset_ignored_signals(libc)
+    for name in os.listdir("/proc/self/fd"):  # noqa: PTH208 - pathlib is slow to import
+        _set_cloexec(int(name))
+    return libc
+
+
+def create_listener(port: int) -> int:
+    """Return a socket that listens on the sandbox's loopback interface. Raises OSError."""
+    listener = _socket.socket()
+    listener.bind((b"127.0.0.1", port))
+    listener.listen(128)
+    return listener.detach()
+
+
+def _handle_listen(connection: FrameSocket, _work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    fd = create_listener(int(frame.fields[0]))
+    connection.send(b"ok", fds=[fd])
+    os.close(fd)
 
 
 def _delegate_to_fork() -> bool:

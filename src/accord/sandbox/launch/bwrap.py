@@ -265,7 +265,7 @@ class BwrapLauncher:
         allow_unmapped_memory: bool,
         use_fork_server: bool = False,
     ) -> None:
-        self._spawner = spawner
+        self.spawner = spawner
         self._bwrap = bwrap
         self.interpreter, self.interpreter_mounts = find_interpreter()
         self._bundle_fd = code_bundle.compile_bundle(
@@ -326,11 +326,11 @@ class BwrapLauncher:
         fds_to_close = [stderr_write, *child_fds[2:]]
         library_arg = "-1"
         try:
-            argv = self._base_argv(disk, extra_mounts, init_only=image is not None)
+            argv = self.base_argv(disk, extra_mounts, init_only=image is not None)
             if image is None:
                 argv += ["--seccomp", "@3"]
             else:  # the init loads the filter, once it has mounted the image
-                argv += mounts.image_mount_args(self._spawner.stage_image(image, uid))
+                argv += mounts.image_mount_args(self.spawner.stage_image(image, uid))
             as_root = not self.features.user_namespace
             if self._library_fd is not None and not as_root:
                 child_fds.append(code_bundle.reopen_readonly(self._library_fd))
@@ -361,7 +361,7 @@ class BwrapLauncher:
                 # bubblewrap runs as root; the init switches to this uid itself.
                 argv.append(str(uid))
                 uid = 0
-            child = self._spawner.spawn(uid, uid, argv, child_fds)
+            child = self.spawner.spawn(uid, uid, argv, child_fds)
         except BaseException:
             host_socket.close()
             os.close(stderr_read)
@@ -381,10 +381,11 @@ class BwrapLauncher:
         programs = map(user_cache.identify_file, (self._bwrap, self.interpreter))
         return (*programs, self.features, self._library_fd is None)
 
-    def _base_argv(self, disk: int, extra_mounts: Sequence[Mount], *, init_only: bool) -> list[str]:
-        stage_path = self._spawner.stage_path
+    def base_argv(self, disk: int, extra_mounts: Sequence[Mount], *, init_only: bool) -> list[str]:
+        """Return bubblewrap with the arguments that all sandboxes share."""
+        stage_path = self.spawner.stage_path
         return [
-            self._spawner.stage_program(self._bwrap),
+            self.spawner.stage_program(self._bwrap),
             *mounts.isolation_args(self.features),
             *mounts.system_mount_args(init_only=init_only),
             *mounts.scratch_mount_args(disk),

@@ -204,6 +204,7 @@ def build_filter(
     has_namespaces: bool = True,
     network: bool = False,
     confidential: bool = False,
+    overrides: tuple[tuple[int, str], ...] = (),
 ) -> bytes:
     """Return the filter in the format of bubblewrap's ``--seccomp``.
 
@@ -215,6 +216,8 @@ def build_filter(
 
     With ``confidential``, a program can neither prefetch pages, nor lock them, nor put them into a pipe or
     socket. Such pages would survive their eviction, and could carry a hidden test case to a later run.
+
+    ``overrides`` give single calls another treatment: ``allow``, ``skip`` or the name of an error.
     """
     asm = _Assembler()
     # Other ABIs use other call numbers, and would bypass the rules below.
@@ -245,7 +248,7 @@ def build_filter(
         labels |= dict.fromkeys(arch.metadata_calls, "eperm") | {arch.fsetxattr: "einval"}
     if not allow_unmapped_memory:
         labels |= dict.fromkeys(arch.unmapped_memory_calls, "enosys")
-    _emit_dispatch(asm, labels)
+    _emit_dispatch(asm, labels | dict(overrides))
     _emit_argument_checks(
         asm, _allowed_socket_families(has_namespaces=has_namespaces, network=network)
     )
