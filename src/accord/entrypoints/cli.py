@@ -44,7 +44,10 @@ _PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
 """What the apps add to ``accord doctor``."""
-APP_BLOB_ROOTS = {"a problem": "accord.apps.problems.catalog.handler:problem_blobs"}
+APP_BLOB_ROOTS = {
+    "a problem": "accord.apps.problems.catalog.handler:problem_blobs",
+    "a workspace or snapshot": "accord.apps.workspaces.judicator.handler:workspace_blobs",
+}
 """What lists the blobs that the apps need, for ``accord backup`` and ``accord verify-store``."""
 
 KERNEL_COMMANDS = (
@@ -88,6 +91,7 @@ KERNEL_COMMANDS = (
 )
 APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),
+    Command(_PROGRAMS, "workspace", "accord.apps.workspaces.cli:app"),
     Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
     Command(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
     Command(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from accord import logs
+from accord.apps.workspaces.executor import extension as workspaces
 from accord.boot.data_dir import DataLayout
 from accord.boot.services import write_heartbeat
 from accord.clock import SystemClock, SystemIds
@@ -20,6 +23,11 @@ from accord.executor.workers.launcher import ProcessLauncher
 from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, open_judicator_discovery
 from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
+
+APPS: list[Callable[..., AbstractContextManager[None]]] = [
+    workspaces.serve,
+]
+"""Each takes the settings, the ``ExecutorKernel`` and the sandbox provider, and runs during its context."""
 
 _HEARTBEAT_INTERVAL_SECONDS = 2.0
 _DISCOVERY_INTERVAL_SECONDS = 0.2
@@ -65,12 +73,17 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
         executor.start()
         _record_isolation_warning(settings, sandbox_provider.isolation())
         _start_watchdog(executor, stop, heartbeat)
-        with serve_metrics(
-            [executor.metrics_registry],
-            executor_settings.metrics_host,
-            executor_settings.metrics_port,
-            pushes.authenticate,
-        ):
+        with contextlib.ExitStack() as stack:
+            for run_app in APPS if executor.kernel else ():
+                stack.enter_context(run_app(settings, executor.kernel, sandbox_provider))
+            stack.enter_context(
+                serve_metrics(
+                    [executor.metrics_registry],
+                    executor_settings.metrics_host,
+                    executor_settings.metrics_port,
+                    pushes.authenticate,
+                )
+            )
             stop.wait()
     finally:
         executor.stop()

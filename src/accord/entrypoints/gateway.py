@@ -41,6 +41,7 @@ def application() -> Any:
     from accord.gateway.http.slow_clients import (
         IS_DISCONNECTED_KEY,
         MARK_AUTHENTICATED_KEY,
+        MARK_STREAM_KEY,
         SlowClientReaper,
         accept_queue_length,
         is_disconnected,
@@ -89,6 +90,7 @@ def application() -> Any:
         connection = {
             "REMOTE_ADDR": host,
             MARK_AUTHENTICATED_KEY: on_authenticated,
+            MARK_STREAM_KEY: partial(reaper.mark_stream, fd),
             IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
         }
         return app(environ | connection, start_response)

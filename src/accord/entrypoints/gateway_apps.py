@@ -4,6 +4,7 @@ from accord.apps.autoscale.gateway_extension import AUTOSCALE
 from accord.apps.compat.gateway_extension import COMPAT
 from accord.apps.evaluation.gateway_extension import EVALUATION
 from accord.apps.problems.gateway_extension import PROBLEMS
+from accord.apps.workspaces.gateway_extension import WORKSPACES
 from accord.gateway.extension import GatewayExtension
 
 APPS: tuple[GatewayExtension, ...] = (
@@ -11,4 +12,5 @@ APPS: tuple[GatewayExtension, ...] = (
     AUTOSCALE,
     COMPAT,
     EVALUATION,
+    WORKSPACES,
 )

@@ -15,6 +15,7 @@ from prometheus_client import CollectorRegistry
 from accord import logs
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.problems import judicator_extension as problems
+from accord.apps.workspaces.judicator import extension as workspaces
 from accord.clock import BackgroundLoop, SystemClock, SystemIds
 from accord.config import Settings, format_address
 from accord.core.cluster.node_identity import JUDICATOR, Peer
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
 APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     problems.extend,
     autoscale.extend,
+    workspaces.extend,
 ]
 APP_ROOT_HELPERS: list[Callable[[Settings], None]] = [
     autoscale.start_root_helpers,
@@ -143,6 +145,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
             backends.store,
             lambda: tls.revocations.revoked,
             tls.gateways.record_call,
+            judicator.extensions.may_read_blob,
         )
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
     servers = []

@@ -1,0 +1,447 @@
+"""The HTTP API for workspaces."""
+
+from __future__ import annotations
+
+import base64
+from typing import Annotated, Literal
+
+from flask import Response, request
+from pydantic import Base64Bytes, BaseModel, ConfigDict, Field
+
+from accord.apps.workspaces import services
+from accord.apps.workspaces.model import (
+    DEFAULT_TIMEOUT_SECONDS,
+    MAX_TIMEOUT_SECONDS,
+    Deadline,
+    Expiry,
+    Workspace,
+)
+from accord.apps.workspaces.session import Session, shell_argv
+from accord.core.model.errors import NotFound
+from accord.core.model.user import Role
+from accord.gateway.api.responses import API_PREFIX, format_timestamp, json_response
+from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
+from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.parsing import NoQuery
+
+api = api_blueprint("workspaces", "Workspaces", API_PREFIX)
+Timeout = Annotated[float, Field(ge=0, le=MAX_TIMEOUT_SECONDS)]
+TerminalSize = tuple[Annotated[int, Field(ge=1, le=1000)], Annotated[int, Field(ge=1, le=1000)]]
+
+
+class _Body(BaseModel):
+    model_config = ConfigDict(extra="forbid")
+
+
+class WorkspacePath(BaseModel):
+    """Identifies a workspace."""
+
+    workspace_id: str
+
+
+class ProcessPath(WorkspacePath):
+    """Identifies a process."""
+
+    process_id: str
+
+
+class SnapshotPath(BaseModel):
+    """Identifies the snapshots with a name, or with a name and a tag."""
+
+    name: str
+
+
+class WorkspaceIn(_Body):
+    """A workspace to create."""
+
+    template: str = Field(
+        "base", description="A snapshot or an environment. base: the executors' toolchains."
+    )
+    timeout: Timeout = Field(DEFAULT_TIMEOUT_SECONDS, description="The seconds for which it lives.")
+    on_timeout: Literal["kill", "pause"] = "kill"
+    memory: int | None = Field(
+        None, ge=0, le=1 << 50, description="In bytes. Default: the template's."
+    )
+    env: dict[str, str] = {}
+    metadata: dict[str, str] = {}
+    network: bool = Field(
+        False, description="Whether it may reach the hosts in sandbox.allowed_hosts."
+    )
+
+
+class RestartOut(BaseModel):
+    """A loss of all processes. Acknowledged files are kept."""
+
+    at: str | None
+    reason: str
+
+
+class CommandOut(BaseModel):
+    """A command that has ended. It appears here within ten seconds."""
+
+    command: str
+    started: str | None
+    seconds: float
+    outcome: str
+
+
+class WorkspaceOut(BaseModel):
+    """A workspace. In a list, restarts and commands are empty."""
+
+    id: str
+    user: str
+    template: str
+    state: Literal["running", "idle", "paused"] = Field(
+        description="idle: the next request starts it."
+    )
+    created: str | None
+    expires: str | None = Field(description="When it is killed or paused, or when it was paused.")
+    memory: int
+    metadata: dict[str, str]
+    executor: str | None = Field(
+        description="Null without a sandbox, and for teachers and students."
+    )
+    restart_count: int
+    restarts: list[RestartOut] = Field(description="The latest ones.")
+    commands: list[CommandOut] = Field(description="The latest ones.")
+
+
+class WorkspacesOut(BaseModel):
+    """Your workspaces, the newest first."""
+
+    items: list[WorkspaceOut]
+
+
+class PauseIn(_Body):
+    """How to pause."""
+
+    keep_processes: bool = Field(False, description="Suspend them for workspaces.idle_seconds.")
+
+
+class TimeoutIn(_Body):
+    """A new timeout."""
+
+    timeout: Timeout | None = Field(
+        None, description="Seconds from now. Default: as at its creation."
+    )
+
+
+class SnapshotIn(_Body):
+    """A snapshot to take."""
+
+    name: str = Field(description="NAME or NAME:TAG. It can then be a template.")
+
+
+class SnapshotOut(BaseModel):
+    """A snapshot."""
+
+    name: str
+    tags: list[str]
+    created: str | None
+
+
+class SnapshotsOut(BaseModel):
+    """Your snapshots, the newest first."""
+
+    items: list[SnapshotOut]
+
+
+class ProcessIn(_Body):
+    """A command to start."""
+
+    command: str = Field(max_length=100_000, description="For bash, or for sh if there is no bash.")
+    cwd: str = ""
+    env: dict[str, str] = {}
+    timeout: Timeout = Field(0, description="The seconds after which it is killed, or 0.")
+    stdin: bool = Field(False, description="Whether you will send input.")
+    terminal: TerminalSize | None = Field(
+        None, description="The rows and columns of a terminal for it."
+    )
+
+
+class ProcessOut(BaseModel):
+    """A process that has started."""
+
+    id: str
+
+
+class OutputQuery(NoQuery):
+    """Where to continue."""
+
+    offset: int = Field(0, ge=0, le=1 << 60, description="The previous response's next_offset.")
+
+
+class ChunkOut(BaseModel):
+    """A piece of output."""
+
+    stream: Literal["stdout", "stderr", "terminal"]
+    data: str = Field(description="In base64.")
+
+
+class OutputOut(BaseModel):
+    """A process's output. Once it is done, its file changes are stored."""
+
+    chunks: list[ChunkOut]
+    next_offset: int
+    done: bool
+    exit_code: int | None
+    signal: int | None
+    timed_out: bool
+
+
+class InputIn(_Body):
+    """What to send to a process."""
+
+    data: Base64Bytes = Field(b"", max_length=256 << 10)
+    close: bool = Field(False, description="Close its standard input afterwards.")
+    signal: int = Field(0, ge=0, le=64)
+    terminal: TerminalSize | None = Field(None, description="The new rows and columns.")
+
+
+class FileQuery(NoQuery):
+    """Names a file."""
+
+    path: str = Field(min_length=1, max_length=4096)
+
+
+def workspace_out(workspace: Workspace) -> WorkspaceOut:
+    """Return a workspace as the caller may see it."""
+    commands = [
+        CommandOut(
+            command=c.text,
+            started=format_timestamp(c.started_at),
+            seconds=c.seconds,
+            outcome=c.outcome,
+        )
+        for c in workspace.commands
+    ]
+    return WorkspaceOut(
+        id=workspace.id,
+        user=workspace.user,
+        template=workspace.template,
+        state=services.describe_state(workspace, current_services().clock.now()),
+        created=format_timestamp(workspace.created_at),
+        expires=format_timestamp(workspace.expires_at),
+        memory=workspace.setup.memory,
+        metadata=dict(workspace.metadata),
+        executor=workspace.executor or None if current_caller().sees_machines else None,
+        restart_count=workspace.restart_count,
+        restarts=[
+            RestartOut(at=format_timestamp(restart.at), reason=restart.reason)
+            for restart in workspace.restarts
+        ],
+        commands=commands,
+    )
+
+
+def _open_process(path: ProcessPath) -> tuple[Session, str]:
+    generation, _, process_id = path.process_id.partition("-")
+    if not (
+        generation.isascii() and generation.isdigit() and len(generation) < 10 and int(generation)
+    ):
+        raise NotFound("There is no such process.")
+    return services.open_session(path.workspace_id, generation=int(generation)), process_id
+
+
+@api.post("/workspaces", responses={201: WorkspaceOut}, operation_id="create_workspace")
+def create(body: WorkspaceIn) -> Response:
+    """Create a workspace, and return once it runs."""
+    context, user = current_services(), current_caller().user
+    setup = services.customize(
+        services.find_setup(context, user, body.template), body.env, body.memory, None
+    )
+    fields = body.model_dump(include={"timeout", "metadata", "network"})
+    on_timeout = Expiry.KILL if body.on_timeout == "kill" else Expiry.STOP
+    with services.hold_stream(user):
+        session = services.create_workspace(
+            context, user, body.template, setup, on_timeout=on_timeout, **fields
+        )
+    return json_response(workspace_out(session.workspace), 201)
+
+
+@api.get("/workspaces", responses={200: WorkspacesOut}, operation_id="list_workspaces")
+def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """List your workspaces."""
+    return json_response(WorkspacesOut(items=[*map(workspace_out, services.list_own_workspaces())]))
+
+
+@api.get("/workspaces/<workspace_id>", responses={200: WorkspaceOut}, operation_id="get_workspace")
+def show(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Return a workspace, with its latest commands and restarts."""
+    return json_response(
+        workspace_out(services.open_session(path.workspace_id, is_reading=True).workspace)
+    )
+
+
+@api.delete("/workspaces/<workspace_id>", responses={204: None}, operation_id="delete_workspace")
+def delete(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Kill a workspace, and delete its files. Its snapshots stay."""
+    services.open_session(path.workspace_id).delete()
+    return Response(status=204)
+
+
+@api.post(
+    "/workspaces/<workspace_id>/pause",
+    responses={200: WorkspaceOut},
+    operation_id="pause_workspace",
+)
+def pause(path: WorkspacePath, body: PauseIn) -> Response:
+    """Store the files and free the memory. A paused workspace is kept for 30 days."""
+    session = services.open_session(path.workspace_id)
+    if not session.workspace.is_paused(current_services().clock.now()):
+        services.pause(session, keeps_processes=body.keep_processes)
+    return json_response(workspace_out(session.workspace))
+
+
+@api.post(
+    "/workspaces/<workspace_id>/resume",
+    responses={200: WorkspaceOut},
+    operation_id="resume_workspace",
+)
+def resume(path: WorkspacePath, body: TimeoutIn) -> Response:
+    """Set a new timeout, which also resumes a paused workspace."""
+    session = services.open_session(path.workspace_id)
+    session.move_deadline(
+        Deadline(seconds=session.workspace.timeout if body.timeout is None else body.timeout)
+    )
+    return json_response(workspace_out(session.workspace))
+
+
+@api.post(
+    "/workspaces/<workspace_id>/fork", responses={201: WorkspaceOut}, operation_id="fork_workspace"
+)
+def fork(path: WorkspacePath, body: TimeoutIn) -> Response:
+    """Create a workspace with the same files, but none of the processes."""
+    session = services.open_session(path.workspace_id)
+    with services.hold_stream(session.workspace.user):
+        copy = services.fork(
+            session, services.capture_setup(session, needs_processes=False), body.timeout
+        )
+    return json_response(workspace_out(copy.workspace), 201)
+
+
+@api.post(
+    "/workspaces/<workspace_id>/snapshots",
+    responses={201: SnapshotOut},
+    operation_id="create_snapshot",
+)
+def snapshot(path: WorkspacePath, body: SnapshotIn) -> Response:
+    """Store the files under a name."""
+    taken = services.take_snapshot(
+        services.open_session(path.workspace_id), body.name, needs_processes=False
+    )
+    return json_response(
+        SnapshotOut(
+            name=taken.name, tags=[*taken.tags], created=format_timestamp(taken.created_at)
+        ),
+        201,
+    )
+
+
+@api.get("/snapshots", responses={200: SnapshotsOut}, operation_id="list_snapshots")
+def list_snapshots(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """List your snapshots, including the templates that you have built."""
+    current_caller().require_role(Role.READER)
+    found = services.list_snapshots(current_services(), current_caller().user)
+    items = [
+        SnapshotOut(name=s.name, tags=[*s.tags], created=format_timestamp(s.created_at))
+        for s in found
+        if s.is_ready
+    ]
+    return json_response(SnapshotsOut(items=items))
+
+
+@api.delete("/snapshots/<name>", responses={204: None}, operation_id="delete_snapshot")
+def delete_snapshot(path: SnapshotPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Delete snapshots. Workspaces that started from them are not affected."""
+    services.delete_snapshots(path.name)
+    return Response(status=204)
+
+
+@api.post(
+    "/workspaces/<workspace_id>/processes",
+    responses={201: ProcessOut},
+    operation_id="start_process",
+)
+def start_process(path: WorkspacePath, body: ProcessIn) -> Response:
+    """Start a command. Accord never repeats it. After a 503, it may or may not have run."""
+    session = services.open_session(path.workspace_id)
+    options = body.model_dump(include={"cwd", "env", "timeout", "terminal"})
+    with services.hold_stream(session.workspace.user):
+        process = session.start(
+            shell_argv(body.command), text=body.command, has_stdin=body.stdin, **options
+        )
+    return json_response(ProcessOut(id=f"{session.generation}-{process.id}"), 201)
+
+
+@api.get(
+    "/workspaces/<workspace_id>/processes/<process_id>",
+    responses={200: OutputOut},
+    operation_id="read_process",
+)
+def read_process(path: ProcessPath, query: OutputQuery) -> Response:
+    """Return a process's output, after waiting up to three seconds for some.
+
+    If the workspace was restarted, the status is 503 and the error has the field ``restarts``.
+    """
+    session, process_id = _open_process(path)
+    with services.hold_stream(session.workspace.user):
+        output = session.read(process_id, query.offset)
+    chunks = [
+        {"stream": stream, "data": base64.b64encode(data).decode()}
+        for stream, data in output.chunks
+    ]
+    end = {name: getattr(output.end, name, None) for name in ("exit_code", "signal")}
+    fields = {
+        "chunks": chunks,
+        "next_offset": output.next_offset,
+        "done": output.end is not None,
+        **end,
+    }
+    return json_response(
+        OutputOut.model_validate({**fields, "timed_out": bool(output.end and output.end.timed_out)})
+    )
+
+
+@api.post(
+    "/workspaces/<workspace_id>/processes/<process_id>",
+    responses={204: None},
+    operation_id="write_process",
+)
+def write_process(path: ProcessPath, body: InputIn) -> Response:
+    """Send input or a signal to a process, or resize its terminal."""
+    session, process_id = _open_process(path)
+    release_upload_slot()
+    with services.hold_stream(session.workspace.user):
+        session.control(
+            process_id,
+            closes_stdin=body.close,
+            **body.model_dump(include={"signal", "terminal"}),
+            data=body.data,
+        )
+    return Response(status=204)
+
+
+@api.get(
+    "/workspaces/<workspace_id>/files", responses={200: None}, operation_id="read_workspace_file"
+)
+def read_file(path: WorkspacePath, query: FileQuery) -> Response:
+    """Return a file's content."""
+    session = services.open_session(path.workspace_id)
+    size, chunks = session.read_file(session.resolve(query.path))
+    headers = {
+        "Content-Disposition": "attachment",
+        **({"Content-Length": str(size)} if size else {}),
+    }
+    return Response(chunks, content_type="application/octet-stream", headers=headers)
+
+
+@api.put(
+    "/workspaces/<workspace_id>/files", responses={204: None}, operation_id="write_workspace_file"
+)
+def write_file(path: WorkspacePath, query: FileQuery) -> Response:
+    """Write the request's body to a file, creating its directory. The file is stored when this returns."""
+    session = services.open_session(path.workspace_id)
+    body = iter(lambda: request.stream.read(64 << 10), b"")
+    session.run_helper("write", session.resolve(query.path), stdin=body)
+    return Response(status=204)

@@ -1,0 +1,220 @@
+"""``accord workspace``: long-lived sandboxes whose files are durable."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+from typer import Argument, Exit, Option, Typer
+
+from accord.cli.connection import connect
+from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.options import Json, Token, Url, parse_duration, parse_size, without_none
+from accord.cli.output import print_fields, print_json, print_json_or_table
+from accord.client import AccordClientError
+from accord.client.workspaces import WorkspaceClient
+
+app = Typer(
+    help="Use workspaces: long-lived sandboxes whose files are durable.", no_args_is_help=True
+)
+WorkspaceId = Annotated[str, Argument(metavar="ID", help="The workspace.")]
+Timeout = Annotated[str, Option(metavar="DURATION", help="When it is paused, such as 30m.")]
+
+
+@contextlib.contextmanager
+def _connect(url: str | None, token: str | None) -> Iterator[WorkspaceClient]:
+    with connect(url, token) as client:
+        yield WorkspaceClient(client)
+
+
+@app.command()
+def create(
+    template: Annotated[
+        str, Argument(help="A snapshot or an environment. Default: the executors' toolchains.")
+    ] = "base",
+    timeout: Timeout = "1h",
+    memory: Annotated[str | None, Option(metavar="SIZE", help="Default: 512M.")] = None,
+    network: Annotated[
+        bool, Option("--network", help="Reach the hosts that the server allows.")
+    ] = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Create a workspace, and print its ID.
+
+    Examples:
+      accord workspace shell $(accord workspace create)
+    """
+    fields = without_none(timeout=parse_duration(timeout), memory=memory and parse_size(memory))
+    with _connect(url, token) as client:
+        print(
+            client.call(
+                "POST",
+                "workspaces",
+                template=template,
+                network=network,
+                on_timeout="pause",
+                **fields,
+            )["id"]
+        )
+
+
+@app.command(name="list")
+def list_workspaces(json: Json = False, url: Url = None, token: Token = None) -> None:
+    """List your workspaces."""
+    with _connect(url, token) as client:
+        items = client.call("GET", "workspaces")["items"]
+    rows = [(item["id"], item["state"], item["template"], item["restart_count"]) for item in items]
+    print_json_or_table(items, ("id", "state", "template", "restarts"), rows, json=json)
+
+
+@app.command()
+def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Token = None) -> None:
+    """Show a workspace, with its latest commands and restarts."""
+    with _connect(url, token) as client:
+        item = client.call("GET", "workspaces", workspace)
+    if json:
+        print_json(item)
+        return
+    fields = [(name, item[name]) for name in ("id", "state", "template", "created", "expires")]
+    fields += [("restart", f"{restart['at']}  {restart['reason']}") for restart in item["restarts"]]
+    print_fields(
+        [*fields, *(("command", f"{c['command']}  ({c['outcome']})") for c in item["commands"])]
+    )
+
+
+@app.command(name="exec", context_settings={"allow_interspersed_args": False})
+def execute(
+    workspace: WorkspaceId,
+    command: Annotated[
+        list[str], Argument(help="A program and its arguments, or one line for a shell.")
+    ],
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Run a command with this one's input and output, and exit with its code.
+
+    Examples:
+      accord workspace exec ID 'cat > data.csv' < data.csv
+
+      accord workspace exec ID cat result.png > result.png
+    """
+    command = command[1:] if command[:1] == ["--"] else command
+    with _connect(url, token) as client:
+        text, has_stdin = (
+            command[0] if len(command) == 1 else shlex.join(command),
+            not sys.stdin.isatty(),
+        )
+        _attach(
+            client, workspace, client.start(workspace, text, stdin=has_stdin), has_stdin=has_stdin
+        )
+
+
+@app.command()
+def shell(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
+    """Open an interactive shell."""
+    if sys.platform == "win32" or not sys.stdin.isatty():
+        raise CliError("A shell needs a Unix terminal. Use: accord workspace exec", EXIT_USAGE)
+    import termios
+    import tty
+
+    with _connect(url, token) as client:
+        env, size = {"TERM": os.environ.get("TERM", "xterm")}, shutil.get_terminal_size()[::-1]
+        process = client.start(
+            workspace, 'exec "$(command -v bash || echo sh)" -i', terminal=size, env=env
+        )
+
+        def resize(*_: object) -> None:
+            with contextlib.suppress(AccordClientError):  # it has ended
+                client.send(workspace, process, terminal=shutil.get_terminal_size()[::-1])
+
+        signal.signal(
+            signal.SIGWINCH, lambda *_: threading.Thread(target=resize, daemon=True).start()
+        )
+        settings = termios.tcgetattr(sys.stdin)
+        try:
+            tty.setraw(sys.stdin, termios.TCSANOW)
+            _attach(client, workspace, process, has_stdin=True)
+        finally:
+            termios.tcsetattr(sys.stdin, termios.TCSADRAIN, settings)
+
+
+def _attach(client: WorkspaceClient, workspace: str, process: str, *, has_stdin: bool) -> None:
+    def send_input() -> None:
+        try:
+            while data := os.read(sys.stdin.fileno(), 128 << 10):
+                client.send(workspace, process, data)
+            client.send(workspace, process, close=True)
+        except AccordClientError as error:
+            if error.status != 422:  # or else it takes no more input
+                print(f"accord: The input was cut off. {error}", file=sys.stderr)
+                with contextlib.suppress(AccordClientError):  # it has been lost
+                    client.send(workspace, process, signal=9)
+
+    def write(stream: str, data: bytes) -> None:
+        file: Any = (sys.stderr if stream == "stderr" else sys.stdout).buffer
+        file.write(data)
+        file.flush()
+
+    if has_stdin:
+        threading.Thread(target=send_input, daemon=True).start()
+    try:
+        end = client.wait(workspace, process, write)
+    except KeyboardInterrupt:
+        client.send(workspace, process, signal=signal.SIGINT)
+        raise
+    raise Exit(end["exit_code"] if end["signal"] is None else 128 + end["signal"])
+
+
+@app.command()
+def pause(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
+    """End the processes and free the memory. The files are kept for 30 days."""
+    with _connect(url, token) as client:
+        client.call("POST", "workspaces", workspace, "pause")
+
+
+@app.command()
+def resume(
+    workspace: WorkspaceId, timeout: Timeout = "1h", url: Url = None, token: Token = None
+) -> None:
+    """Resume a workspace, or give a running one a new timeout."""
+    with _connect(url, token) as client:
+        client.call("POST", "workspaces", workspace, "resume", timeout=parse_duration(timeout))
+
+
+@app.command()
+def fork(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
+    """Create a workspace with the same files, and print its ID."""
+    with _connect(url, token) as client:
+        print(client.call("POST", "workspaces", workspace, "fork")["id"])
+
+
+@app.command()
+def snapshot(
+    workspace: WorkspaceId,
+    name: Annotated[str, Argument(help="New workspaces can start from this name.")],
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Store a workspace's files as a template."""
+    with _connect(url, token) as client:
+        client.call("POST", "workspaces", workspace, "snapshots", name=name)
+
+
+@app.command()
+def delete(
+    name: Annotated[str, Argument(metavar="ID", help="The workspace, or the name of a snapshot.")],
+    is_snapshot: Annotated[bool, Option("--snapshot", help="Delete a snapshot.")] = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Kill a workspace and delete its files, or delete a snapshot."""
+    with _connect(url, token) as client:
+        client.call("DELETE", "snapshots" if is_snapshot else "workspaces", name)

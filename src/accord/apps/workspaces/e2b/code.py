@@ -1,0 +1,158 @@
+"""E2B's code interpreter. A context is a process of ``guest.kernel``, which its tag names."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+from flask import Blueprint, Response, g, request, stream_with_context
+
+from accord.apps.workspaces import protocol
+from accord.apps.workspaces.e2b.common import Body, parse_body
+from accord.apps.workspaces.protocol import ProcessInfo
+from accord.apps.workspaces.session import Session, decode_line, split_lines
+from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported
+from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.sandbox.launch.code_bundle import read_source
+
+blueprint = Blueprint("code", __name__)
+_TAG_PREFIX, _DEFAULT_CONTEXT = "context/", "default"
+_KERNEL_SOURCE = read_source("accord.apps.workspaces.guest.kernel")
+
+
+class _Request(Body, rename=None):
+    code: str = ""
+    context_id: str | None = None
+    language: str | None = None
+    env_vars: dict[str, str] | None = None
+    cwd: str | None = None
+
+
+def _parse_request() -> _Request:
+    body = parse_body(_Request)
+    if body.language not in (None, "python"):
+        raise NotSupported(
+            "Accord runs only Python as code with state. Run other languages as commands."
+        )
+    return body
+
+
+def _start_kernel(context_id: str, cwd: str = "") -> ProcessInfo:
+    """Return the context's process, which is started unless it runs."""
+    options: dict[str, Any] = {
+        "has_stdin": True,
+        "tag": _TAG_PREFIX + context_id,
+        "is_internal": True,
+        "commits": False,
+    }
+    session: Session = g.session
+    return session.start(("python3", "-u", "-c", _KERNEL_SOURCE), cwd=cwd, **options)
+
+
+def _list_kernels() -> dict[str, ProcessInfo]:
+    processes = g.session.call(protocol.ListProcesses(), list[ProcessInfo])
+    return {p.start.tag[len(_TAG_PREFIX) :]: p for p in processes if p.start.is_internal}
+
+
+def _find_kernel(context_id: str) -> ProcessInfo:
+    if context_id == _DEFAULT_CONTEXT:
+        return _start_kernel(context_id)
+    if (kernel := _list_kernels().get(context_id)) is None:
+        raise NotFound(
+            f"The context {context_id[:100]} does not exist. It may have ended with a restart."
+        )
+    return kernel
+
+
+def _describe_context(context_id: str, kernel: ProcessInfo) -> dict[str, str]:
+    return {"id": context_id, "language": "python", "cwd": kernel.start.cwd.removesuffix("/.")}
+
+
+@blueprint.post("/execute")
+def execute() -> Response:
+    """Run a cell, and stream its events. A client that disconnects interrupts it."""
+    body, request_id = _parse_request(), g.services.ids.random_string()
+    session: Session = g.session
+    kernel = _find_kernel(body.context_id or _DEFAULT_CONTEXT)
+    line = json.dumps({"id": request_id, "code": body.code, "env": body.env_vars or {}})
+    with contextlib.suppress(Invalid):  # it has ended, and its output says why
+        session.write(kernel.id, [line.encode() + b"\n"])
+    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
+
+    def generate() -> Iterator[bytes]:
+        is_running = False
+        try:
+            for event in _read_events(session, kernel, request_id):
+                is_running = bool(event) or is_running
+                if not event and is_disconnected():
+                    return
+                yield json.dumps(event).encode() + b"\n" if event else b""
+            is_running = False
+        except AccordError as error:
+            is_running = False
+            # Any event would pass for the cell's own result. A line that is none makes clients raise.
+            yield f"Accord: {error.message}\n".encode()
+        finally:
+            if is_running:
+                with contextlib.suppress(AccordError):  # it has ended
+                    session.control(kernel.id, signal=signal.SIGINT, detaches=True)
+
+    return Response(stream_with_context(generate()), content_type="application/x-ndjson")
+
+
+def _read_events(
+    session: Session, kernel: ProcessInfo, request_id: str
+) -> Iterator[dict[str, Any]]:
+    """Yield a cell's events as E2B has them, and {} while there are none. Then store the file changes."""
+    chunks = (b"".join(data for _, data in output.chunks) for output in session.follow(kernel))
+    last_text = b""
+    for line in split_lines(chunks):
+        if not line.startswith(b'{"id": "%s"' % request_id.encode()):
+            last_text = line[:500] if line and line[:1] != b"{" else last_text
+            yield {}
+            continue
+        event = decode_line(line, dict[str, Any])
+        del event["id"]
+        if event.get("type") == "end":
+            break
+        if event.get("type") in ("stdout", "stderr"):
+            event["timestamp"] = int(1e9 * g.services.clock.now())
+        yield {**event, "type": "number_of_executions"} if event.get("type") == "count" else event
+    else:
+        value = "The context's process has ended, and its variables are lost. "
+        value += last_text.decode("utf-8", "replace")
+        yield {"type": "error", "name": "ContextEnded", "value": value.strip(), "traceback": ""}
+    session.commit()
+
+
+@blueprint.post("/contexts")
+def create_context() -> Response:
+    """Start a context."""
+    context_id = g.services.ids.random_string()
+    return plain_json_response(
+        _describe_context(context_id, _start_kernel(context_id, _parse_request().cwd or ""))
+    )
+
+
+@blueprint.get("/contexts")
+def list_contexts() -> Response:
+    """List the contexts."""
+    _start_kernel(_DEFAULT_CONTEXT)
+    return plain_json_response([_describe_context(*item) for item in _list_kernels().items()])
+
+
+@blueprint.delete("/contexts/<context_id>")
+@blueprint.post("/contexts/<context_id>/restart")
+def end_context(context_id: str) -> Response:
+    """End a context, and for a restart start it again."""
+    session: Session = g.session
+    session.control((kernel := _find_kernel(context_id)).id, signal=signal.SIGKILL)
+    for _ in session.follow(kernel):
+        continue
+    if request.method == "POST":
+        _start_kernel(context_id, kernel.start.cwd)
+    return Response(status=204)

@@ -1,0 +1,71 @@
+"""What the parts of the E2B API share: parsing, errors and times."""
+
+from __future__ import annotations
+
+import datetime
+from typing import TypeVar
+
+import msgspec
+from flask import Response, request
+from werkzeug.exceptions import HTTPException
+
+from accord.apps.workspaces.session import NoRoom
+from accord.core.model.errors import AccordError, Invalid
+from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.errors import STATUS_BY_CODE
+
+T = TypeVar("T")
+ENVD_VERSION = "0.6.13"
+"""Clients choose features by it."""
+ENVD_PORT, CODE_PORT = 49983, 49999
+UPLOAD_PATH = "/e2b-uploads/"
+UPLOADS_NAME = ".uploads"
+"""The snapshots of this name, which no user can choose, each hold an archive for a build."""
+_MAX_BODY_BYTES = 4 << 20
+
+
+class Body(msgspec.Struct, rename="camel", forbid_unknown_fields=True, kw_only=True):
+    """A request's JSON. A field that Accord does not know could matter, so it is refused."""
+
+
+def parse_body(body_type: type[T], data: bytes | None = None) -> T:
+    """Return the request's body, or else ``data``. Raises Invalid."""
+    data = read_body() if data is None else data
+    try:
+        return msgspec.json.decode(
+            data if data.strip() not in (b"", b"null") else b"{}", type=body_type
+        )
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise Invalid(f"Accord does not support this request: {error}.") from error
+
+
+def read_body() -> bytes:
+    """Raises Invalid if it is too large."""
+    data = bytearray()
+    while chunk := request.stream.read(64 << 10):
+        data += chunk
+        if len(data) > _MAX_BODY_BYTES:
+            raise Invalid(
+                f"A request can have {_MAX_BODY_BYTES >> 20} MiB. Send large data as a file."
+            )
+    return bytes(data)
+
+
+def format_time(seconds: float) -> str:
+    """Return a time as RFC 3339 has it."""
+    moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
+    return moment.isoformat(timespec="microseconds").replace("+00:00", "Z")
+
+
+def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
+    """Return the status and the message for an error."""
+    if isinstance(error, HTTPException):
+        return error.code or 500, error.description or error.name
+    if isinstance(error, NoRoom):  # Harbor waits for a slot if it finds these words
+        return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
+    status = STATUS_BY_CODE.get(error.code, 500)
+    return 400 if status == 422 else status, error.message
+
+
+def error_response(status: int, message: str) -> Response:
+    return plain_json_response({"code": status, "message": message}, status)

@@ -1,0 +1,520 @@
+"""E2B's control API: sandboxes, snapshots and templates. It authenticates like the rest of Accord."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Annotated, Any
+from urllib.parse import parse_qsl, quote, unquote
+
+import msgspec
+from flask import Blueprint, Response, request
+from msgspec.structs import replace
+from werkzeug.exceptions import HTTPException
+
+from accord.apps.workspaces import builds, services
+from accord.apps.workspaces.e2b.common import (
+    ENVD_VERSION,
+    UPLOAD_PATH,
+    UPLOADS_NAME,
+    Body,
+    describe_error,
+    error_response,
+    format_time,
+    parse_body,
+)
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import (
+    DEFAULT_MEMORY_BYTES,
+    DEFAULT_TIMEOUT_SECONDS,
+    PAUSED_TTL_SECONDS,
+    Deadline,
+    Expiry,
+    Setup,
+    Snapshot,
+    Workspace,
+)
+from accord.apps.workspaces.protocol import Measure, Usage
+from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
+from accord.core.model.limits import MIB
+from accord.core.model.user import Role
+from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.auth import current_caller, current_services
+
+blueprint = Blueprint("e2b", __name__)
+RESTARTS_KEY = "accord.restarts"
+"""In a sandbox's metadata, once it has been restarted."""
+_ALL_TRAFFIC = "0.0.0.0/0"
+_UPLOAD_TTL_SECONDS = 86400.0
+_Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 30)]
+_memory_field: Any = msgspec.field(default=None, name="memoryMB")
+
+
+@blueprint.errorhandler(AccordError)
+@blueprint.errorhandler(HTTPException)
+def _handle_error(error: AccordError | HTTPException) -> Response:
+    return error_response(*describe_error(error))
+
+
+# -- sandboxes -------------------------------------------------------------------------------
+
+
+class _Network(Body):
+    allow_public_traffic: bool = True
+    allow_out: tuple[str, ...] = ()
+    deny_out: tuple[str, ...] = ()
+
+
+class _NewSandbox(Body):
+    template_id: str = msgspec.field(name="templateID")
+    timeout: float = DEFAULT_TIMEOUT_SECONDS
+    cpu_count: _Size | None = None
+    memory_mb: _Size | None = _memory_field
+    auto_pause: bool = False
+    auto_pause_memory: bool = True
+    auto_resume: dict[str, bool] | None = None
+    secure: bool = True
+    """Sandboxes always are."""
+    allow_internet_access: bool = msgspec.field(default=True, name="allow_internet_access")
+    network: _Network | None = None
+    metadata: dict[str, str] = msgspec.field(default_factory=dict)
+    env_vars: dict[str, str] = msgspec.field(default_factory=dict)
+    mcp: dict[str, Any] | None = None
+    """The client starts the template's gateway itself."""
+
+
+class _Timeout(Body):
+    timeout: float | None = None
+    memory: bool | None = None
+
+
+class _Copy(Body):
+    name: str = ""
+    memory: bool = True
+    count: Annotated[int, msgspec.Meta(ge=1, le=100)] = 1
+    timeout: float | None = None
+
+
+def _describe(workspace: Workspace) -> dict[str, Any]:
+    context = current_services()
+    domain, port = context.settings.workspaces.domain, request.host.partition(":")[2]
+    restarts = {RESTARTS_KEY: str(workspace.restart_count)} if workspace.restart_count else {}
+    may_use = current_caller().role.includes(Role.SUBMITTER)
+    return {
+        "sandboxID": workspace.id,
+        "templateID": workspace.template,
+        "clientID": "accord",
+        "envdVersion": ENVD_VERSION,
+        **(
+            {"envdAccessToken": workspace.secret, "trafficAccessToken": workspace.secret}
+            if may_use
+            else {}
+        ),
+        **({"domain": domain + f":{port}" * port.isdigit()} if domain else {}),
+        "startedAt": format_time(workspace.created_at),
+        "endAt": format_time(workspace.expires_at),
+        "expiresAt": format_time(workspace.deleted_at),
+        "pausedRetentionSeconds": int(PAUSED_TTL_SECONDS),
+        "state": "paused" if workspace.is_paused(context.clock.now()) else "running",
+        "cpuCount": workspace.setup.cpus,
+        "memoryMB": workspace.setup.memory // MIB,
+        "diskSizeMB": context.settings.workspaces.disk_bytes // MIB,
+        "metadata": {**workspace.metadata, **restarts},
+        "lifecycle": {
+            "onTimeout": "kill" if workspace.on_timeout is Expiry.KILL else "pause",
+            "autoResume": workspace.resumes_on_request,
+        },
+    }
+
+
+@blueprint.post("/sandboxes")
+@blueprint.post("/v2/sandboxes")
+def create() -> Response:
+    """Create a sandbox. With internet access, it can reach only the hosts in ``sandbox.allowed_hosts``."""
+    body, context, user = parse_body(_NewSandbox), current_services(), current_caller().user
+    network = body.network or _Network()
+    if network.allow_out or {*network.deny_out} - {_ALL_TRAFFIC}:
+        raise NotSupported(
+            "A sandbox cannot have its own network rules. An administrator sets sandbox.allowed_hosts."
+        )
+    setup = services.find_setup(context, user, body.template_id)
+    on_pause = Expiry.FREEZE if body.auto_pause_memory else Expiry.STOP
+    with services.hold_stream(user):
+        session = services.create_workspace(
+            context,
+            user,
+            body.template_id,
+            services.customize(setup, body.env_vars, (body.memory_mb or 0) * MIB, body.cpu_count),
+            timeout=body.timeout,
+            metadata=body.metadata,
+            network=body.allow_internet_access and not network.deny_out,
+            has_private_ports=not network.allow_public_traffic,
+            on_timeout=on_pause if body.auto_pause else Expiry.KILL,
+            resumes_on_request=(body.auto_resume or {}).get("enabled", False),
+        )
+    return plain_json_response(_describe(session.workspace), 201)
+
+
+@blueprint.get("/sandboxes")
+@blueprint.get("/v2/sandboxes")
+def list_sandboxes() -> Response:
+    """List the caller's sandboxes."""
+    get = request.args.get
+    # The client encodes each key and value once more than a query needs.
+    metadata = {unquote(unquote(k)): unquote(unquote(v)) for k, v in parse_qsl(get("metadata", ""))}
+    states = (get("state") or ("running,paused" if "/v2/" in request.path else "running")).split(
+        ","
+    )
+    after = _parse_time(get("startedAfter", "1970-01-01T00:00:00Z"))
+    items = [
+        item
+        for item in map(_describe, services.list_own_workspaces())
+        if item["state"] in states
+        and metadata.items() <= item["metadata"].items()
+        and get("template", item["templateID"])
+        in (item["templateID"], item["templateID"].partition(":")[0])
+        and _parse_time(item["startedAt"]) >= after
+    ]
+    return _paginate(
+        [(item["startedAt"], item) for item in items], is_ascending=get("order") == "asc"
+    )
+
+
+def _parse_time(text: str) -> float:
+    try:
+        return datetime.fromisoformat(text).timestamp()
+    except (ValueError, OverflowError) as error:
+        raise Invalid("A time must be as RFC 3339 has it.") from error
+
+
+def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -> Response:
+    """Each item comes with the key by which it is sorted, which is also the token of its page."""
+    token, limit = request.args.get("nextToken"), max(1, request.args.get("limit", 100, type=int))
+    ordered = sorted(items, key=lambda item: item[0], reverse=not is_ascending)
+    rest = [
+        item
+        for item in ordered
+        if not token or item[0] == token or (item[0] > token) == is_ascending
+    ]
+    response = plain_json_response([item for _, item in rest[:limit]])
+    if len(rest) > limit:
+        response.headers["X-Next-Token"] = rest[limit][0]
+    return response
+
+
+@blueprint.get("/sandboxes/<sandbox_id>")
+def show(sandbox_id: str) -> Response:
+    """Describe a sandbox."""
+    return plain_json_response(
+        _describe(services.open_session(sandbox_id, is_reading=True).workspace)
+    )
+
+
+@blueprint.delete("/sandboxes/<sandbox_id>")
+def kill(sandbox_id: str) -> Response:
+    """Delete a sandbox."""
+    services.open_session(sandbox_id).delete()
+    return Response(status=204)
+
+
+@blueprint.post("/sandboxes/<sandbox_id>/resume")
+@blueprint.post("/sandboxes/<sandbox_id>/connect")
+@blueprint.post("/v2/sandboxes/<sandbox_id>/connect")
+def connect(sandbox_id: str) -> Response:
+    """Resume a sandbox if it is paused. This never shortens its time."""
+    session, body = services.open_session(sandbox_id), parse_body(_Timeout)
+    was_paused = session.workspace.is_paused(current_services().clock.now())
+    if was_paused and body.memory is False:
+        session.move_deadline(Deadline(seconds=0.0, pause=Expiry.STOP))
+    seconds = services.check_timeout(
+        DEFAULT_TIMEOUT_SECONDS if body.timeout is None else body.timeout
+    )
+    session.move_deadline(Deadline(seconds=seconds, only_extends=True))
+    return plain_json_response(_describe(session.workspace), 201 if was_paused else 200)
+
+
+@blueprint.post("/sandboxes/<sandbox_id>/timeout")
+def set_timeout(sandbox_id: str) -> Response:
+    """Set the seconds that a running sandbox has left."""
+    session, seconds = services.open_session(sandbox_id), parse_body(_Timeout).timeout
+    if seconds is None or session.workspace.is_paused(current_services().clock.now()):
+        raise Invalid("Only a running sandbox can get a timeout, and the request must have one.")
+    session.move_deadline(Deadline(seconds=services.check_timeout(seconds)))
+    return Response(status=204)
+
+
+@blueprint.post("/sandboxes/<sandbox_id>/pause")
+def pause(sandbox_id: str) -> Response:
+    """Pause a sandbox. Its memory is kept only on its executor, and losing that counts as a restart."""
+    session = services.open_session(sandbox_id)
+    if session.workspace.is_paused(current_services().clock.now()):
+        raise NotDone("The sandbox is already paused.")
+    services.pause(session, keeps_processes=parse_body(_Timeout).memory is not False)
+    return Response(status=204)
+
+
+@blueprint.post("/sandboxes/<sandbox_id>/fork")
+def fork(sandbox_id: str) -> Response:
+    """Create copies of a sandbox that has no processes."""
+    session, body, results = services.open_session(sandbox_id), parse_body(_Copy), []
+    with services.hold_stream(session.workspace.user):
+        setup = services.capture_setup(session, needs_processes=body.memory)
+        for _ in range(body.count):
+            try:
+                results.append(
+                    {"sandbox": _describe(services.fork(session, setup, body.timeout).workspace)}
+                )
+            except AccordError as error:
+                results.append(
+                    {"error": dict(zip(("code", "message"), describe_error(error), strict=True))}
+                )
+    return plain_json_response(results, 201)
+
+
+@blueprint.get("/sandboxes/<sandbox_id>/metrics")
+def show_metrics(sandbox_id: str) -> Response:
+    """Return the current usage, if that lies in the requested time. Accord keeps no history of it."""
+    session, now = services.open_session(sandbox_id), current_services().clock.now()
+    start, end = (request.args.get(name, now, type=float) for name in ("start", "end"))
+    if (
+        not start - 5 <= now <= end + 5
+        or services.describe_state(session.workspace, now) != "running"
+    ):
+        return plain_json_response([])
+    usage = session.call(Measure(), Usage)
+    sample = {"timestamp": format_time(now), "timestampUnix": int(now), "cpuCount": usage.cpus}
+    sample |= {
+        "cpuUsedPct": 100 * usage.cpu_load,
+        "diskUsed": usage.disk,
+        "diskTotal": usage.max_disk,
+    }
+    sample |= {"memUsed": usage.memory, "memTotal": session.workspace.setup.memory, "memCache": 0}
+    return plain_json_response([sample])
+
+
+# -- snapshots -------------------------------------------------------------------------------
+
+
+def _describe_snapshot(snapshot: Snapshot) -> dict[str, Any]:
+    names = [f"{snapshot.name}:{tag}" for tag in snapshot.tags]
+    return {"snapshotID": f"{snapshot.name}:{snapshot.id}", "names": names}
+
+
+@blueprint.post("/sandboxes/<sandbox_id>/snapshots")
+def create_snapshot(sandbox_id: str) -> Response:
+    """Store the files of a sandbox."""
+    session, body = services.open_session(sandbox_id), parse_body(_Copy)
+    snapshot = services.take_snapshot(session, body.name, needs_processes=body.memory)
+    return plain_json_response(_describe_snapshot(snapshot), 201)
+
+
+@blueprint.get("/snapshots")
+def list_snapshots() -> Response:
+    """List the caller's snapshots."""
+    get = request.args.get
+    return _paginate(
+        [
+            (format_time(snapshot.created_at), _describe_snapshot(snapshot))
+            for snapshot in services.list_snapshots(current_services(), current_caller().user)
+            if snapshot.source
+            and get("sandboxID", snapshot.source) == snapshot.source
+            and get("name", snapshot.name)
+            in (snapshot.name, *_describe_snapshot(snapshot)["names"])
+        ]
+    )
+
+
+@blueprint.delete("/templates/<template_id>")
+def delete_template(template_id: str) -> Response:
+    """Delete a template or a snapshot."""
+    services.delete_snapshots(template_id)
+    return Response(status=204)
+
+
+# -- templates -------------------------------------------------------------------------------
+
+
+class _NewTemplate(Body):
+    name: str = ""
+    alias: str = ""
+    tags: tuple[str, ...] = ()
+    cpu_count: _Size | None = None
+    memory_mb: _Size | None = _memory_field
+    min_free_disk_mb: _Size = 0
+
+
+class _Step(Body):
+    type: str
+    args: tuple[str, ...] = ()
+    files_hash: str = ""
+    force: bool | None = None
+    """No step is ever cached."""
+    force_upload: bool | None = None
+    resolve_symlinks: bool | None = None
+    gzip: bool | None = None
+
+
+class _Recipe(Body):
+    from_image: str | None = None
+    from_template: str | None = None
+    force: bool | None = None
+    steps: tuple[_Step, ...] = ()
+    start_cmd: str | None = None
+    ready_cmd: str | None = None
+
+
+def _find_snapshots(name: str) -> Sequence[Snapshot]:
+    is_valid = name == UPLOADS_NAME or services.NAME_PATTERN.fullmatch(name)
+    return (
+        services.list_snapshots(current_services(), current_caller().user, name) if is_valid else ()
+    )
+
+
+def _find_build(name: str, build_id: str) -> Snapshot:
+    for snapshot in _find_snapshots(name) if name != UPLOADS_NAME else ():
+        if snapshot.id == build_id:
+            return snapshot
+    raise NotFound("The build was not found. One that does not succeed is deleted.")
+
+
+def _put(snapshot: Snapshot) -> None:
+    current_services().judicator.channel.call(WorkspaceCalls.put_snapshot, snapshot)
+
+
+@blueprint.get("/templates/aliases/<name>")
+def show_alias(name: str) -> Response:
+    """Tell whether a template exists."""
+    services.find_setup(current_services(), current_caller().user, name)
+    return plain_json_response({"templateID": name, "public": False})
+
+
+@blueprint.get("/templates/<name>/tags")
+def list_tags(name: str) -> Response:
+    """List a template's tags, each with its latest build that has not failed."""
+    now = current_services().clock.now()
+    usable = [
+        s for s in _find_snapshots(name) if s.is_ready or (s.log and not _describe_failure(s, now))
+    ]
+    if not usable or name == UPLOADS_NAME:
+        raise NotFound(f"The template {name[:200]} was not found.")
+    tags = {
+        tag: {"tag": tag, "buildID": snapshot.id, "createdAt": format_time(snapshot.created_at)}
+        for snapshot in reversed(usable)
+        for tag in snapshot.tags
+    }
+    return plain_json_response([*tags.values()])
+
+
+@blueprint.post("/v3/templates")
+def create_template() -> Response:
+    """Reserve a build. Its files and steps follow."""
+    body, context = parse_body(_NewTemplate), current_services()
+    name, tags = services.parse_name(body.name or body.alias)
+    tags += tuple(services.parse_name(f"{name}:{tag}")[1][0] for tag in body.tags)
+    if body.min_free_disk_mb * MIB > context.settings.workspaces.disk_bytes:
+        raise Invalid(
+            "A sandbox gets less disk here. An administrator can raise workspaces.disk_bytes."
+        )
+    now, build_id = context.clock.now(), context.ids.random_string()
+    snapshot = Snapshot(
+        user=current_caller().user,
+        name=name,
+        id=f"{build_id[:8]}-{build_id[8:12]}-{build_id[12:16]}-{build_id[16:20]}-{build_id[20:]}",
+        tags=tags or ("default",),
+        setup=Setup(
+            memory=(body.memory_mb or 0) * MIB or DEFAULT_MEMORY_BYTES, cpus=body.cpu_count or 0
+        ),
+        created_at=now,
+        expires_at=now + _UPLOAD_TTL_SECONDS,
+    )
+    _put(snapshot)
+    names = {"names": [name], "aliases": [name], "tags": snapshot.tags}
+    return plain_json_response(
+        {"templateID": name, "buildID": snapshot.id, "public": False, **names}, 202
+    )
+
+
+@blueprint.get("/templates/<_name>/files/<files_hash>")
+def offer_upload(_name: str, files_hash: str) -> Response:
+    """Tell whether an archive is there, and where to send it. That address is its only credential."""
+    current_caller().require_role(Role.SUBMITTER)
+    context, user = current_services(), current_caller().user
+    secret = context.ids.random_string()
+    fresh = Snapshot(
+        user=user, name=UPLOADS_NAME, id=services.parse_name(files_hash)[0], tags=(secret,)
+    )
+    upload = next((s for s in _find_snapshots(UPLOADS_NAME) if s.id == fresh.id), fresh)
+    _put(replace(upload, expires_at=context.clock.now() + _UPLOAD_TTL_SECONDS))
+    gateway = context.settings.gateway
+    scheme = "https" if gateway.uses_https and request.host.startswith("api.") else request.scheme
+    base = gateway.external_url.rstrip("/") or f"{scheme}://{request.host}"
+    url = f"{base}{UPLOAD_PATH}{quote(user, safe='')}/{upload.id}/{upload.tags[0]}"
+    return plain_json_response({"present": bool(upload.setup.layers), "url": url}, 201)
+
+
+@blueprint.post("/v2/templates/<name>/builds/<build_id>")
+def start_build(name: str, build_id: str) -> Response:
+    """Start a reserved build."""
+    snapshot, body = _find_build(name, build_id), parse_body(_Recipe)
+    if snapshot.log:
+        raise Invalid("This build has been started already.")
+    archives = {
+        upload.id: upload.setup.layers[0]
+        for upload in _find_snapshots(UPLOADS_NAME)
+        if upload.setup.layers
+    }
+    commands = (body.start_cmd or "", body.ready_cmd or "")
+    recipe = builds.Recipe(
+        image=body.from_image or "",
+        template=body.from_template or services.DEFAULT_TEMPLATES[0],
+        steps=[_convert_step(step, archives) for step in body.steps],
+        start_commands=commands if any(commands) else (),
+    )
+    builds.Build(current_services(), snapshot, recipe).start()
+    return Response(status=202)
+
+
+def _convert_step(step: _Step, archives: Mapping[str, Any]) -> builds.Step:
+    if step.type not in ("RUN", "COPY", "ENV", "WORKDIR", "USER"):
+        raise NotSupported(f"A build cannot have the step {step.type[:50]}.")
+    if step.type == "COPY" and step.files_hash not in archives:
+        raise Invalid("The files of a COPY step have not been uploaded.")
+    return builds.Step(kind=step.type, args=step.args, archive=archives.get(step.files_hash))
+
+
+def _describe_failure(snapshot: Snapshot, now: float) -> str:
+    is_abandoned = snapshot.expires_at is not None and snapshot.expires_at < now
+    return (
+        snapshot.error or "The gateway that ran the build has stopped. Build again." * is_abandoned
+    )
+
+
+@blueprint.get("/templates/<name>/builds/<build_id>/status")
+def show_build(name: str, build_id: str) -> Response:
+    """Return a build's status and log."""
+    snapshot = _find_build(name, build_id)
+    failure = _describe_failure(snapshot, current_services().clock.now())
+    unfinished = "error" if failure else "building" if snapshot.log else "waiting"
+    lines = snapshot.log[max(0, request.args.get("logsOffset", 0, type=int)) :]
+    return plain_json_response(
+        {
+            "templateID": name,
+            "buildID": build_id,
+            "status": "ready" if snapshot.is_ready else unfinished,
+            "logs": [],
+            "logEntries": [
+                {"timestamp": format_time(at), "level": "info", "message": m} for at, m in lines
+            ],
+            **({"reason": {"message": failure}} if failure else {}),
+        }
+    )
+
+
+@blueprint.route("/sandboxes/<_sandbox_id>/<path:rest>", methods=["GET", "POST", "PUT"])
+@blueprint.route("/<any(templates, volumes, secrets):rest>", methods=["GET", "POST"])
+@blueprint.route("/templates/<path:rest>", methods=["GET", "POST", "PATCH"])
+def refuse(rest: str, _sandbox_id: str = "") -> Response:
+    """Say that a call is not supported. A 404 would mean that the sandbox is gone."""
+    return error_response(
+        501, f"Accord does not support this call of E2B's API: {request.method} {rest[:100]}"
+    )

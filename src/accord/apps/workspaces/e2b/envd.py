@@ -1,0 +1,452 @@
+"""The API of E2B's daemon in a sandbox: processes and files. It is Connect RPC with JSON."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import itertools
+import json
+import posixpath
+import signal
+import stat
+import struct
+import zlib
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
+from typing import IO, Annotated, Any
+
+import msgspec
+from flask import Blueprint, Response, g, request, stream_with_context
+from werkzeug.exceptions import BadRequest, GatewayTimeout, HTTPException
+
+from accord.apps.workspaces import protocol
+from accord.apps.workspaces.e2b.common import (
+    Body,
+    describe_error,
+    format_time,
+    parse_body,
+    read_body,
+)
+from accord.apps.workspaces.protocol import End, FileEvent, FileInfo, Output, ProcessInfo
+from accord.apps.workspaces.session import (
+    Restarted,
+    Session,
+    WorkspaceGone,
+    decode_line,
+    split_lines,
+)
+from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound
+from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+
+blueprint = Blueprint("envd", __name__)
+_XATTR_PREFIX, _METADATA_HEADER_PREFIX = "user.e2b.", "x-metadata-"
+_ENVELOPE = struct.Struct("!BI")
+_END_OF_STREAM_FLAG = 2
+_CHUNK_BYTES = 64 << 10
+_CONNECT_CODES = {
+    400: "invalid_argument",
+    401: "unauthenticated",
+    404: "not_found",
+    409: "already_exists",
+    413: "out_of_range",
+    429: "resource_exhausted",
+    502: "unavailable",
+    503: "unavailable",
+    504: "deadline_exceeded",
+}
+
+
+def describe_sandbox_error(error: AccordError | HTTPException) -> tuple[int, str]:
+    """Like ``describe_error``. Clients recognize a sandbox that does not run by a 502 with these words."""
+    if isinstance(error, (WorkspaceGone, NotDone)):
+        return (
+            502,
+            "The sandbox was not found. It is paused, was killed or reached its end of life.",
+        )
+    return describe_error(error)
+
+
+def describe_connect_error(status: int, message: str) -> dict[str, str]:
+    return {"code": _CONNECT_CODES.get(status, "internal"), "message": message}
+
+
+def _session() -> Session:
+    session: Session = g.session
+    return session
+
+
+def _user() -> str:
+    credentials = request.authorization
+    return request.args.get("username") or (credentials.username or "" if credentials else "")
+
+
+def _resolve(path: str) -> str:
+    return posixpath.normpath(_session().resolve(path, _user()))
+
+
+def _parse_stream_request(body_type: type[Any]) -> Any:
+    data = read_body()
+    if data[:1] != b"\0":
+        raise Invalid("Send one uncompressed message, as application/connect+json.")
+    return parse_body(body_type, data[_ENVELOPE.size :])
+
+
+def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
+    """Respond with a stream, whose last message has the error, if there is one."""
+    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
+
+    def envelope(message: dict[str, Any], flags: int = 0) -> bytes:
+        data = json.dumps(message).encode()
+        return _ENVELOPE.pack(flags, len(data)) + data
+
+    def generate() -> Generator[bytes]:
+        trailer = {}
+        try:
+            with contextlib.closing(make_messages()) as messages:
+                for message in messages:
+                    if "keepalive" in message.get("event", message) and is_disconnected():
+                        return
+                    yield envelope(message)
+        except (AccordError, HTTPException) as error:
+            status, text = describe_sandbox_error(error)
+            if status == 502 and g.get("has_started"):  # the client then asks /health
+                text = "The connection to the sandbox ended before the stream completed"
+            trailer = {
+                "error": describe_connect_error(
+                    500 if isinstance(error, Restarted) else status, text
+                )
+            }
+        yield envelope(trailer, _END_OF_STREAM_FLAG)
+
+    return Response(stream_with_context(generate()), content_type="application/connect+json")
+
+
+# -- processes -------------------------------------------------------------------------------
+
+
+class _Size(Body):
+    cols: int = 80
+    rows: int = 24
+
+
+class _Pty(Body):
+    size: _Size = msgspec.field(default_factory=_Size)
+
+
+class _Config(Body):
+    cmd: str
+    args: tuple[str, ...] = ()
+    envs: dict[str, str] = msgspec.field(default_factory=dict)
+    cwd: str | None = None
+
+
+class _Start(Body):
+    process: _Config
+    pty: _Pty | None = None
+    tag: str | None = None
+    stdin: bool = True
+
+
+class _Selector(Body):
+    pid: Annotated[int, msgspec.Meta(ge=0, le=1 << 32)] = 0
+    tag: str = ""
+
+
+class _Control(Body):
+    process: _Selector
+    input: dict[str, bytes] = msgspec.field(default_factory=dict)
+    signal: str | int = 0
+    pty: _Pty | None = None
+
+
+def _list_processes() -> list[ProcessInfo]:
+    return _session().call(protocol.ListProcesses(), list[ProcessInfo])
+
+
+def _find_process(selector: _Selector) -> ProcessInfo:
+    for process in _list_processes():
+        if process.start.tag == selector.tag if selector.tag else process.pid == selector.pid:
+            return process
+    raise NotFound(f"There is no process {selector.tag[:100] or selector.pid}.")
+
+
+def _follow(process: ProcessInfo) -> Generator[dict[str, Any]]:
+    g.has_started = True
+    with contextlib.closing(_session().follow(process)) as outputs:
+        yield {"event": {"start": {"pid": process.pid}}}
+        for output in outputs:
+            for stream, data in output.chunks:
+                name = "pty" if stream == "terminal" else stream
+                yield {"event": {"data": {name: base64.b64encode(data).decode()}}}
+            if output.end is not None:
+                yield {"event": {"end": _describe_end(output.end)}}
+            elif not output.chunks:
+                yield {"event": {"keepalive": {}}}
+
+
+def _describe_end(end: End) -> dict[str, Any]:
+    if end.timed_out:
+        raise GatewayTimeout("The command has timed out")
+    if end.exit_code is None:
+        status = f"signal: {(signal.strsignal(end.signal or 1) or 'unknown').lower()}"
+        return {"exitCode": -1, "exited": False, "status": status, "error": status}
+    status = f"exit status {end.exit_code}"
+    return {
+        "exitCode": end.exit_code,
+        "exited": True,
+        "status": status,
+        **({"error": status} if end.exit_code else {}),
+    }
+
+
+@blueprint.post("/process.Process/Start")
+def start_process() -> Response:
+    """Start a process, and stream its output. It goes on if the client disconnects."""
+    data = _parse_stream_request(_Start)
+
+    def start() -> Generator[dict[str, Any]]:
+        config, pty = data.process, data.pty
+        is_shell = config.args[-2:-1] == ("-c",)
+        process = _session().start(
+            (config.cmd, *config.args),
+            cwd=config.cwd or "",
+            env=config.envs,
+            user=_user(),
+            has_stdin=data.stdin,
+            terminal=pty and (pty.size.rows, pty.size.cols),
+            timeout=max(0, min(request.headers.get("Connect-Timeout-Ms", 0, type=int), 1 << 40))
+            / 1000,
+            tag=data.tag or "",
+            text=config.args[-1] if is_shell else " ".join((config.cmd, *config.args)),
+        )
+        yield from _follow(process)
+
+    return _stream(start)
+
+
+@blueprint.post("/process.Process/Connect")
+def connect_process() -> Response:
+    """Stream a process's output from now on."""
+    selector = _parse_stream_request(_Control).process
+    return _stream(lambda: _follow(_find_process(selector)))
+
+
+@blueprint.post("/process.Process/List")
+def list_processes() -> Response:
+    """List the processes that were started through the API."""
+    return plain_json_response(
+        {"processes": [_describe_process(p) for p in _list_processes() if not p.start.is_internal]}
+    )
+
+
+def _describe_process(process: ProcessInfo) -> dict[str, Any]:
+    start = process.start
+    config = {"cmd": start.argv[0], "args": start.argv[1:], "envs": start.env, "cwd": start.cwd}
+    return {"pid": process.pid, "config": config, **({"tag": start.tag} if start.tag else {})}
+
+
+@blueprint.post("/process.Process/<any(SendInput, SendSignal, CloseStdin, Update):method>")
+def control_process(method: str) -> Response:
+    """Act on a process."""
+    body = parse_body(_Control)
+    process = _find_process(body.process).id if body.process.tag else body.process.pid
+    number = {"SIGNAL_SIGKILL": 9, "SIGNAL_SIGTERM": 15, 9: 9, 15: 15}.get(body.signal, 0)
+    if method == "SendInput":
+        _session().write(process, body.input.values())
+    elif method == "SendSignal" and not number:
+        raise Invalid("The signal must be SIGNAL_SIGKILL or SIGNAL_SIGTERM.")
+    else:
+        terminal = body.pty and (body.pty.size.rows, body.pty.size.cols)
+        _session().control(
+            process, closes_stdin=method == "CloseStdin", signal=number, terminal=terminal
+        )
+    return plain_json_response({})
+
+
+# -- files -----------------------------------------------------------------------------------
+
+
+class _Paths(Body):
+    path: str = ""
+    depth: Annotated[int, msgspec.Meta(ge=0, le=200)] = 0
+    source: str = ""
+    destination: str = ""
+
+
+class _Watch(Body):
+    path: str = ""
+    recursive: bool = False
+    include_entry: bool = False
+    allow_network_mounts: bool = False
+    watcher_id: str = ""
+
+
+def _describe_entry(info: FileInfo) -> dict[str, Any]:
+    """There is only one uid, so every file belongs to whoever asks."""
+    kind = (
+        "DIRECTORY" if stat.S_ISDIR(info.mode) else "SYMLINK" if stat.S_ISLNK(info.mode) else "FILE"
+    )
+    owner = _user() or _session().workspace.setup.user
+    metadata = {
+        n[len(_XATTR_PREFIX) :]: v for n, v in info.xattrs.items() if n.startswith(_XATTR_PREFIX)
+    }
+    return {
+        "name": posixpath.basename(info.path),
+        "path": info.path,
+        "type": f"FILE_TYPE_{kind}",
+        "size": str(info.size),
+        "mode": info.mode & 0o777,
+        "permissions": stat.filemode(info.mode & 0xFFFF),
+        "owner": owner,
+        "group": owner,
+        "modifiedTime": format_time(max(0.0, min(info.modified_at, 2e11))),
+        **({"symlinkTarget": info.link_target} if info.link_target else {}),
+        **({"metadata": metadata} if metadata else {}),
+    }
+
+
+@blueprint.post("/filesystem.Filesystem/<any(Stat, MakeDir, Move, Remove, ListDir):method>")
+def change_files(method: str) -> Response:
+    """Perform a file operation."""
+    body = parse_body(_Paths)
+    path = _resolve(body.source if method == "Move" else body.path)
+    helpers: dict[str, list[Any]] = {
+        "Stat": ["stat"],
+        "MakeDir": ["make_directory"],
+        "Move": ["move", _resolve(body.destination)],
+        "Remove": ["remove"],
+        "ListDir": ["list", body.depth or 1],
+    }
+    name, *arguments = helpers[method]
+    entries = [*map(_describe_entry, _session().run_helper(name, path, *arguments))]
+    if method == "ListDir":
+        return plain_json_response({"entries": entries})
+    return plain_json_response({"entry": entries[0]} if entries else {})
+
+
+def _describe_event(line: bytes, *, has_entry: bool) -> dict[str, Any]:
+    event = decode_line(line, FileEvent)
+    entry = {"entry": _describe_entry(event.info)} if has_entry and event.info else {}
+    return {"name": event.name, "type": f"EVENT_TYPE_{event.kind.upper()}", **entry}
+
+
+@blueprint.post("/filesystem.Filesystem/WatchDir")
+def watch_directory() -> Response:
+    """Stream the changes in a directory."""
+    body = _parse_stream_request(_Watch)
+
+    def watch() -> Generator[dict[str, Any]]:
+        helper = _session().start_helper("watch", _resolve(body.path), body.recursive)
+        lines = split_lines(_session().stream_helper(helper))
+        next(filter(None, lines), None)  # the watch is set up
+        g.has_started = True
+        yield {"start": {}}
+        for line in lines:
+            yield (
+                {"filesystem": _describe_event(line, has_entry=body.include_entry)}
+                if line
+                else {"keepalive": {}}
+            )
+
+    return _stream(watch)
+
+
+@blueprint.post("/filesystem.Filesystem/CreateWatcher")
+def create_watcher() -> Response:
+    """Start to collect the changes in a directory."""
+    body, session = parse_body(_Watch), _session()
+    helper = session.start_helper("watch", _resolve(body.path), body.recursive)
+    while not (output := session.read(helper.id, 0)).chunks and not output.end:
+        continue
+    if output.end or output.chunks[0][0] != "stdout":
+        b"".join(session.stream_helper(helper))  # raises its error
+    return plain_json_response({"watcherId": f"{helper.id}.{int(body.include_entry)}"})
+
+
+@blueprint.post("/filesystem.Filesystem/GetWatcherEvents")
+def take_watcher_events() -> Response:
+    """Return the changes since the last call."""
+    process, _, has_entry = parse_body(_Watch).watcher_id.partition(".")
+    output = _session().call(protocol.TakeLines(process=process), Output)
+    if output.end is not None:
+        raise NotFound("The watcher has stopped.")
+    lines = [line for line in output.chunks[0][1].splitlines() if line != b"null"]
+    return plain_json_response(
+        {"events": [_describe_event(n, has_entry=has_entry == "1") for n in lines]}
+    )
+
+
+@blueprint.post("/filesystem.Filesystem/RemoveWatcher")
+def remove_watcher() -> Response:
+    """Stop a watcher."""
+    _session().control(parse_body(_Watch).watcher_id.partition(".")[0], signal=signal.SIGKILL)
+    return plain_json_response({})
+
+
+@blueprint.get("/files")
+def download() -> Response:
+    """Return a file. A browser must never render it: this may be the website's origin."""
+    size, chunks = _session().read_file(_resolve(request.args.get("path", "")))
+    headers = {
+        "Content-Disposition": "attachment",
+        **({"Content-Length": str(size)} if size else {}),
+    }
+    return Response(
+        stream_with_context(chunks), content_type="application/octet-stream", headers=headers
+    )
+
+
+@blueprint.post("/files")
+def upload() -> Response:
+    """Write one or several files."""
+    path = request.args.get("path")
+    pairs = (
+        (name.lower(), value)
+        for name, value in request.headers
+        if name.lower().startswith(_METADATA_HEADER_PREFIX)
+    )
+    metadata = {name[len(_METADATA_HEADER_PREFIX) :]: value for name, value in pairs}
+    if request.mimetype == "multipart/form-data":
+        files = [
+            (path or part.filename or "", _read_chunks(part.stream))
+            for part in request.files.getlist("file")
+        ]
+    else:
+        is_compressed = request.content_encoding == "gzip"
+        files = [
+            (
+                path or "",
+                _decompress(_read_chunks(request.stream))
+                if is_compressed
+                else _read_chunks(request.stream),
+            )
+        ]
+    if not all(name for name, _ in files):
+        raise Invalid("A file needs a path.")
+    written = (
+        _session().run_helper("write", _resolve(name), _XATTR_PREFIX, metadata, stdin=chunks)
+        for name, chunks in files
+    )
+    entries = map(_describe_entry, itertools.chain.from_iterable(written))
+    names = ("name", "path", "metadata")
+    return plain_json_response(
+        [{"type": "file", **{n: entry[n] for n in names if n in entry}} for entry in entries]
+    )
+
+
+def _read_chunks(stream: IO[bytes]) -> Iterable[bytes]:
+    return iter(partial(stream.read, _CHUNK_BYTES), b"")
+
+
+def _decompress(chunks: Iterable[bytes]) -> Generator[bytes]:
+    """Yield gzip's content in small pieces, however well it is compressed. Raises HTTPException."""
+    decompressor = zlib.decompressobj(zlib.MAX_WBITS | 16)
+    with contextlib.suppress(zlib.error):  # reported below
+        for chunk in itertools.chain(chunks, [b""]):
+            data = decompressor.decompress(chunk, _CHUNK_BYTES)
+            while data:
+                yield data
+                data = decompressor.decompress(decompressor.unconsumed_tail, _CHUNK_BYTES)
+    if not decompressor.eof:
+        raise BadRequest("The body is not complete gzip data.")

@@ -1,0 +1,106 @@
+"""Forwards an HTTP request to a port in a workspace."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator
+from functools import partial
+from urllib.parse import quote
+
+import h11
+from flask import Response, request, stream_with_context
+from werkzeug.exceptions import BadGateway
+
+from accord.apps.workspaces.e2b.common import error_response
+from accord.apps.workspaces.session import Session
+from accord.core.model.errors import Invalid
+from accord.gateway.http.auth import TOKEN_COOKIE
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.tls.credentials import PROXY_USER_HEADER
+
+_HOP_HEADERS = (
+    "connection",
+    "keep-alive",
+    "transfer-encoding",
+    "te",
+    "trailer",
+    "upgrade",
+    "expect",
+)
+_OWN_HEADERS = ("e2b-traffic-access-token", "e2b-sandbox-id", "e2b-sandbox-port")
+
+
+def forward(session: Session, port: int, *, has_own_origin: bool) -> Response:
+    """Return the port's response. Without an origin of its own, no browser may run it or take its cookies."""
+    if (
+        "upgrade" in request.headers.get("Connection", "").lower()
+        and "websocket" in request.headers.get("Upgrade", "").lower()
+    ):
+        return error_response(501, "Accord does not forward WebSocket connections.")
+    helper, parser = (
+        session.start_helper("connect", port, has_stdin=True),
+        h11.Connection(h11.CLIENT),
+    )
+    events = _parse(parser, session.stream_helper(helper))
+    try:
+        with contextlib.suppress(
+            Invalid
+        ):  # the connection has ended, and the helper's output says why
+            session.write(helper.id, _encode_request(parser))
+        head = next((event for event in events if isinstance(event, h11.Response)), None)
+    except Invalid as error:
+        raise BadGateway(
+            f"The sandbox is running, but its port is not open. {error.message}"
+        ) from error
+    except h11.ProtocolError as error:
+        session.abandon(helper)
+        raise BadGateway("The request, or the port's response, is not valid HTTP.") from error
+    if head is None:
+        raise BadGateway("The port has closed the connection without a response.")
+    headers = [(name.decode(), value.decode("latin-1")) for name, value in head.headers]
+    headers = [pair for pair in headers if _may_pass(*pair, has_own_origin=has_own_origin)]
+    headers += [] if has_own_origin else [("Content-Security-Policy", "sandbox")]
+
+    def read_body() -> Generator[bytes]:
+        with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):  # cut off
+            yield from (bytes(event.data) for event in events if isinstance(event, h11.Data))
+
+    return Response(stream_with_context(read_body()), head.status_code, headers)
+
+
+def _may_pass(name: str, value: str, *, has_own_origin: bool) -> bool:
+    if name == "set-cookie":  # one with a domain would reach other workspaces
+        return has_own_origin and "domain" not in value.lower().partition(";")[2]
+    return name not in (*_HOP_HEADERS, PROXY_USER_HEADER.lower())  # the proxy would believe it
+
+
+def _encode_request(parser: h11.Connection) -> Generator[bytes]:
+    target = request.environ.get("REQUEST_URI") or quote(request.full_path, "/?=&%")
+    headers = [
+        (name.encode(), value.encode("latin-1"))
+        for name, value in request.headers
+        if name.lower() not in (*_HOP_HEADERS, *_OWN_HEADERS)
+        and value
+        and f"{TOKEN_COOKIE}=" not in value
+    ]
+    is_chunked = "Transfer-Encoding" in request.headers
+    headers += [(b"Connection", b"close"), *[(b"Transfer-Encoding", b"chunked")] * is_chunked]
+    yield parser.send(h11.Request(method=request.method, target=target, headers=headers)) or b""
+    for chunk in iter(partial(request.stream.read, 64 << 10), b""):
+        yield parser.send(h11.Data(data=chunk)) or b""
+    yield parser.send(h11.EndOfMessage()) or b""
+
+
+def _parse(parser: h11.Connection, chunks: Generator[bytes]) -> Generator[object]:
+    """Yield the events of one response."""
+    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
+    with contextlib.closing(chunks):
+        while not isinstance(
+            event := parser.next_event(), (h11.EndOfMessage, h11.ConnectionClosed)
+        ):
+            if event is not h11.NEED_DATA:
+                yield event
+            elif (chunk := next(chunks, None)) != b"":
+                parser.receive_data(chunk or b"")
+            elif is_disconnected():
+                return

@@ -1,0 +1,1 @@
+"""Runs workspaces on an executor. Start reading at ``host``."""

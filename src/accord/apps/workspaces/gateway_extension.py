@@ -1,0 +1,40 @@
+"""What workspaces add to the gateway."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from accord.apps.workspaces import api, mcp_tools, pages
+from accord.apps.workspaces.e2b import control, sandbox_app
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.services import describe_state
+from accord.gateway.extension import GatewayExtension, MenuItem
+from accord.gateway.http.auth import current_services
+from accord.metrics import catalog
+from accord.metrics.catalog import Sample
+
+
+def _collect_metrics() -> list[Sample]:
+    found = current_services().judicator.channel.call(WorkspaceCalls.list_all_workspaces)
+    counts = Counter(describe_state(workspace, found.now) for workspace in found.items)
+    return [
+        *(
+            Sample(catalog.WORKSPACES, counts[state], (state,))
+            for state in ("running", "idle", "paused")
+        ),
+        Sample(catalog.WORKSPACE_MEMORY, sum(w.setup.memory for w in found.items if w.executor)),
+        Sample(catalog.WORKSPACES_RESTARTED, sum(bool(w.restart_count) for w in found.items)),
+    ]
+
+
+WORKSPACES = GatewayExtension(
+    apis=[api.api],
+    compat_apis=[control.blueprint],
+    pages=[pages.blueprint],
+    menu=[
+        MenuItem(25, "Tasks", "web.workspaces.index", "Workspaces", lambda who: who.sees_machines)
+    ],
+    metrics=_collect_metrics,
+    mcp_tools=mcp_tools.TOOLS,
+    wrap_wsgi=sandbox_app.wrap,
+)

@@ -1,0 +1,208 @@
+"""File operations, watching and connections to ports. Each runs in a fork of the agent, like a command.
+
+A helper writes its result to standard output, as lines of JSON or as raw bytes. If it fails, it exits with
+the error's number, after writing the message to standard error.
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import json
+import os
+import select
+import shutil
+import stat
+import struct
+
+from accord.apps.workspaces.guest.layers import remove
+from accord.sandbox.guest.image_init import call_libc
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from typing import Any
+
+_CHUNK_BYTES = 64 << 10
+_INOTIFY_EVENT = struct.Struct("iIII")
+_EVENT_NAMES = {
+    0x100: "create",
+    0x80: "create",
+    0x2: "write",
+    0x200: "remove",
+    0x40: "rename",
+    0x4: "chmod",
+}
+"""By the bits of inotify(7)."""
+_IN_Q_OVERFLOW, _IN_ISDIR = 0x4000, 0x4000_0000
+
+
+def _write_all(fd: int, data: bytes) -> None:
+    while data:
+        data = data[os.write(fd, data) :]
+
+
+def _print(value: Any) -> None:
+    _write_all(1, json.dumps(value).encode() + b"\n")
+
+
+def _describe(path: str) -> dict[str, Any]:
+    """Return the fields of ``protocol.FileInfo``. A link has the mode of its target, if that exists."""
+    own = os.lstat(path)
+    is_link = stat.S_ISLNK(own.st_mode)
+    status = os.stat(path) if is_link and os.path.exists(path) else own
+    try:
+        names = [name for name in os.listxattr(path) if name.startswith("user.")]
+        xattrs = {name: os.getxattr(path, name).decode("utf-8", "replace") for name in names}
+    except OSError:  # a broken link, or a file system without them
+        xattrs = {}
+    return {
+        "path": _to_text(os.path.abspath(path)),
+        "mode": status.st_mode,
+        "size": own.st_size,
+        "modified_at": own.st_mtime,
+        "link_target": _to_text(os.path.realpath(path)) if is_link else "",
+        "xattrs": {_to_text(name): value for name, value in xattrs.items()},
+    }
+
+
+def _to_text(name: str) -> str:
+    return os.fsencode(name).decode("utf-8", "replace")
+
+
+def _read(path: str) -> None:
+    """Write the size in 20 characters, and then that many bytes. A size of 0 stands for any number."""
+    with open(path, "rb", buffering=0) as file:
+        size = os.fstat(file.fileno()).st_size
+        _write_all(1, b"%20d" % size)
+        remaining = size or 1 << 62
+        while chunk := file.read(min(remaining, _CHUNK_BYTES)):
+            _write_all(1, chunk)
+            remaining -= len(chunk)
+
+
+def _write(path: str, xattr_prefix: str = "", xattrs: dict[str, str] | None = None) -> None:
+    """Write standard input to a file, whose attributes with that prefix become exactly ``xattrs``."""
+    os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
+    is_new = not os.path.lexists(path)
+    with open(path, "wb", buffering=0) as file:
+        if is_new:
+            os.fchmod(file.fileno(), 0o644)
+        while chunk := os.read(0, _CHUNK_BYTES):
+            _write_all(file.fileno(), chunk)
+    for name in _describe(path)["xattrs"] if xattr_prefix else ():
+        if name.startswith(xattr_prefix):
+            os.removexattr(path, name)
+    for name, value in (xattrs or {}).items():
+        os.setxattr(path, xattr_prefix + name, value.encode())
+    _print(_describe(path))
+
+
+def _walk(directory: str, depth: int) -> Iterator[str]:
+    for name in sorted(os.listdir(directory)):
+        yield (path := os.path.join(directory, name))
+        if depth > 1 and os.path.isdir(path) and not os.path.islink(path):
+            yield from _walk(path, depth - 1)
+
+
+def _list(path: str, depth: int) -> None:
+    for entry in _walk(path, depth):
+        if os.path.lexists(entry):
+            _print(_describe(entry))
+
+
+def _make_directory(path: str) -> None:
+    if os.path.lexists(path) and not os.path.isdir(path):
+        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
+    os.makedirs(path)
+    _print(_describe(path))
+
+
+def _move(path: str, destination: str) -> None:
+    os.lstat(path)
+    os.makedirs(os.path.dirname(os.path.abspath(destination)), exist_ok=True)
+    try:
+        os.rename(path, destination)
+    except OSError as error:
+        if error.errno != errno.EXDEV:  # overlayfs cannot rename a directory of the image
+            raise
+        shutil.move(path, destination)
+    _print(_describe(destination))
+
+
+def _watch(path: str, is_recursive: bool) -> None:
+    """Print null once the watch is set up, and then each event."""
+    os.listdir(path)
+    fd, directories = call_libc("inotify_init1", 0), {}
+
+    def add(directory: str) -> None:
+        mask = sum(_EVENT_NAMES)
+        directories[call_libc("inotify_add_watch", fd, os.fsencode(directory), mask)] = directory
+        for child in _walk(directory, 1) if is_recursive else ():
+            if os.path.isdir(child) and not os.path.islink(child):
+                add(child)
+
+    add(path)
+    _print(None)
+    while True:
+        for watch, mask, name in _parse_events(os.read(fd, _CHUNK_BYTES)):
+            entry = os.path.join(directories[watch], name)
+            kind = next((kind for bit, kind in _EVENT_NAMES.items() if mask & bit), None)
+            try:
+                if is_recursive and kind == "create" and mask & _IN_ISDIR:
+                    add(entry)
+                info = _describe(entry)
+            except FileNotFoundError:
+                info = None
+            if kind and name:
+                _print({"kind": kind, "name": _to_text(os.path.relpath(entry, path)), "info": info})
+
+
+def _parse_events(data: bytes) -> Iterator[tuple[int, int, str]]:
+    offset = 0
+    while offset < len(data):
+        watch, mask, _, size = _INOTIFY_EVENT.unpack_from(data, offset)
+        if mask & _IN_Q_OVERFLOW:
+            raise OSError(errno.EOVERFLOW, "There were too many events, and some are lost")
+        offset += _INOTIFY_EVENT.size + size
+        yield watch, mask, os.fsdecode(data[offset - size : offset].rstrip(b"\0"))
+
+
+def _connect(port: int) -> None:
+    """Relay between the standard streams and a port on the loopback interface."""
+    connection = _socket.socket(_socket.AF_INET)
+    if connection.connect_ex((b"127.0.0.1", port)):
+        connection = _socket.socket(_socket.AF_INET6)
+        if connection.connect_ex((b"::1", port)):
+            raise ConnectionRefusedError(errno.ECONNREFUSED, f"Nothing listens on port {port}")
+    targets = {0: connection.fileno(), connection.fileno(): 1}
+    while connection.fileno() in targets:
+        for source in select.select([*targets], [], [])[0]:
+            if chunk := os.read(source, _CHUNK_BYTES):
+                _write_all(targets[source], chunk)
+            else:
+                del targets[source]
+
+
+_HELPERS: dict[str, Callable[..., None]] = {
+    "read": _read,
+    "write": _write,
+    "stat": lambda path: _print(_describe(path)),
+    "list": _list,
+    "make_directory": _make_directory,
+    "move": _move,
+    "remove": remove,
+    "watch": _watch,
+    "connect": _connect,
+}
+
+
+def run_helper(name: str, arguments: str) -> int:
+    """Return the exit code. ``arguments`` is a JSON list."""
+    try:
+        _HELPERS[name](*json.loads(arguments))
+    except OSError as error:
+        subject = f": {_to_text(error.filename)}" if isinstance(error.filename, str) else ""
+        _write_all(2, f"{error.strerror or error}{subject}".encode("utf-8", "replace"))
+        return error.errno or errno.EIO
+    return 0

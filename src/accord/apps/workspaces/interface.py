@@ -1,0 +1,117 @@
+"""The remote calls of workspaces."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Protocol
+
+from accord.apps.workspaces.model import Deadline, Snapshot, Snapshots, Workspace, Workspaces
+from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Leases, Reply, Updates
+from accord.core.model.ids import UserName
+from accord.ports.calls import (
+    GATEWAYS,
+    HIDDEN,
+    JUDICATORS,
+    VISIBLE,
+    Callers,
+    ThriftService,
+    always,
+    never,
+    remote,
+    rpc,
+)
+
+SERVICE = ThriftService(
+    path=Path(__file__).with_name("workspaces.thrift"),
+    name="Workspaces",
+    request_documents=dict.fromkeys(
+        (Workspace, Deadline, Snapshot, Call, Reply, Host, Updates), 50_000
+    ),
+    response_documents=(Workspaces, Snapshots, Calls, Hosts, Leases),
+)
+_OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
+"""Volunteers run no workspaces, because nothing could check their results."""
+
+
+@remote(SERVICE)
+class WorkspaceCalls(Protocol):
+    """The documents. The gateway checks who owns them."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def create_workspace(self, workspace: Workspace) -> Workspace:
+        """Store a new workspace, unless its ID exists. Raises Invalid or StorageFull.
+
+        It has an hour to fetch its image. Its timeout starts when the caller moves its deadline.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def get_workspace(self, workspace_id: str) -> Workspace:
+        """Raises NotFound, also if it has timed out."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_workspaces(self, user: UserName) -> Workspaces:
+        """Return one user's workspaces."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_all_workspaces(self) -> Workspaces:
+        """Return the workspaces of all users; of more than 2,000, those that expire last."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
+        """Extend, shorten, pause or resume. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def delete_workspace(self, workspace_id: str) -> None:
+        """Delete it, if it exists."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def place_workspace(self, workspace_id: str) -> Workspace:
+        """Return it with an executor, if one has room. If its own is lost, that is recorded as a restart.
+
+        Raises NotFound, NotDone if it is paused, or Invalid if no executor could ever run it.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def put_snapshot(self, snapshot: Snapshot) -> None:
+        """Create or replace the snapshot with this name and ID. Raises Invalid or StorageFull."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_snapshots(self, user: UserName, name: str) -> Snapshots:
+        """Return those with this name. Without one, return all of the user's, without setups and logs."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
+        """Delete it, if it exists."""
+
+    @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
+    def open_workspace(self, executor: str, workspace_id: str, generation: int) -> Workspace:
+        """Let the executor read its blobs. Raises NotFound unless this generation is the executor's."""
+
+    @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
+    def update_workspaces(self, executor: str, updates: Updates) -> Leases:
+        """Store the updates durably. Raises StorageFull if a layer exceeds its user's quota."""
+
+
+@remote(SERVICE)
+class RelayCalls(Protocol):
+    """Carries calls from gateways to executors, which open no port."""
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    def relay_call(self, call: Call, wait: float) -> Reply:
+        """Pass a call to its executor, through another judicator if necessary."""
+
+    @rpc(callers=JUDICATORS, retry=never, visibility=HIDDEN)
+    def deliver_call(self, call: Call, wait: float) -> Reply:
+        """Pass a call to an executor that polls this judicator."""
+
+    @rpc(callers=JUDICATORS, retry=always, visibility=HIDDEN)
+    def list_hosts(self) -> Hosts:
+        """Return the executors that poll this judicator."""
+
+    @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
+    def poll_calls(self, executor: str, host: Host, wait: float) -> Calls:
+        """Return the calls for an executor as soon as there are any."""
+
+    @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
+    def send_reply(self, executor: str, reply: Reply) -> None:
+        """Complete a call, if it is still waiting."""

@@ -1,0 +1,1 @@
+"""Stores and places workspaces, and relays calls to their executors."""

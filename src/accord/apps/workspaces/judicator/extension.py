@@ -1,0 +1,52 @@
+"""What workspaces add to the judicator."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+
+from accord.apps.workspaces.judicator.handler import (
+    DeleteExpired,
+    WorkspaceHandler,
+    count_document_bytes,
+    workspace_blobs,
+)
+from accord.apps.workspaces.judicator.relay import Relay
+from accord.apps.workspaces.protocol import Host
+from accord.config import Settings
+from accord.core.model.ids import UserName
+from accord.judicator.extension import JudicatorExtension, Kernel
+from accord.ports.calls import Channel
+from accord.rpc.discovery import connect_to
+
+
+def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
+    """Build the extension."""
+    context, store = kernel.context, kernel.context.store
+
+    @functools.lru_cache(maxsize=16)
+    def connect(address: str) -> Channel:
+        options = {"connect_timeout": 0.5, "response_timeout": 2.0, "max_idle": 64}
+        return connect_to(settings, address, **options).channel
+
+    def list_peers() -> Mapping[str, Channel]:
+        return {address: connect(address) for address in kernel.list_peer_addresses()}
+
+    charged_at: dict[str, float] = {}
+
+    def charge_fair_share(host: Host) -> None:
+        now = context.clock.monotonic()
+        seconds, charged_at[host.name] = now - charged_at.get(host.name, now), now
+        for user, slots in host.slots_by_user.items():
+            kernel.charge_usage(UserName(user), slots * min(seconds, 10.0))
+
+    relay = Relay(context.clock, list_peers, charge_fair_share)
+    handler = WorkspaceHandler(context, relay)
+    return JudicatorExtension(
+        handlers=[handler, relay],
+        leader_jobs=[DeleteExpired(store)],
+        blob_roots=functools.partial(workspace_blobs, store),
+        storage_usage=functools.partial(count_document_bytes, store),
+        may_read_blob=handler.may_read_blob,
+        close=relay.close,
+    )

@@ -1,0 +1,189 @@
+"""Relays calls between gateways and executors, and knows which executors are there.
+
+Nothing here is stored. An executor polls one judicator, and the others forward to that one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping
+from concurrent import futures
+from functools import partial
+
+from accord.apps.workspaces.interface import RelayCalls
+from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Outcome, Reply
+from accord.clock import call_in_thread
+from accord.core.model.errors import AccordError, Unavailable
+from accord.ports.calls import Channel
+from accord.ports.clock import Clock
+
+POLL_SECONDS = 3.0
+_PRESENCE_SECONDS = POLL_SECONDS + 2.0
+"""An executor is present for this long after its poll has begun."""
+_MAX_WAIT_SECONDS = 10.0
+_MAX_CALLS_PER_POLL = 16
+_PEER_TIMEOUT_SECONDS = 1.0
+_PEER_CACHE_TTL_SECONDS = 0.5
+
+
+class _Mailbox:
+    def __init__(self, host: Host, lock: threading.Lock) -> None:
+        self.host, self.polled_at, self.poll_count = host, 0.0, 0
+        self.calls: deque[Call] = deque()
+        self.has_calls = threading.Condition(lock)
+
+
+class _Waiter:
+    def __init__(self) -> None:
+        self.done = threading.Event()
+        self.reply: Reply | None = None
+
+
+class Relay(RelayCalls):
+    """Implements ``RelayCalls``.
+
+    Args:
+        list_peers: returns a channel to each other judicator, by address. Raises AccordError.
+        on_poll: receives each executor's offer.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        list_peers: Callable[[], Mapping[str, Channel]],
+        on_poll: Callable[[Host], None],
+    ) -> None:
+        self._clock, self._list_peers, self._on_poll = clock, list_peers, on_poll
+        self._lock, self._peer_lock = threading.Lock(), threading.Lock()
+        self._mailboxes: dict[str, _Mailbox] = {}
+        self._waiters: dict[tuple[str, str], _Waiter] = {}
+        """By executor and call."""
+        self._remote_hosts: Mapping[str, tuple[Host, Channel]] = {}
+        self._remote_hosts_at = float("-inf")
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Complete all waiting calls."""
+        with self._lock:
+            self._is_closed = True
+            for mailbox in self._mailboxes.values():
+                mailbox.has_calls.notify_all()
+            for waiter in self._waiters.values():
+                waiter.done.set()
+
+    # -- executors ---------------------------------------------------------------------------
+
+    def poll_calls(self, executor: str, host: Host, wait: float) -> Calls:
+        self._on_poll(host)
+        with self._lock:
+            if self._is_closed:
+                raise Unavailable("The judicator is stopping.")
+            mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
+            mailbox.host, mailbox.polled_at = host, self._clock.monotonic()
+            mailbox.poll_count = number = mailbox.poll_count + 1
+            mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
+            if not mailbox.calls:
+                self._clock.wait(mailbox.has_calls, min(wait, POLL_SECONDS))
+            count = (
+                min(len(mailbox.calls), _MAX_CALLS_PER_POLL) if mailbox.poll_count == number else 0
+            )
+            return Calls(tuple(mailbox.calls.popleft() for _ in range(count)))
+
+    def send_reply(self, executor: str, reply: Reply) -> None:
+        with self._lock:
+            if waiter := self._waiters.get((executor, reply.id)):
+                waiter.reply = reply
+                waiter.done.set()
+
+    # -- gateways and peers ------------------------------------------------------------------
+
+    def relay_call(self, call: Call, wait: float) -> Reply:
+        if self._find_local(call.executor, call.session):
+            reply = self.deliver_call(call, wait)
+            if reply.outcome is not Outcome.NOT_STARTED or self._find_local(
+                call.executor, call.session
+            ):
+                return reply
+        host, peer = self._remote_hosts.get(call.executor) or (None, None)
+        if host is None or peer is None or host.session != call.session:
+            self._refresh_remote_hosts()
+            return Reply(id=call.id, outcome=Outcome.NOT_STARTED)
+        try:
+            reply = peer.call(RelayCalls.deliver_call, call, wait)
+        except Unavailable as error:
+            is_unknown = error.fields.get("done") == "unknown"
+            reply = Reply(
+                id=call.id, outcome=Outcome.PENDING if is_unknown else Outcome.NOT_STARTED
+            )
+        if reply.outcome in (Outcome.PENDING, Outcome.NOT_STARTED):
+            self._refresh_remote_hosts()
+        return reply
+
+    def deliver_call(self, call: Call, wait: float) -> Reply:
+        key, waiter = (call.executor, call.id), _Waiter()
+        with self._lock:
+            mailbox = self._find_local(call.executor, call.session)
+            if mailbox is None or self._is_closed:
+                return Reply(id=call.id, outcome=Outcome.NOT_STARTED)
+            self._waiters[key] = waiter
+            mailbox.calls.append(call)
+            mailbox.has_calls.notify_all()
+        self._clock.wait_event(waiter.done, min(wait, _MAX_WAIT_SECONDS))
+        with self._lock:
+            if self._waiters.get(key) is waiter:
+                del self._waiters[key]
+            if is_queued := any(queued is call for queued in mailbox.calls):
+                mailbox.calls.remove(call)
+        outcome = Outcome.NOT_STARTED if is_queued else Outcome.PENDING
+        return waiter.reply or Reply(id=call.id, outcome=outcome)
+
+    def list_hosts(self) -> Hosts:
+        with self._lock:
+            self._mailboxes = {
+                name: box for name, box in self._mailboxes.items() if self._is_present(box)
+            }
+            return Hosts(tuple(mailbox.host for mailbox in self._mailboxes.values()))
+
+    # -- the whole cluster -------------------------------------------------------------------
+
+    def has_session(self, executor: str, session: str) -> bool:
+        """Return whether this process of an executor polls any judicator."""
+        if self._find_local(executor, session):
+            return True
+        self._refresh_remote_hosts()
+        host, _ = self._remote_hosts.get(executor) or (None, None)
+        return host is not None and host.session == session
+
+    def find_all_hosts(self) -> dict[str, Host]:
+        """Return the executors that poll any judicator, by name."""
+        self._refresh_remote_hosts()
+        hosts = {name: host for name, (host, _) in self._remote_hosts.items()}
+        return hosts | {host.name: host for host in self.list_hosts().items}
+
+    def _is_present(self, mailbox: _Mailbox) -> bool:
+        return self._clock.monotonic() < mailbox.polled_at + _PRESENCE_SECONDS
+
+    def _find_local(self, executor: str, session: str) -> _Mailbox | None:
+        mailbox = self._mailboxes.get(executor)
+        is_found = mailbox and mailbox.host.session == session and self._is_present(mailbox)
+        return mailbox if is_found else None
+
+    def _refresh_remote_hosts(self) -> None:
+        """A judicator that does not respond counts as having none. Its executors soon poll another."""
+        with self._peer_lock:
+            if self._clock.monotonic() < self._remote_hosts_at + _PEER_CACHE_TTL_SECONDS:
+                return
+            try:
+                peers = self._list_peers().values()
+            except AccordError:  # keep the last ones
+                return
+            answers = {call_in_thread(partial(p.call, RelayCalls.list_hosts)): p for p in peers}
+            done = futures.wait(answers, _PEER_TIMEOUT_SECONDS).done
+            self._remote_hosts = {
+                host.name: (host, answers[answer])
+                for answer in done
+                if not answer.exception()
+                for host in answer.result().items
+            }
+            self._remote_hosts_at = self._clock.monotonic()

@@ -1,0 +1,118 @@
+"""The tools with which a language model uses a workspace."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+from accord.apps.workspaces import services
+from accord.apps.workspaces.model import Deadline, Expiry
+from accord.apps.workspaces.session import Session
+from accord.core.model.errors import Invalid
+from accord.gateway.extension import McpTool
+from accord.gateway.http.auth import current_caller, current_services
+
+A = TypeVar("A", bound=msgspec.Struct)
+_MAX_TEXT_BYTES = 64 << 10
+_IDLE_TIMEOUT_SECONDS = 3600.0
+
+
+class _Create(msgspec.Struct, forbid_unknown_fields=True):
+    template: str = "base"
+
+
+class _Target(msgspec.Struct, forbid_unknown_fields=True):
+    workspace: str
+
+
+class _Run(_Target):
+    command: str
+    timeout: float = 60.0
+
+
+class _Write(_Target):
+    path: str
+    text: str
+
+
+def _open(target: _Target) -> Session:
+    """Each use extends its life, and resumes it."""
+    session = services.open_session(target.workspace)
+    session.move_deadline(Deadline(seconds=_IDLE_TIMEOUT_SECONDS, only_extends=True))
+    return session
+
+
+def _create(arguments: _Create) -> str:
+    context, user, template = current_services(), current_caller().user, arguments.template
+    setup, fields = (
+        services.find_setup(context, user, template),
+        {"on_timeout": Expiry.STOP, "network": True},
+    )
+    session = services.create_workspace(
+        context, user, template, setup, timeout=_IDLE_TIMEOUT_SECONDS, **fields
+    )
+    return session.workspace.id
+
+
+def _run(arguments: _Run) -> str:
+    if not 0 < arguments.timeout <= _IDLE_TIMEOUT_SECONDS:
+        raise Invalid(f"timeout must be above 0, and at most {_IDLE_TIMEOUT_SECONDS:.0f}.")
+    session = _open(arguments)
+    with services.hold_stream(session.workspace.user):
+        end, output = session.run(arguments.command, _MAX_TEXT_BYTES, timeout=arguments.timeout)
+    notes = [
+        end.describe(),
+        *["only the end of the output is shown"] * (len(output) == _MAX_TEXT_BYTES),
+    ]
+    if count := session.workspace.restart_count:
+        notes.append(
+            f"restarts of the workspace so far, each of which ended all processes: {count}"
+        )
+    return f"{output.decode('utf-8', 'replace')}\n[{'; '.join(notes)}]"
+
+
+def _write(arguments: _Write) -> str:
+    session = _open(arguments)
+    data = arguments.text.encode("utf-8", "replace")
+    (info,) = session.run_helper("write", session.resolve(arguments.path), stdin=[data])
+    return f"Wrote {info.size} bytes to {info.path}."
+
+
+def _delete(arguments: _Target) -> str:
+    services.open_session(arguments.workspace).delete()
+    return "The workspace is deleted."
+
+
+def _define(description: str, arguments_type: type[A], function: Callable[[A], str]) -> McpTool:
+    def call(arguments: Mapping[str, Any]) -> str:
+        try:
+            parsed = msgspec.convert(arguments, arguments_type)
+        except msgspec.ValidationError as error:
+            raise Invalid(f"{error}.") from error
+        return function(parsed)
+
+    schema = msgspec.json.schema(arguments_type)["$defs"][arguments_type.__name__]
+    return McpTool(
+        description=description,
+        properties=schema["properties"],
+        required=schema["required"],
+        call=call,
+    )
+
+
+TOOLS = {
+    "create_workspace": _define(
+        "Create a Linux sandbox whose files persist between commands, and return its id.",
+        _Create,
+        _create,
+    ),
+    "run_in_workspace": _define(
+        "Run a shell command in a workspace, and return its output. timeout is in seconds.",
+        _Run,
+        _run,
+    ),
+    "write_workspace_file": _define("Write a text file in a workspace.", _Write, _write),
+    "delete_workspace": _define("Delete a workspace with its files.", _Target, _delete),
+}

@@ -1,0 +1,37 @@
+"""The pages that list workspaces, and show one with its commands and restarts."""
+
+from __future__ import annotations
+
+from flask import Blueprint, redirect, render_template, url_for
+from werkzeug.wrappers import Response
+
+from accord.apps.workspaces import services
+from accord.apps.workspaces.api import workspace_out
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.gateway.http.auth import current_caller, current_services
+
+blueprint = Blueprint("workspaces", __name__, url_prefix="/workspaces", template_folder="templates")
+
+
+@blueprint.get("")
+def index() -> str:
+    """List the caller's workspaces, or for an administrator everyone's."""
+    if current_caller().admin:
+        found = current_services().judicator.channel.call(WorkspaceCalls.list_all_workspaces).items
+    else:
+        found = tuple(services.list_own_workspaces())
+    return render_template("workspaces.html", workspaces=[*map(workspace_out, found)])
+
+
+@blueprint.get("/<workspace_id>")
+def show(workspace_id: str) -> str:
+    """Show a workspace."""
+    workspace = services.open_session(workspace_id, is_reading=True).workspace
+    return render_template("workspace.html", workspace=workspace_out(workspace))
+
+
+@blueprint.post("/<workspace_id>/delete")
+def delete(workspace_id: str) -> Response:
+    """Kill a workspace."""
+    services.open_session(workspace_id).delete()
+    return redirect(url_for(".index"), 303)

@@ -1,0 +1,283 @@
+"""What users do with workspaces and snapshots, whichever API they call."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import threading
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Literal
+
+from flask import request
+from msgspec.structs import replace
+from werkzeug.exceptions import TooManyRequests
+
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import (
+    MAX_TIMEOUT_SECONDS,
+    MIN_MEMORY_BYTES,
+    Deadline,
+    Expiry,
+    Setup,
+    Snapshot,
+    Workspace,
+    owner_key,
+)
+from accord.apps.workspaces.protocol import Measure, Usage
+from accord.apps.workspaces.session import Session, WorkspaceGone, shell_argv
+from accord.config import MAX_STREAMS_PER_PROCESS
+from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
+from accord.core.model.ids import UserName
+from accord.core.model.user import Role
+from accord.gateway.http.auth import Services, current_caller, current_services
+from accord.gateway.http.slow_clients import MARK_STREAM_KEY
+
+DEFAULT_TEMPLATES = ("base", "code-interpreter-v1")
+"""Unless a user has their own of these names, they are the executors' toolchains."""
+NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
+_MAX_METADATA_CHARS = 2048
+_READY_TIMEOUT_SECONDS = 300.0
+_open_streams: Counter[UserName] = Counter()
+_streams_lock = threading.Lock()
+
+
+def open_session(workspace_id: str, *, is_reading: bool = False, generation: int = 0) -> Session:
+    """Return a session for the caller's workspace. Raises NotFound for another user's, except to an admin."""
+    caller, services = current_caller(), current_services()
+    caller.require_role(Role.READER if is_reading else Role.SUBMITTER)
+    workspace = fetch_workspace(services, workspace_id)
+    if workspace.user != caller.user and not caller.admin:
+        raise _describe_missing(workspace_id)
+    return Session(services, workspace, generation)
+
+
+def fetch_workspace(services: Services, workspace_id: str) -> Workspace:
+    """Return anyone's workspace. Raises WorkspaceGone."""
+    try:
+        if NAME_PATTERN.fullmatch(workspace_id):
+            return services.judicator.channel.call(WorkspaceCalls.get_workspace, workspace_id)
+    except NotFound as error:
+        raise _describe_missing(workspace_id) from error
+    raise _describe_missing(workspace_id)
+
+
+def _describe_missing(workspace_id: str) -> WorkspaceGone:
+    return WorkspaceGone(f"The workspace {workspace_id[:64]} was not found. It may have timed out.")
+
+
+def list_own_workspaces() -> Sequence[Workspace]:
+    """Return summaries, the newest first."""
+    channel = current_services().judicator.channel
+    return channel.call(WorkspaceCalls.list_workspaces, current_caller().user).items
+
+
+def describe_state(workspace: Workspace, now: float) -> Literal["running", "idle", "paused"]:
+    """Return ``running``, ``paused``, or ``idle`` if it has no sandbox and the next request starts one."""
+    if workspace.is_paused(now):
+        return "paused"
+    return "running" if workspace.executor else "idle"
+
+
+@contextlib.contextmanager
+def hold_stream(user: UserName) -> Iterator[None]:
+    """Count the current request as a stream, instead of among the website's. Raises TooManyRequests."""
+    with _streams_lock:
+        # Whatever one user holds, another can get half of what is left.
+        if _open_streams[user] >= MAX_STREAMS_PER_PROCESS - _open_streams.total():
+            raise TooManyRequests(
+                "Too many of your requests to workspaces are open.", retry_after=2
+            )
+        _open_streams[user] += 1
+    try:
+        request.environ.get(MARK_STREAM_KEY, lambda: None)()
+        yield
+    finally:
+        with _streams_lock:
+            _open_streams[user] -= 1
+
+
+# -- creating --------------------------------------------------------------------------------
+
+
+def check_timeout(seconds: float) -> float:
+    """Return the seconds. Raises Invalid."""
+    if not 0 <= seconds <= MAX_TIMEOUT_SECONDS:
+        raise Invalid(
+            f"A timeout must be between 0 and {MAX_TIMEOUT_SECONDS:.0f} seconds.", field="timeout"
+        )
+    return seconds
+
+
+def create_workspace(
+    services: Services, user: UserName, template: str, setup: Setup, **fields: Any
+) -> Session:
+    """Store a workspace and start it. ``fields`` are those of ``Workspace``. On failure, none is left."""
+    workspace = Workspace(
+        id=owner_key(user) + services.ids.random_string()[:24],
+        user=user,
+        secret=services.ids.random_string(),
+        template=template,
+        setup=setup,
+        **fields,
+    )
+    _check_workspace(workspace)
+    created = services.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
+    session = Session(services, created)
+    with contextlib.ExitStack() as on_failure:
+        on_failure.callback(session.delete)
+        session.call(Measure(), Usage)
+        _run_start_commands(session)
+        session.move_deadline(Deadline(seconds=workspace.timeout))
+        on_failure.pop_all()
+    return session
+
+
+def _check_workspace(workspace: Workspace) -> None:
+    check_timeout(workspace.timeout)
+    if workspace.setup.memory < MIN_MEMORY_BYTES:
+        raise Invalid(
+            f"A workspace needs at least {MIN_MEMORY_BYTES >> 20} MiB of memory.", field="memory"
+        )
+    if (
+        sum(len(key) + len(value) + 2 for key, value in workspace.metadata.items())
+        > _MAX_METADATA_CHARS
+    ):
+        raise Invalid(
+            f"Metadata can have {_MAX_METADATA_CHARS} characters in all.", field="metadata"
+        )
+    if any(
+        not name or "=" in name or "\0" in name + value
+        for name, value in workspace.setup.env.items()
+    ):
+        raise Invalid(
+            "A variable needs a name without '=', and must not contain NUL bytes.", field="env"
+        )
+
+
+def _run_start_commands(session: Session) -> None:
+    start_command, ready_command = session.workspace.setup.start_commands or ("", "")
+    if start_command:
+        session.abandon(session.start(shell_argv(start_command), text=start_command))
+    if ready_command:
+        loop = f"until (\n{ready_command}\n); do sleep 0.5; done"
+        end, output = session.run(loop, 500, timeout=_READY_TIMEOUT_SECONDS)
+        if end.exit_code != 0:
+            raise Invalid(f"The template did not become ready: {output.decode('utf-8', 'replace')}")
+
+
+def find_setup(services: Services, user: UserName, template: str) -> Setup:
+    """Return what a name stands for: a snapshot as ``NAME``, ``NAME:TAG`` or ``NAME:ID``, or an environment.
+
+    Raises NotFound.
+    """
+    name, _, tag = template.partition(":")
+    for snapshot in list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ():
+        if snapshot.is_ready and (tag or "default") in (*snapshot.tags, snapshot.id):
+            return snapshot.setup
+    default_name = services.settings.gateway.compat_environment("e2b")
+    names = [template, *([default_name] if default_name and template in DEFAULT_TEMPLATES else [])]
+    for name in filter(NAME_PATTERN.fullmatch, names):
+        for environment in services.judicator.find_environments(user, name, "").all:
+            return Setup(environment=environment)
+    if template in DEFAULT_TEMPLATES and not default_name:
+        return Setup()
+    raise NotFound(
+        f"The template {names[-1][:200]} does not exist. Take a snapshot, or create an environment of that "
+        "name: accord env create NAME --image REFERENCE",
+        field="template",
+    )
+
+
+def customize(setup: Setup, env: Mapping[str, str], memory: int | None, cpus: int | None) -> Setup:
+    """Return a template's setup with what a request has added."""
+    return replace(
+        setup, env={**setup.env, **env}, memory=memory or setup.memory, cpus=cpus or setup.cpus
+    )
+
+
+# -- pausing, forks and snapshots ------------------------------------------------------------
+
+
+def pause(session: Session, *, keeps_processes: bool) -> None:
+    """Return once the files are stored."""
+    if session.workspace.executor:
+        session.commit()
+    session.move_deadline(
+        Deadline(seconds=0.0, pause=Expiry.FREEZE if keeps_processes else Expiry.STOP)
+    )
+
+
+def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
+    """Return a workspace's current files. Raises NotSupported if it has processes that would be missed."""
+    state = describe_state(session.workspace, current_services().clock.now())
+    if state == "paused" and session.workspace.executor and needs_processes:
+        raise NotDone("The workspace is paused with its processes. Resume it first.")
+    has_processes = state == "running" and session.commit().has_processes
+    if needs_processes and has_processes:
+        raise NotSupported(
+            "Only files can be copied, and this workspace has running processes or code contexts. End them "
+            "first, or take a snapshot without memory."
+        )
+    return session.workspace.setup
+
+
+def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
+    """Start a new workspace with a captured setup, and otherwise like this one."""
+    original = session.workspace
+    names = ("metadata", "network", "has_private_ports", "on_timeout", "resumes_on_request")
+    fields = {name: getattr(original, name) for name in names}
+    fields["timeout"] = original.timeout if timeout is None else timeout
+    return create_workspace(current_services(), original.user, original.template, setup, **fields)
+
+
+def take_snapshot(session: Session, name: str, *, needs_processes: bool) -> Snapshot:
+    """Store a workspace's files under ``NAME`` or ``NAME:TAG``, or under a new name if that is empty."""
+    services = current_services()
+    snapshot_id = services.ids.random_string()[:20]
+    name, tags = parse_name(name or snapshot_id)
+    snapshot = Snapshot(
+        user=session.workspace.user,
+        name=name,
+        id=snapshot_id,
+        tags=tags or ("default",),
+        setup=capture_setup(session, needs_processes=needs_processes),
+        source=session.workspace.id,
+        created_at=services.clock.now(),
+    )
+    services.judicator.channel.call(WorkspaceCalls.put_snapshot, snapshot)
+    return snapshot
+
+
+def parse_name(text: str) -> tuple[str, tuple[str, ...]]:
+    """Return the name and the tags in ``NAME`` or ``NAME:TAG``. Raises Invalid."""
+    name, *tags = text.split(":", 1)
+    if not all(map(NAME_PATTERN.fullmatch, (name, *tags))):
+        raise Invalid(
+            "A name or a tag has up to 128 letters, digits, dots, hyphens and underscores.",
+            field="name",
+        )
+    return name, (*tags,)
+
+
+def list_snapshots(services: Services, user: UserName, name: str = "") -> Sequence[Snapshot]:
+    """See ``WorkspaceCalls.list_snapshots``."""
+    return services.judicator.channel.call(WorkspaceCalls.list_snapshots, user, name).items
+
+
+def delete_snapshots(template: str) -> None:
+    """Delete the caller's snapshots with this name, or this name and tag.
+
+    Raises NotFound if there are none.
+    """
+    services, user, (name, _, tag) = (
+        current_services(),
+        current_caller().user,
+        template.partition(":"),
+    )
+    found = list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ()
+    found = [snapshot for snapshot in found if not tag or tag in (*snapshot.tags, snapshot.id)]
+    if not found:
+        raise NotFound(f"There is no snapshot {template[:200]}.")
+    for snapshot in found:
+        services.judicator.channel.call(WorkspaceCalls.delete_snapshot, user, name, snapshot.id)

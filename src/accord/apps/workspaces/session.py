@@ -1,0 +1,374 @@
+"""How a gateway uses a workspace: it finds the executor, and repeats a call only where that is safe."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import signal
+import threading
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+from accord.apps.workspaces import protocol
+from accord.apps.workspaces.interface import SERVICE, RelayCalls, WorkspaceCalls
+from accord.apps.workspaces.model import Deadline, Workspace
+from accord.apps.workspaces.protocol import (
+    MAX_CHUNK_BYTES,
+    Call,
+    Control,
+    End,
+    FileInfo,
+    Outcome,
+    Output,
+    ProcessInfo,
+    Reply,
+    Start,
+    Usage,
+)
+from accord.core.model.errors import (
+    AccordError,
+    Invalid,
+    NameTaken,
+    NotFound,
+    StorageFull,
+    TooLarge,
+    Unavailable,
+    errors_by_code,
+)
+from accord.core.model.failures import Backoff
+from accord.gateway.http.auth import Services
+from accord.rpc.codec import load_service
+
+load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
+
+T = TypeVar("T")
+_RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + 1.0
+_OUTAGE_TIMEOUT_SECONDS = 45.0
+"""How long a call waits for a judicator, or for an executor with room."""
+_MAX_HELPER_OUTPUT_BYTES = 16 << 20
+_SIZE_DIGITS = 20
+_WRITING_HELPERS = ("write", "make_directory", "move", "remove")
+_ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
+    errno.ENOENT: NotFound,
+    errno.EEXIST: NameTaken,
+    errno.EFBIG: TooLarge,
+    errno.ENOSPC: StorageFull,
+}
+
+
+class Restarted(Unavailable):
+    """The workspace has lost its sandbox. What was running is not repeated."""
+
+
+class NoRoom(Unavailable):
+    """No executor has room for the workspace. Try again, or delete or pause other workspaces."""
+
+
+class WorkspaceGone(NotFound):
+    """The workspace was not found."""
+
+
+class Session:
+    """One request's use of a workspace, whose owner has been checked.
+
+    Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, Restarted, or the operation's error. Once a
+    call may have reached a sandbox, all later ones are for that same sandbox.
+    """
+
+    def __init__(self, services: Services, workspace: Workspace, generation: int = 0) -> None:
+        self.workspace = workspace
+        self._channel, self._clock, self._ids = (
+            services.judicator.channel,
+            services.clock,
+            services.ids,
+        )
+        self.generation = generation
+        """Of the sandbox that it is bound to, or 0."""
+
+    def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
+        """Perform an operation exactly once, or raise."""
+        call_id, encoded = self._ids.random_string(), msgspec.msgpack.encode(operation)
+        backoff, is_placed = Backoff(self._ids.jitter, 0.02, 0.5), self._is_ready()
+        deadline, failure = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS, None
+        while self._clock.monotonic() < deadline:
+            try:
+                if not is_placed:
+                    self._place()
+                reply = self._relay(call_id, encoded)
+            except (Restarted, StorageFull):
+                raise
+            except Unavailable as error:
+                failure = error
+            else:
+                if reply.outcome is Outcome.DONE:
+                    return msgspec.msgpack.decode(reply.result, type=result_type)
+                if reply.outcome is Outcome.FAILED:
+                    raise _rebuild_error(reply)
+                if reply.outcome is Outcome.PENDING:
+                    deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
+                failure = Unavailable(reply.message or "The workspace's executor does not respond.")
+            is_placed = False
+            self._clock.wait_event(threading.Event(), backoff.next())
+        raise failure or Unavailable()
+
+    def _is_ready(self) -> bool:
+        workspace = self.workspace
+        is_current = self.generation in (0, workspace.generation)
+        return (
+            bool(workspace.executor) and is_current and not workspace.is_paused(self._clock.now())
+        )
+
+    def _place(self) -> None:
+        try:
+            if self.workspace.resumes_on_request and self.workspace.is_paused(self._clock.now()):
+                self.move_deadline(Deadline(seconds=self.workspace.timeout, only_extends=True))
+            self.workspace = self._channel.call(WorkspaceCalls.place_workspace, self.workspace.id)
+        except NotFound as error:
+            raise WorkspaceGone(error.message) from error
+        workspace = self.workspace
+        if self.generation and (workspace.generation != self.generation or not workspace.executor):
+            reason = workspace.restarts[-1].reason if workspace.restarts else "It was paused."
+            raise Restarted(
+                f"The workspace was restarted. {reason} Its processes are gone, and this request may or "
+                "may not have had an effect. Its acknowledged files are intact.",
+                restarts=workspace.restart_count,
+            )
+        if not workspace.executor:
+            raise NoRoom
+
+    def _relay(self, call_id: str, operation: bytes) -> Reply:
+        call = _address(self.workspace, call_id, operation)
+        try:
+            reply = self._channel.call(RelayCalls.relay_call, call, _RELAY_WAIT_SECONDS)
+        except Unavailable as error:
+            if error.fields.get("done") == "unknown":
+                self.generation = call.generation
+            raise
+        if reply.outcome is not Outcome.NOT_STARTED:
+            self.generation = call.generation
+        return reply
+
+    # -- the document ------------------------------------------------------------------------
+
+    def move_deadline(self, deadline: Deadline) -> None:
+        """Change the timeout, pause or resume."""
+        arguments = self.workspace.id, deadline
+        self.workspace = self._channel.call(WorkspaceCalls.move_workspace_deadline, *arguments)
+        self._notify_executor()
+
+    def delete(self) -> None:
+        self._channel.call(WorkspaceCalls.delete_workspace, self.workspace.id)
+        self._notify_executor()
+
+    def _notify_executor(self) -> None:
+        """If this does not arrive, the executor notices within its lease interval."""
+        if self.workspace.executor:
+            refresh = msgspec.msgpack.encode(protocol.Refresh())
+            call = _address(self.workspace, self._ids.random_string(), refresh)
+            with contextlib.suppress(Unavailable):
+                self._channel.call(RelayCalls.relay_call, call, _RELAY_WAIT_SECONDS)
+
+    def commit(self, *, merges_all: bool = False) -> Usage:
+        """Store the latest file changes, and read the document that has them."""
+        usage = self.call(protocol.Commit(merges_all=merges_all), Usage)
+        self.workspace = self._channel.call(WorkspaceCalls.get_workspace, self.workspace.id)
+        return usage
+
+    # -- processes ---------------------------------------------------------------------------
+
+    def find_cwd(self, user: str = "") -> str:
+        """Return the directory in which a user's commands start."""
+        return self.workspace.setup.cwd or find_home(user or self.workspace.setup.user)
+
+    def start(
+        self,
+        argv: Iterable[str],
+        *,
+        cwd: str = "",
+        env: Mapping[str, str] = {},
+        user: str = "",
+        **options: Any,
+    ) -> ProcessInfo:
+        """Start a command. ``options`` are fields of ``Start``."""
+        user = user or self.workspace.setup.user
+        variables = {"HOME": find_home(user), "USER": user, "LOGNAME": user, "SHELL": "/bin/bash"}
+        own = {
+            name: value for name, value in variables.items() if name not in self.workspace.setup.env
+        }
+        start = Start(
+            argv=(*argv,), cwd=self.resolve(cwd or ".", user), env={**own, **env}, **options
+        )
+        return self.call(start, ProcessInfo)
+
+    def resolve(self, path: str, user: str = "") -> str:
+        """Return the absolute form of a path that may be relative, or start with ``~``."""
+        if "\0" in path:
+            raise Invalid("A path must not contain a NUL byte.", field="path")
+        if path == "~" or path.startswith("~/"):
+            return find_home(user or self.workspace.setup.user) + path[1:]
+        return path if path.startswith("/") else f"{self.find_cwd(user).rstrip('/')}/{path}"
+
+    def control(self, process: str | int, **fields: Any) -> None:
+        """Act on a process. ``fields`` are those of ``Control``."""
+        self.call(Control(process=process, **fields), type(None))
+
+    def write(self, process: str | int, chunks: Iterable[bytes], *, closes: bool = False) -> None:
+        """Send input of any size to a process."""
+        pending = b""
+        for chunk in chunks:
+            pending += chunk
+            while len(pending) > MAX_CHUNK_BYTES:
+                self.control(process, data=pending[:MAX_CHUNK_BYTES])
+                pending = pending[MAX_CHUNK_BYTES:]
+        self.control(process, data=pending, closes_stdin=closes)
+
+    def read(self, process: str, offset: int) -> Output:
+        """Return a process's output, or none after a few seconds.
+
+        A workspace that is paused meanwhile raises.
+        """
+        output = self.call(protocol.Read(process=process, offset=offset), Output)
+        if not output.chunks and output.end is None:
+            self._place()
+        return output
+
+    def follow(self, process: ProcessInfo) -> Generator[Output]:
+        """Yield a process's output up to its end. Closing the iterator earlier kills only a helper."""
+        output = Output(chunks=(), next_offset=process.offset)
+        try:
+            while output.end is None:
+                yield (output := self.read(process.id, output.next_offset))
+        except GeneratorExit:
+            if output.end is None:
+                self.abandon(process)
+            raise
+
+    def abandon(self, process: ProcessInfo) -> None:
+        """Say that nobody reads a process's output any more."""
+        with contextlib.suppress(AccordError):  # it has ended, or will time out
+            self.control(process.id, detaches=True, signal=signal.SIGKILL * process.start.is_helper)
+
+    def run(self, command: str, max_bytes: int, **options: Any) -> tuple[End, bytes]:
+        """Run a shell command. Return its end, and the last bytes of its output."""
+        text = b""
+        for output in self.follow(self.start(shell_argv(command), text=command, **options)):
+            text = b"".join([text, *(data for _, data in output.chunks)])[-max_bytes:]
+        return output.end or End(), text
+
+    # -- helpers -----------------------------------------------------------------------------
+
+    def start_helper(self, name: str, *arguments: object, has_stdin: bool = False) -> ProcessInfo:
+        """Start one of ``guest.helpers``."""
+        argv, commits = (name, json.dumps(arguments)), name in _WRITING_HELPERS
+        start = Start(argv=argv, cwd="/", is_helper=True, commits=commits, has_stdin=has_stdin)
+        return self.call(start, ProcessInfo)
+
+    def stream_helper(self, helper: ProcessInfo) -> Generator[bytes]:
+        """Yield a helper's output, and b"" while there is none. Raises the error with which it fails."""
+        message = b""
+        with contextlib.closing(self.follow(helper)) as outputs:
+            for output in outputs:
+                message += b"".join(data for stream, data in output.chunks if stream == "stderr")
+                data = b"".join(data for stream, data in output.chunks if stream == "stdout")
+                if output.end is not None and output.end.exit_code != 0:
+                    text = (
+                        message[:1000].decode("utf-8", "replace")
+                        or f"It ended with {output.end.describe()}"
+                    )
+                    raise _ERRORS_BY_ERRNO.get(output.end.exit_code or 0, Invalid)(f"{text}.")
+                yield data
+
+    def run_helper(
+        self, name: str, *arguments: object, stdin: Iterable[bytes] | None = None
+    ) -> list[FileInfo]:
+        """Perform a file operation, and return the files that it describes."""
+        helper = self.start_helper(name, *arguments, has_stdin=stdin is not None)
+        try:
+            text = self._communicate(helper, stdin)
+        except Restarted:
+            raise
+        except BaseException:
+            self.abandon(helper)
+            raise
+        return [decode_line(line, FileInfo) for line in text.splitlines()]
+
+    def _communicate(self, helper: ProcessInfo, stdin: Iterable[bytes] | None) -> bytearray:
+        try:
+            if stdin is not None:
+                self.write(helper.id, stdin, closes=True)
+        except Invalid:  # it has failed or is stuck, and its output says which
+            self.abandon(helper)
+        text = bytearray()
+        for data in self.stream_helper(helper):
+            text += data
+            if len(text) > _MAX_HELPER_OUTPUT_BYTES:
+                raise TooLarge("There are too many files. List fewer at once.")
+        return text
+
+    def read_file(self, path: str) -> tuple[int, Generator[bytes]]:
+        """Return a file's size in bytes and its content. The size is 0 if it is unknown, as in /proc.
+
+        If the file cannot be opened, this raises at once. If it shrinks meanwhile, the content is short.
+        """
+        chunks, head = self.stream_helper(self.start_helper("read", path)), b""
+        while len(head) < _SIZE_DIGITS:
+            head += next(chunks, b" " * _SIZE_DIGITS)
+
+        def stream() -> Generator[bytes]:
+            with contextlib.closing(chunks):
+                yield head[_SIZE_DIGITS:]
+                yield from chunks
+
+        return decode_line(head[:_SIZE_DIGITS], int), stream()
+
+
+def decode_line(line: bytes | bytearray, line_type: type[T]) -> T:
+    """Return a line of a helper's output, which a process of the workspace can have tampered with."""
+    try:
+        return msgspec.json.decode(line, type=line_type)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise Invalid("A process of the workspace has disturbed the operation.") from error
+
+
+def split_lines(chunks: Iterable[bytes]) -> Generator[bytes]:
+    """Yield each line, and b"" for a chunk that completes none. Raises TooLarge for an endless one."""
+    pending = bytearray()
+    for chunk in chunks:
+        *lines, rest = chunk.split(b"\n")
+        if lines:
+            lines[0], pending = bytes(pending) + lines[0], bytearray()
+        pending += rest
+        if len(pending) > _MAX_HELPER_OUTPUT_BYTES:
+            raise TooLarge(
+                f"A result has more than {_MAX_HELPER_OUTPUT_BYTES >> 20} MiB. Write it to a file."
+            )
+        yield from lines or [b""]
+
+
+def find_home(user: str) -> str:
+    return "/root" if user in ("root", "0") else f"/home/{user}"
+
+
+def shell_argv(command: str) -> tuple[str, ...]:
+    """Return what runs a command in bash, or in sh if the image has no bash."""
+    return "/bin/sh", "-c", 'exec "$(command -v bash || echo /bin/sh)" -c "$0"', command
+
+
+def _address(workspace: Workspace, call_id: str, operation: bytes) -> Call:
+    return Call(
+        id=call_id,
+        executor=workspace.executor,
+        session=workspace.session,
+        workspace=workspace.id,
+        generation=workspace.generation,
+        operation=operation,
+    )
+
+
+def _rebuild_error(reply: Reply) -> AccordError:
+    if reply.error_code in ("sandbox", "corrupt"):  # the user can do nothing but try again
+        return Unavailable(reply.message)
+    return errors_by_code().get(reply.error_code, AccordError)(reply.message)

@@ -1,0 +1,27 @@
+// Served beside Judicator, on the same port and without multiplexing. accord.thrift describes the protocol.
+// Each binary is a MessagePack document. interface.py has its type, and describes the calls.
+
+include "../../rpc/accord.thrift"
+
+namespace * accord_workspaces
+
+service Workspaces {
+  binary create_workspace(1: binary workspace) throws (1: accord.Fault fault)
+  binary get_workspace(1: string workspace_id) throws (1: accord.Fault fault)
+  binary list_workspaces(1: string user) throws (1: accord.Fault fault)
+  binary list_all_workspaces() throws (1: accord.Fault fault)
+  binary move_workspace_deadline(1: string workspace_id, 2: binary deadline) throws (1: accord.Fault fault)
+  void delete_workspace(1: string workspace_id) throws (1: accord.Fault fault)
+  binary place_workspace(1: string workspace_id) throws (1: accord.Fault fault)
+  void put_snapshot(1: binary snapshot) throws (1: accord.Fault fault)
+  binary list_snapshots(1: string user, 2: string name) throws (1: accord.Fault fault)
+  void delete_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)
+  binary open_workspace(1: string executor, 2: string workspace_id, 3: i64 generation) throws (1: accord.Fault fault)
+  binary update_workspaces(1: string executor, 2: binary updates) throws (1: accord.Fault fault)
+
+  binary relay_call(1: binary call, 2: double wait) throws (1: accord.Fault fault)
+  binary deliver_call(1: binary call, 2: double wait) throws (1: accord.Fault fault)
+  binary list_hosts() throws (1: accord.Fault fault)
+  binary poll_calls(1: string executor, 2: binary host, 3: double wait) throws (1: accord.Fault fault)
+  void send_reply(1: string executor, 2: binary reply) throws (1: accord.Fault fault)
+}

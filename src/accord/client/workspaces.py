@@ -1,0 +1,73 @@
+"""Workspaces over Accord's own HTTP API, for its commands. Programs use E2B's client."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Mapping
+from typing import Any
+from urllib.parse import quote
+
+from accord.client.api import Client
+from accord.client.errors import Unavailable, Unreachable
+
+_START_SECONDS = 3600.0
+"""The first workspace on an executor waits for its image."""
+_CALL_SECONDS = 60.0
+_RETRY_DELAYS_SECONDS = (0.5,) * 60
+
+
+class WorkspaceClient:
+    """All methods raise AccordClientError.
+
+    After a restart, that is Unavailable with the field ``restarts``.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._http = client._http  # the same package
+
+    def call(self, method: str, *parts: str, **fields: Any) -> Any:
+        """Send a request to the path ``/api/v1/PART/PART``. Return the response's JSON, if it has any."""
+        options: dict[str, Any] = {"json": fields} if method == "POST" else {"params": fields}
+        response = self._http.request(
+            method, _path(*parts), idempotent=method == "GET", extra_time=_START_SECONDS, **options
+        )
+        return json.loads(response.content) if response.content else None
+
+    def start(self, workspace: str, command: str, **fields: Any) -> str:
+        """Start a command, and return the ID of its process."""
+        return str(
+            self.call("POST", "workspaces", workspace, "processes", command=command, **fields)["id"]
+        )
+
+    def send(self, workspace: str, process: str, data: bytes = b"", **fields: Any) -> None:
+        """Send input to a process."""
+        text = base64.b64encode(data).decode()
+        self.call("POST", "workspaces", workspace, "processes", process, data=text, **fields)
+
+    def wait(
+        self, workspace: str, process: str, write: Callable[[str, bytes], object]
+    ) -> Mapping[str, Any]:
+        """Pass each piece of a process's output to ``write`` with its stream's name, and return its end."""
+        path, output = (
+            _path("workspaces", workspace, "processes", process),
+            {"next_offset": 0, "done": False},
+        )
+        delays = iter(_RETRY_DELAYS_SECONDS)
+        while not output["done"]:
+            try:
+                params = {"offset": output["next_offset"]}
+                page = self._http.json("GET", path, params=params, extra_time=_CALL_SECONDS)
+            except (Unreachable, Unavailable) as error:
+                if "restarts" in error.document or (delay := next(delays, None)) is None:
+                    raise
+                self._http.sleep(delay)
+                continue
+            output, delays = page, iter(_RETRY_DELAYS_SECONDS)
+            for chunk in page["chunks"]:
+                write(chunk["stream"], base64.b64decode(chunk["data"]))
+        return output
+
+
+def _path(*parts: str) -> str:
+    return "/api/v1/" + "/".join(quote(part, safe="") for part in parts)

@@ -1,0 +1,184 @@
+"""Workspaces through Accord's own API, commands and pages."""
+
+from __future__ import annotations
+
+import http.server
+import os
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from playwright.sync_api import expect
+
+from accord.client import AccordClientError, Client, NotFound, Unavailable
+from accord.client.workspaces import WorkspaceClient
+from tests.support.browser import open_page
+from tests.support.command_line import accord
+from tests.support.images import MARKER, MARKER_PATH, build_image, entry
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+
+LIST_TREE = (
+    "find /data /home -exec stat -c '%N %F %a %h' {} + | sort; "
+    "find /data -type f -exec md5sum {} + | sort; stat -c %Y /data/old"
+)
+
+
+class Mirror(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"a package")
+
+    def log_message(self, *_: Any) -> None:
+        """Stay silent."""
+
+
+@pytest.fixture(scope="module")
+def mirror_port() -> Iterator[int]:
+    with http.server.HTTPServer(("127.0.0.1", 0), Mirror) as mirror:
+        thread = threading.Thread(target=mirror.serve_forever)
+        thread.start()
+        yield mirror.server_port
+        mirror.shutdown()
+        thread.join()
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory, mirror_port: int) -> Iterator[RunningServer]:
+    """Its own, because a test kills the executor."""
+    running = RunningServer(
+        tmp_path_factory.mktemp("workspaces") / "data",
+        ACCORD_WORKSPACES_DISK_BYTES=str(20 << 20),
+        ACCORD_SANDBOX_ALLOWED_HOSTS=f"localhost:{mirror_port},127.0.0.2:{mirror_port},127.0.0.1",
+    )
+    running.start()
+    running.restore()
+    yield running
+    running.stop()
+
+
+class Workspace:
+    def __init__(self, api: WorkspaceClient, workspace_id: str) -> None:
+        self.api, self.id = api, workspace_id
+
+    def call(self, method: str, *parts: str, **fields: Any) -> Any:
+        return self.api.call(method, "workspaces", self.id, *parts, **fields)
+
+    def wait(self, process: str) -> tuple[str, Any]:
+        output = bytearray()
+        end = self.api.wait(self.id, process, lambda _, data: output.extend(data))
+        return output.decode(), end
+
+    def run(self, command: str) -> str:
+        output, end = self.wait(self.api.start(self.id, command))
+        assert end["exit_code"] == 0, output
+        return output
+
+
+@pytest.fixture
+def create(client: Client) -> Iterator[Any]:
+    api = WorkspaceClient(client)
+
+    def create_workspace(**fields: Any) -> Workspace:
+        return Workspace(
+            api, api.call("POST", "workspaces", **{"memory": 64 << 20, **fields})["id"]
+        )
+
+    yield create_workspace
+    for item in api.call("GET", "workspaces")["items"]:
+        api.call("DELETE", "workspaces", item["id"])
+
+
+def test_acknowledged_files_survive_the_executor_and_the_running_command_fails(server, create):
+    workspace = create()
+    workspace.run("echo acknowledged > log")
+    process = workspace.api.start(workspace.id, "echo running >> log; echo started; sleep 600")
+    poll_until(lambda: workspace.call("GET", "processes", process)["chunks"])
+    server.kill("executor")
+    with pytest.raises(Unavailable, match="restarted") as raised:
+        workspace.wait(process)
+    assert raised.value.document["restarts"] == 1
+    assert workspace.run("cat log; echo $ACCORD_RESTARTS") == "acknowledged\n1\n"
+    assert [restart["reason"] for restart in workspace.call("GET")["restarts"]] == [
+        "Its executor was lost."
+    ]
+    server.restore()
+
+
+def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
+    server, create, tmp_path
+):
+    names = ("gone", "replaced/inner", "emptied/inner", "moved/inner", "edited", "old")
+    image = build_image(tmp_path, [entry(f"data/{name}", name) for name in names])
+    assert accord(server, "env", "create", "box", "--image", image).returncode == 0
+    workspace = create(template="box")
+    assert workspace.run(f"cat {MARKER_PATH}; id -u") == f"{MARKER}0\n"
+    changes = (
+        "rm gone; rm -r replaced emptied; echo file > replaced; mkdir emptied; mv moved elsewhere",
+        "echo more >> edited; ln edited twin; ln -s /nowhere link; mkfifo pipe; touch -t 200101010000 old",
+        "mkdir -p locked/deep; echo x > locked/deep/.wh.real; chmod 0 locked/deep/.wh.real; chmod 500 locked",
+        "rm replaced; mkdir replaced; echo y > 'replaced/a\nb'; echo z >> twin; rm -r elsewhere",
+    )
+    for change in changes:
+        workspace.run(f"set -e; cd /data; {change}")
+        tree = workspace.run(LIST_TREE)
+        assert workspace.call("POST", "pause")["state"] == "paused"
+        workspace.call("POST", "resume")
+        assert workspace.run(LIST_TREE) == tree
+    for number in range(34):  # more than a workspace keeps as separate layers
+        workspace.run(f"cd /data; rm -f file-{number - 2}; echo {number} > file-{number}")
+    tree = workspace.run(LIST_TREE)
+    fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
+    workspace.call("POST", "snapshots", name="changed")
+    workspace.run("rm -r /data")
+    assert fork.run(LIST_TREE) == create(template="changed").run(LIST_TREE) == tree
+    assert workspace.call("GET")["restart_count"] == 0
+
+
+def test_limits_bound_a_workspace(create):
+    workspace = create()
+    _, end = workspace.wait(workspace.api.start(workspace.id, "sleep 600", timeout=0.1))
+    assert end["timed_out"]
+    hog = "python3 -c 'import time; data = b\"x\" * (200 << 20); time.sleep(600)'"
+    assert workspace.wait(workspace.api.start(workspace.id, hog))[1]["signal"] == 9
+    workspace.run("echo kept > small")
+    with pytest.raises(Unavailable, match="exceeded the limit of 20"):
+        workspace.run("for n in 1 2 3; do head -c 10M /dev/zero > $n; done")
+    assert workspace.run("ls") == "small\n"
+    workspace.call("POST", "resume", timeout=0)
+    with pytest.raises(NotFound):
+        workspace.run("true")
+    with pytest.raises(AccordClientError, match="Ask for less"):
+        create(memory=1 << 45)
+
+
+def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirror_port):
+    def get(host: str) -> str:
+        return f"curl -s --noproxy '' http://{host}:{mirror_port}/ || echo unreachable"
+
+    assert create().run(get("localhost")) == "unreachable\n"
+    workspace = create(network=True)
+    assert workspace.run(get("localhost")) == "a package"
+    assert "is not allowed" in workspace.run(get("example.org"))
+    assert "private address" in workspace.run(get("127.0.0.2"))
+    assert workspace.run(f"unset http_proxy HTTP_PROXY; {get('localhost')}") == "unreachable\n"
+    assert client.run(execute=get("localhost"), network=True).stdout == "a package"
+    assert client.run(execute=get("localhost")).stdout == "unreachable\n"
+
+
+@pytest.mark.usefixtures("create")
+def test_the_commands_and_pages(server, browser):
+    workspace = accord(server, "workspace", "create").stdout.decode().strip()
+    data = os.urandom(700_000)
+    copied = accord(server, "workspace", "exec", workspace, "tee copy; exit 3", stdin=data)
+    assert (copied.returncode, copied.stdout) == (3, data)
+    assert accord(server, "workspace", "pause", workspace).returncode == 0
+    assert b"Resume it first" in accord(server, "workspace", "exec", workspace, "true").stderr
+    for page in open_page(browser, server):
+        page.goto("/workspaces")
+        page.get_by_role("link", name=workspace).click()
+        expect(page.get_by_role("row").filter(has_text="tee copy")).to_contain_text("exit code 3")
+        page.get_by_role("button", name="Delete").click()
+        expect(page.get_by_text("There are no workspaces")).to_be_visible()

@@ -1,0 +1,225 @@
+"""E2B's own clients, unmodified, against a server that needs tokens."""
+
+from __future__ import annotations
+
+from tests.support.waiting import poll_until
+
+import json
+import os
+import select
+import shutil
+import socket
+import socketserver
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import e2b
+import httpx
+import pytest
+from e2b_code_interpreter import Sandbox
+
+from accord.client import Client
+from tests.support.command_line import accord
+from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
+from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.running_server import RunningServer
+
+DOMAIN = "boxes.test"
+JAVASCRIPT = """
+const { Sandbox } = require('@e2b/code-interpreter');
+(async () => {
+  const box = await Sandbox.create();
+  const events = [];
+  await box.files.makeDir('dir');
+  const seen = new Promise(resolve => events.push(resolve));
+  const watch = await box.files.watchDir('dir', events[0]);
+  await box.files.write('dir/n', '21');
+  const { name } = await seen;
+  await watch.stop();
+  const { stdout } = await box.commands.run('echo $(( 2 * $(cat dir/n) ))');
+  await box.runCode('x = 6');
+  const { text } = await box.runCode('x * 7');
+  console.log(JSON.stringify([name, stdout, text, await box.kill(), await box.isRunning()]));
+})();
+"""
+COOKIE_SERVER = """python3 -c '
+from wsgiref.simple_server import make_server
+make_server("", 8000, lambda _, start: start("200 OK", [("Set-Cookie", "a=b")]) and []).serve_forever()'
+"""
+OVER_TLS = """
+import httpx, os
+from e2b_code_interpreter import Sandbox
+box = Sandbox.create(proxy=os.environ["HTTPS_PROXY"])
+box.files.write("index.html", "served")
+box.commands.run("python3 -m http.server 8000 >/dev/null 2>&1 & until curl -s localhost:8000; do :; done")
+print(httpx.get(f"https://{box.get_host(8000)}/").text, httpx.get(box.download_url("index.html")).text)
+print(box.run_code("6 * 7").text, box.kill())
+"""
+
+
+def create_token(server: RunningServer, user: str, role: str) -> str:
+    options = ("--user", user, "--role", role, "--data", str(server.data))
+    return accord(None, "token", "create", *options).stdout.decode().strip()
+
+
+@pytest.fixture(scope="module")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with run_registry(tmp_path_factory.mktemp("registry")) as address:
+        yield address
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory, registry: str) -> Iterator[RunningServer]:
+    running = RunningServer(
+        tmp_path_factory.mktemp("e2b"),
+        ["--compat", "--tls", "--gateway-tokens"],
+        ACCORD_WORKSPACES_DOMAIN=DOMAIN,
+        ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry}",
+    )
+    create_token(running, "admin", "admin")
+    running.start()
+    yield running
+    running.stop()
+
+
+@pytest.fixture(autouse=True)
+def token(
+    server: RunningServer, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> str:
+    """Point the clients at the server, as a new user."""
+    secret = create_token(server, request.node.name[5:25].replace("_", "-").strip("-"), "submitter")
+    for name, value in {
+        "API_URL": server.url,
+        "SANDBOX_URL": server.url,
+        "API_KEY": secret,
+    }.items():
+        monkeypatch.setenv(f"E2B_{name}", value)
+    return secret
+
+
+def test_commands_files_terminals_and_code_work():
+    with Sandbox.create(envs={"N": "21"}, metadata={"job": "a b"}) as box:
+        assert box.commands.run("echo $((2 * N))").stdout == "42\n"
+        with pytest.raises(e2b.CommandExitException) as raised:
+            box.commands.run("echo no >&2; exit 3")
+        assert (raised.value.exit_code, raised.value.stderr) == (3, "no\n")
+        reader = box.commands.run("cat", background=True, stdin=True)
+        box.commands.send_stdin(reader.pid, "typed")
+        box.commands.close_stdin(reader.pid)
+        assert reader.wait().stdout == "typed"
+        box.files.write("dir/data", data := os.urandom(1 << 20))
+        assert box.files.read("dir/data", format="bytes") == data
+        assert [entry.name for entry in box.files.list("dir")] == ["data"]
+        terminal, screen = box.pty.create(e2b.PtySize(rows=30, cols=99)), bytearray()
+        box.pty.send_stdin(terminal.pid, b"stty size; exit\n")
+        terminal.wait(on_pty=screen.extend)
+        assert b"30 99" in screen
+        box.run_code("x = 6")
+        assert box.run_code("x * 7").text == "42"
+        assert getattr(box.run_code("1 / 0").error, "name", "") == "ZeroDivisionError"
+        assert [info.metadata for info in Sandbox.list().next_items()] == [{"job": "a b"}]
+
+
+def test_memory_is_kept_or_the_request_is_refused():
+    with Sandbox.create() as box:
+        box.run_code("x = 42")
+        box.pause()
+        assert box.connect().run_code("x").text == "42"
+        with pytest.raises(e2b.SandboxException, match="Only files can be copied"):
+            box.create_snapshot()
+
+
+def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
+    shell = entry("usr/bin/bash", '#!/bin/sh\n[ $1 = -l ] && shift\nexec /bin/sh "$@"\n', mode=0o755)
+    push_image(build_image(tmp_path, [shell]), registry, "library/box:1")
+    (tmp_path / "numbers").write_text("42\n")
+    dockerfile = "FROM box:1\nWORKDIR /app\nCOPY numbers .\nENV A=b\nRUN echo $A > /etc/mark\n"
+    e2b.Template.build(
+        e2b.Template(file_context_path=tmp_path).from_dockerfile(dockerfile), "built"
+    )
+    with Sandbox.create("built") as box:
+        assert box.commands.run(f"cat numbers /etc/mark {MARKER_PATH}").stdout == f"42\nb\n{MARKER}"
+    with pytest.raises(e2b.BuildException, match="pulls no images"):
+        e2b.Template.build(e2b.Template().from_image("example.org/box"), "refused")
+
+
+def test_others_cannot_use_a_sandbox(server):
+    with Sandbox.create() as box:
+        with pytest.raises(e2b.NotFoundException):
+            Sandbox.connect(box.sandbox_id, api_key=create_token(server, "mallory", "submitter"))
+        with pytest.raises(e2b.AuthenticationException):
+            Sandbox.create(api_key="guessed")
+        headers = {"E2b-Sandbox-Id": box.sandbox_id, "X-Access-Token": "guessed"}
+        url = f"{server.url}/files?path=/etc/passwd"
+        assert httpx.get(url, headers=headers, trust_env=False).status_code == 401
+
+
+def test_a_port_never_shares_the_origin_of_the_website(server):
+    with Sandbox.create() as box:
+        box.commands.run(COOKIE_SERVER, background=True)
+        headers = {"E2b-Sandbox-Id": box.sandbox_id, "E2b-Sandbox-Port": "8000"}
+
+        def fetch() -> httpx.Response | None:
+            response = httpx.get(f"{server.url}/", headers=headers, trust_env=False)
+            return response if response.is_success else None
+
+        response = poll_until(fetch)
+    assert response is not None
+    assert response.headers["Content-Security-Policy"] == "sandbox"
+    assert "Set-Cookie" not in response.headers
+
+
+def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, token):
+    with Client(server.url, create_token(server, "teacher", "admin")) as teacher:
+        teacher.put_problem("secret", {"groups": [{"points": 1, "cases": [{"expected": "1\n"}]}]})
+    with Sandbox.create() as box, Client(server.url, token) as student:
+        box.commands.run("echo kept > file; sleep 600 >/dev/null 2>&1 &")
+        assert (
+            student.wait(student.submit_to("secret", "echo 1", language="bash").id).verdict == "ok"
+        )
+        assert box.commands.run("cat file; pgrep -c sleep || true").stdout == "kept\n0\n"
+        assert box.get_info().metadata == {"accord.restarts": "1"}
+
+
+def test_javascript_clients_work():
+    modules = Path(sys.prefix) / "node_modules"
+    if not shutil.which("node") or not (modules / "e2b").exists():
+        skip_missing_dependency("e2b is not there. Install Node 20 and npm, then: make test-system")
+    env = {**os.environ, "NODE_PATH": str(modules)}
+    result = subprocess.run(["node", "-e", JAVASCRIPT], capture_output=True, env=env, check=False)
+    assert result.returncode == 0, result.stderr.decode()
+    assert json.loads(result.stdout) == ["n", "42\n", "42", True, False]
+
+
+class LoopbackTunnel(socketserver.StreamRequestHandler):
+    """Stands in for a wildcard name in the DNS: an HTTPS proxy to which every name is this machine."""
+
+    def handle(self) -> None:
+        port = int(self.rfile.readline().split()[1].rpartition(b":")[2])
+        for _ in iter(self.rfile.readline, b"\r\n"):
+            continue
+        with socket.create_connection(("127.0.0.1", port)) as upstream, suppress(ConnectionError):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            peers = {self.connection: upstream, upstream: self.connection}
+            while data := (source := select.select([*peers], [], [])[0][0]).recv(1 << 16):
+                peers[source].sendall(data)
+
+
+def test_wildcard_names_work_over_tls(server, token):
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), LoopbackTunnel) as tunnel:
+        threading.Thread(target=tunnel.serve_forever).start()
+        env = {
+            "E2B_API_KEY": token,
+            "E2B_DOMAIN": f"{DOMAIN}:{server.url.rpartition(':')[2]}",
+            "SSL_CERT_FILE": str(server.data / "website.pem"),
+            "HTTPS_PROXY": f"http://127.0.0.1:{tunnel.server_address[1]}",
+        }
+        result = subprocess.run(
+            [sys.executable, "-c", OVER_TLS], capture_output=True, env=env, check=False
+        )
+        tunnel.shutdown()
+    assert result.stdout == b"served served\n42 True\n", result.stderr.decode()
