@@ -13,6 +13,7 @@ from accord.apps.chaos.invariants import History, Violation, find_violations
 from accord.apps.chaos.judged_workload import JudgedWorkload
 from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from accord.apps.chaos.workload import LedgerWorkload
+from accord.apps.chaos.workspace_workload import WorkspaceTotals, WorkspaceWorkload
 from accord.client import AccordClientError
 from accord.clock import SystemClock, format_timestamp, poll_until
 from accord.core.model.errors import Unavailable
@@ -76,6 +77,7 @@ class Campaign:
         """The combined history of all faults so far."""
         self.results: list[FaultResult] = []
         self.violations: list[str] = []
+        self.workspace_totals: WorkspaceTotals | None = None
         self.machines = machines
         self._ledgers = ledgers
         self._echo = echo
@@ -88,17 +90,32 @@ class Campaign:
     def elapsed_seconds(self) -> float:
         return self._clock.monotonic() - self._started_monotonic
 
-    def run(self, faults: Sequence[Fault], seed: int, seconds: float, programs: int = 0) -> None:
-        """Inject faults for ``seconds`` and until ``programs`` are judged. Stop at the first violation.
+    def run(
+        self,
+        faults: Sequence[Fault],
+        seed: int,
+        seconds: float,
+        programs: int = 0,
+        workspaces: int = 0,
+    ) -> None:
+        """Inject faults for ``seconds``, until ``programs`` are judged and until ``workspaces`` are done.
 
-        Finally, read every task again to check that its status has not changed.
+        Stop at the first violation. Finally, read every task again to check that its status has not changed.
         """
-        deadline = self.elapsed_seconds + seconds
-        for fault, pick in shuffle_forever(faults, seed):
-            judged = sum(result.programs for result in self.results)
-            if self.violations or (judged >= programs and self.elapsed_seconds >= deadline):
-                break
-            self.run_fault(fault, pick, min(programs // (2 * len(faults)), _MAX_PROGRAMS_PER_FAULT))
+        ledgers = self._create_ledger("workspaces"), LEDGER_MOUNT / "workspaces"
+        with WorkspaceWorkload(self.machines.client.url, workspaces, *ledgers) as agents:
+            deadline = self.elapsed_seconds + seconds
+            for fault, pick in shuffle_forever(faults, seed):
+                judged = sum(result.programs for result in self.results)
+                is_done = judged >= programs and agents.is_done and self.elapsed_seconds >= deadline
+                if self.violations or is_done:
+                    break
+                self.run_fault(
+                    fault, pick, min(programs // (2 * len(faults)), _MAX_PROGRAMS_PER_FAULT)
+                )
+                self.violations += agents.find_violations()
+        self.violations += agents.find_violations()
+        self.workspace_totals = agents.summarize() if workspaces else None
         if not self.violations:
             self.history.update_statuses({t.id: t.status for t in self.machines.client.list()})
             self.violations += find_violations(self.history)
@@ -153,16 +170,19 @@ class Campaign:
         )
         return self.results[-1]
 
-    def _create_workload(self, scene: str) -> LedgerWorkload:
-        ledger = self._ledgers / scene
+    def _create_ledger(self, name: str) -> Path:
+        ledger = self._ledgers / name
         ledger.unlink(missing_ok=True)
         ledger.touch(exist_ok=False)  # never through a link that another user has placed
         ledger.chmod(0o666)  # sandboxes run under other UIDs
+        return ledger
+
+    def _create_workload(self, scene: str) -> LedgerWorkload:
         return LedgerWorkload(
             self.machines.client.url,
             LEDGER_MOUNT / scene,
             TASKS_IN_FLIGHT,
-            ledger,
+            self._create_ledger(scene),
             scene,
             TASK_SECONDS,
         )

@@ -45,6 +45,7 @@ class _CampaignPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Empty for a standalone server."""
     minutes: float
     programs: int
+    workspaces: int
     seed: int
     repeat_command: str
 
@@ -75,6 +76,9 @@ def chaos(
             min=0,
             help="Continue until the verdicts of this many programs have been checked.",
         ),
+    ] = 0,
+    workspaces: Annotated[
+        int, Option(min=0, help="Continue until this many workspaces have each run 50 commands.")
     ] = 0,
     standalone: Annotated[
         bool,
@@ -122,7 +126,9 @@ def chaos(
         raise CliError("--standalone has no nodes to count. Leave out their numbers.", EXIT_USAGE)
     if not standalone:
         _ensure_servers()
-    plan = _build_plan(_parse_kinds(faults), {} if standalone else counts, minutes, programs, seed)
+    plan = _build_plan(
+        _parse_kinds(faults), {} if standalone else counts, minutes, programs, workspaces, seed
+    )
     echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
     echo(f"Seed {plan.seed}. To repeat it: {plan.repeat_command}\n")
     for skip_reason in sorted({*plan.skipped.values()}):
@@ -162,7 +168,12 @@ def _parse_kinds(option: str | None) -> list[str]:
 
 
 def _build_plan(
-    kinds: list[str], counts: dict[str, int], minutes: float, programs: int, seed: int | None
+    kinds: list[str],
+    counts: dict[str, int],
+    minutes: float,
+    programs: int,
+    workspaces: int,
+    seed: int | None,
 ) -> _CampaignPlan:
     """Select the faults. Raises CliError if none is possible on this machine."""
     from accord.apps.chaos import network, nodes
@@ -193,6 +204,7 @@ def _build_plan(
     seed = int(SystemIds().jitter() * 1_000_000) if seed is None else seed
     argv = ["accord", "chaos", "--minutes", f"{minutes:g}", "--seed", str(seed)]
     argv += ["--programs", str(programs)] if programs else []
+    argv += ["--workspaces", str(workspaces)] if workspaces else []
     argv += [] if counts else ["--standalone"]
     if {*kinds} != {*FAULT_KINDS}:
         argv += ["--faults", ",".join(kinds)]
@@ -205,6 +217,7 @@ def _build_plan(
         node_counts=counts,
         minutes=minutes,
         programs=programs,
+        workspaces=workspaces,
         seed=seed,
         repeat_command=shlex.join(argv),
     )
@@ -272,7 +285,9 @@ def _run_campaign(
             versions = {server.kind: server.version for server in machines.client.servers()}
             campaign = Campaign(machines, run_dir / _LEDGERS_DIR, echo)
             try:
-                campaign.run(plan.faults, plan.seed, plan.minutes * 60, plan.programs)
+                campaign.run(
+                    plan.faults, plan.seed, plan.minutes * 60, plan.programs, plan.workspaces
+                )
             except KeyboardInterrupt:
                 interrupted = True
             except (CliError, AccordClientError) as error:  # a node that does not start again
@@ -312,6 +327,7 @@ def _write_report(
             nodes=plan.node_counts or {"standalone server": 1},
             faults=campaign.results,
             skipped=plan.skipped,
+            workspaces=campaign.workspace_totals,
             violations=[*dict.fromkeys(campaign.violations)],
             evidence=str(run_dir) if campaign.violations else "",
         )
@@ -354,6 +370,11 @@ def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], 
         )
     if report.programs:
         echo(f"Verdicts checked: {report.programs:,}.\n")
+    if totals := report.workspaces:
+        echo(
+            f"Workspaces: {totals.workspaces}, with {totals.commands:,} commands and {totals.restarts} "
+            f"restarts. The longest wait for a command was {totals.max_outage_seconds:.1f} s.\n"
+        )
     echo(f"{report.summary}\n")
     for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:
         echo(f"  {violation}\n")

@@ -14,6 +14,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from accord import __version__
 from accord.apps.chaos.campaign import FaultResult, format_minutes
 from accord.apps.chaos.faults import FAULT_KINDS
+from accord.apps.chaos.workspace_workload import WorkspaceTotals
 from accord.core.model.units import format_size
 
 
@@ -44,6 +45,7 @@ class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
     retried: int = 0
     programs: int = 0
     """The number of programs whose verdict was checked."""
+    workspaces: WorkspaceTotals | None = None
     median_recovery_seconds: float | None = None
     """The median recovery time; None if there was no recovery to measure."""
     max_recovery_seconds: float | None = None
