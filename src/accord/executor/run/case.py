@@ -33,7 +33,7 @@ from accord.executor.run.checker_runner import CheckerRequest, CheckerRunner, Ru
 from accord.executor.run.context import NO_CASE_CUTOFF, Run
 from accord.executor.run.interactor import Pipes, run_with_report
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
-from accord.executor.run.workspace import StepOutcome, Workspace
+from accord.executor.run.program_runner import ProgramRunner, StepOutcome
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from accord.sandbox.launch.mounts import FUNCTION_TEST_FILES, HOST_RUNTIME_DIR
 
@@ -99,7 +99,7 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
 
 def judge(
     run: Run,
-    workspace: Workspace,
+    runner: ProgramRunner,
     spec: Spec,
     outputs: Outputs,
     checker: CheckerRunner,
@@ -116,7 +116,7 @@ def judge(
     or a checker cannot be run.
     """
     execute = partial(
-        workspace.execute,
+        runner.execute,
         outputs=outputs,
         record_exceptions=hidden_index is None,
         overtime=overtime,
@@ -124,7 +124,7 @@ def judge(
     interactor_output = test_isolation = None
     if function_tests.has_function_tests(spec):
         test_isolation = TestIsolation(isolated=not unisolated, reason=unisolated)
-        step, check = _run_function_test(run, workspace, spec, checker, execute, test_isolation)
+        step, check = _run_function_test(run, runner, spec, checker, execute, test_isolation)
     elif spec.interactor is not None:
 
         def launch(pipes: Pipes) -> StepOutcome:
@@ -135,11 +135,11 @@ def judge(
         with (
             run.context.open_live_input(run.assignment.task.id)
             if spec.live_input
-            else workspace.open_stdin(spec.execute.stdin, outputs.read)
+            else runner.open_stdin(spec.execute.stdin, outputs.read)
         ) as stdin:
             step, verdict = execute(spec.execute, stdin=stdin)
         check = CheckResult(verdict)
-    files, dropped = workspace.collect(outputs)
+    files, dropped = runner.collect(outputs)
     requested = checks.plan_checks(spec, points)
     if (
         check.verdict is Verdict.OK
@@ -168,7 +168,7 @@ def judge(
 
 def _run_function_test(
     run: Run,
-    workspace: Workspace,
+    runner: ProgramRunner,
     spec: Spec,
     checker: CheckerRunner,
     execute: Callable[..., StepOutcome],
@@ -184,14 +184,14 @@ def _run_function_test(
             for name in FUNCTION_TEST_FILES
         }
     for path, data in files.items():
-        workspace.sandbox.write(path, [data])
+        runner.sandbox.write(path, [data])
     if isolation.isolated:
         step = function_tests.program_step(spec, runtime_dir)
         return checker.run_function_test(
             spec, runtime_dir, files, lambda pipes: execute(step, pipes=pipes)
         )
     for path, content in function_tests.list_unisolated_files(spec).items():
-        workspace.sandbox.write(path, run.read(content))
+        runner.sandbox.write(path, run.read(content))
     step = function_tests.unisolated_step(spec, runtime_dir)
     result, verdict, report = run_with_report(lambda pipes: execute(step, pipes=pipes))
     return result, checker.grade_unisolated_test(report, result, verdict)
@@ -227,15 +227,15 @@ def create_checker_runner(
     return CheckerRunner(python, outputs.read, run_in_sandbox, on_error)
 
 
-def run_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> CaseOutcome:
+def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> CaseOutcome:
     """Run a test case; a problem's again while it ends just over a time limit. Raises if it cannot be run.
 
-    If the workspace is open, it must be prepared and unused. It is cleaned up afterwards.
+    If the runner is open, it must be prepared and unused. It is cleaned up afterwards.
     """
-    fastest, runs = _run_passes(run, workspace, plan, index, f"case-{index}-"), 1
+    fastest, runs = _run_passes(run, runner, plan, index, f"case-{index}-"), 1
     while plan.is_problem and runs < _MAX_BORDERLINE_RUNS and _is_borderline(fastest.result):
         runs += 1
-        outcome = _run_passes(run, workspace, plan, index, f"case-{index}.{runs}-")
+        outcome = _run_passes(run, runner, plan, index, f"case-{index}.{runs}-")
         fastest, slower = sorted((fastest, outcome), key=_slowness)
         spilled = (stream.path for stream in slower.streams if isinstance(stream, SpilledStream))
         for path in (*spilled, *slower.file_paths.values()):
@@ -267,7 +267,7 @@ def _read_case_input(run: Run, plan: CasePlan, index: int, content: Content) -> 
 
 
 def _run_passes(
-    run: Run, workspace: Workspace, plan: CasePlan, index: int, file_prefix: str
+    run: Run, runner: ProgramRunner, plan: CasePlan, index: int, file_prefix: str
 ) -> CaseOutcome:
     """Run all passes of a test case once, each in a clean sandbox."""
     case, is_hidden = plan.spec.cases[index], index in plan.hidden_indexes
@@ -283,13 +283,13 @@ def _run_passes(
     def run_pass(spec: Spec, unisolated: str = "") -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
-            _open_prepared(run, workspace, plan)
+            _open_prepared(run, runner, plan)
             for path, content in case.files.items():
-                workspace.sandbox.write(path, outputs.read(content))
+                runner.sandbox.write(path, outputs.read(content))
             hidden_index = index if is_hidden else None
             return judge(
                 run,
-                workspace,
+                runner,
                 spec,
                 outputs,
                 checker,
@@ -299,7 +299,7 @@ def _run_passes(
                 unisolated=unisolated,
             )
         finally:
-            workspace.clean_up()
+            runner.clean_up()
 
     try:
         spec = spec_for_case(plan.spec, case)
@@ -337,13 +337,13 @@ def _run_passes(
     )
 
 
-def _open_prepared(run: Run, workspace: Workspace, plan: CasePlan) -> None:
+def _open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:
     if run.cleanup_error is not None:
         raise SandboxError(run.cleanup_error)
-    if not workspace.is_open:
-        workspace.open(plan.snapshot)
+    if not runner.is_open:
+        runner.open(plan.snapshot)
         if plan.snapshot is None:
-            workspace.write_source()
+            runner.write_source()
 
 
 def _detach_stream(outputs: Outputs, name: str) -> bytes | SpilledStream:
@@ -414,8 +414,8 @@ def load_cases(run: Run) -> CasePlan:
     )
 
 
-def create_case_workspace(run: Run, plan: CasePlan) -> Workspace:
-    return Workspace(run, plan.spec, preload_module=module_to_preload(plan.spec, run.read))
+def create_case_runner(run: Run, plan: CasePlan) -> ProgramRunner:
+    return ProgramRunner(run, plan.spec, preload_module=module_to_preload(plan.spec, run.read))
 
 
 def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:

@@ -43,7 +43,7 @@ from accord.executor.run.case import (
     CaseOutcome,
     CasePlan,
     SpilledStream,
-    create_case_workspace,
+    create_case_runner,
     load_cases,
     run_case,
     run_grader,
@@ -53,7 +53,7 @@ from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReas
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
-from accord.executor.run.workspace import MAX_OUTPUT_NAME_BYTES, Workspace
+from accord.executor.run.program_runner import MAX_OUTPUT_NAME_BYTES, ProgramRunner
 from accord.executor.spool import read_file_chunks
 
 _MAX_STREAM_BYTES = 1 << 30
@@ -82,26 +82,26 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
     """Prepare the program and run all test cases. Raises if one of them cannot be run."""
     plan = load_cases(run)
     run.is_confidential = starts_confidential(run.assignment.task)
-    with create_case_workspace(run, plan) as workspace:
-        workspace.open()
-        compiled, verdict = workspace.prepare(outputs)
+    with create_case_runner(run, plan) as runner:
+        runner.open()
+        compiled, verdict = runner.prepare(outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
         is_switching = plan.first_confidential != NO_CASE_CUTOFF and not run.is_confidential
         if _needs_snapshot(plan) or (is_switching and plan.spec.compile):
             snapshot = run.directory / "prepared"
-            workspace.save_snapshot(snapshot)
+            runner.save_snapshot(snapshot)
             plan = replace(plan, snapshot=snapshot)
         merger = CaseMerger(run, plan, outputs)
         queue = CaseQueue(run, plan, merger)
         run.started = True
         run.enter_phase(Phase.RUNNING)
-        _run_released_cases(run, workspace, plan, queue)
+        _run_released_cases(run, runner, plan, queue)
         if queue.has_held_cases:
-            _switch_to_confidential(run, workspace)
+            _switch_to_confidential(run, runner)
             queue.release_held_cases()
-            _run_released_cases(run, workspace, plan, queue)
+            _run_released_cases(run, runner, plan, queue)
     merger.discard_unmerged()
     for path in filter(None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))):
         path.unlink(missing_ok=True)
@@ -111,17 +111,17 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
     return merger.build_result(compiled)
 
 
-def _run_released_cases(run: Run, workspace: Workspace, plan: CasePlan, queue: CaseQueue) -> None:
+def _run_released_cases(run: Run, runner: ProgramRunner, plan: CasePlan, queue: CaseQueue) -> None:
     while (work := queue.take()) is not None:
         if isinstance(work, GraderCall):
             queue.record_grade(_try_grader(run, plan, work))
         else:
-            queue.record(_try_case(run, workspace, plan, work))
+            queue.record(_try_case(run, runner, plan, work))
 
 
-def _switch_to_confidential(run: Run, workspace: Workspace) -> None:
+def _switch_to_confidential(run: Run, runner: ProgramRunner) -> None:
     """Wait until no other run could learn of the hidden test cases. Raises Stopped."""
-    workspace.clean_up()  # the compiler's
+    runner.clean_up()  # the compiler's
     if not run.observer.wait_for_privacy():
         run.started = False  # only the samples ran, and repeating them is free
         run.control.cancel(StopReason.HANDED_BACK)
@@ -136,9 +136,9 @@ def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
     try:
         plan = replace(load_cases(run), snapshot=Path(chunk.snapshot) if chunk.snapshot else None)
         run.is_confidential = chunk.indexes[0] >= plan.first_confidential
-        with create_case_workspace(run, plan) as workspace:
+        with create_case_runner(run, plan) as runner:
             for index in filter(run.control.needs_case, chunk.indexes):
-                report = _try_case(run, workspace, plan, index)
+                report = _try_case(run, runner, plan, index)
                 outcomes += report.outcomes
                 seconds = sum(map(_wall_seconds, outcomes))
                 if (
@@ -153,11 +153,11 @@ def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
     return ChunkReport(outcomes=tuple(outcomes))
 
 
-def _try_case(run: Run, workspace: Workspace, plan: CasePlan, index: int) -> ChunkReport:
+def _try_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> ChunkReport:
     """Run one test case. The report is empty if the test case was stopped."""
     with run.control.running_case(index):
         try:
-            outcome = run_case(run, workspace, plan, index)
+            outcome = run_case(run, runner, plan, index)
             confirm_verdict(run, outcome.result.verdict)
             run.interruption = ""  # it did no harm, and cannot affect the next test case
             report = ChunkReport(outcomes=(outcome,))

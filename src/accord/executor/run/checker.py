@@ -1,4 +1,4 @@
-"""Runs a checker or interactor in a workspace of its own.
+"""Runs a checker or interactor in a sandbox of its own.
 
 A checker runs right after the program. The program's sandbox still exists then, but nothing runs in it.
 """
@@ -23,8 +23,8 @@ from accord.core.model.result import Verdict
 from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT, CheckerRequest
 from accord.executor.run.context import Run
 from accord.executor.run.outputs import Outputs
+from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.run.step import open_anonymous_file
-from accord.executor.run.workspace import Workspace
 from accord.ports.sandbox import OutputFile
 
 CHECKER_SNAPSHOT_PREFIX = "prepared-checker-"
@@ -40,18 +40,18 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None
     try:
-        with Workspace(
+        with ProgramRunner(
             run, spec, slot=slot, mounts=request.mounts, preload_module=request.preload_module
-        ) as workspace:
-            verdict = _open_prepared(workspace, outputs, snapshot)
+        ) as runner:
+            verdict = _open_prepared(runner, outputs, snapshot)
             if verdict is not Verdict.OK:
                 stderr = _read_start(outputs, "compile_stderr")
                 return CheckerOutput(verdict=verdict, step=None, stdout=b"", stderr=stderr)
             for path, chunks in request.files.items():
                 run.raise_if_stopped()
-                workspace.sandbox.write(path, chunks())
-            with _open_stdin(run, workspace, request) as stdin:
-                step, verdict = workspace.execute(
+                runner.sandbox.write(path, chunks())
+            with _open_stdin(run, runner, request) as stdin:
+                step, verdict = runner.execute(
                     spec.execute,
                     outputs,
                     stdin=stdin,
@@ -63,7 +63,7 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
                 step=step,
                 stdout=_read_start(outputs, "stdout"),
                 stderr=_read_start(outputs, "stderr"),
-                feedback_files=_collect_feedback_files(workspace),
+                feedback_files=_collect_feedback_files(runner),
             )
     finally:
         outputs.discard()
@@ -76,23 +76,23 @@ def _snapshot_path(run: Run, request: CheckerRequest) -> Path | None:
     return run.directory / f"{CHECKER_SNAPSHOT_PREFIX}{hashlib.sha256(program).hexdigest()}"
 
 
-def _open_prepared(workspace: Workspace, outputs: Outputs, snapshot: Path | None) -> Verdict:
-    """Open the workspace with the checker in it, and return the verdict of compiling it."""
+def _open_prepared(runner: ProgramRunner, outputs: Outputs, snapshot: Path | None) -> Verdict:
+    """Open the runner with the checker in it, and return the verdict of compiling it."""
     if snapshot is not None and snapshot.exists():
-        workspace.open(snapshot)
+        runner.open(snapshot)
         return Verdict.OK
-    workspace.open()
-    _, verdict = workspace.prepare(outputs)
+    runner.open()
+    _, verdict = runner.prepare(outputs)
     if verdict is Verdict.OK and snapshot is not None:
-        workspace.save_snapshot(snapshot)
+        runner.save_snapshot(snapshot)
     return verdict
 
 
 def _open_stdin(
-    run: Run, workspace: Workspace, request: CheckerRequest
+    run: Run, runner: ProgramRunner, request: CheckerRequest
 ) -> AbstractContextManager[int | None]:
     if request.stdin is None:
-        return workspace.open_stdin(request.spec.execute.stdin)
+        return runner.open_stdin(request.spec.execute.stdin)
     return open_anonymous_file(request.max_stdin_bytes, request.stdin(), run.directory.parent)
 
 
@@ -100,10 +100,10 @@ def _read_start(outputs: Outputs, name: str) -> bytes:
     return outputs.streams[name].read(0, MAX_CHECKER_OUTPUT_BYTES)
 
 
-def _collect_feedback_files(workspace: Workspace) -> dict[str, bytes]:
+def _collect_feedback_files(runner: ProgramRunner) -> dict[str, bytes]:
     """Return the checker's output files by path. Raises Invalid if the next input exceeds the limit."""
     files: dict[str, bytes] = {}
-    for item in workspace.list_output_files(_MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES):
+    for item in runner.list_output_files(_MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES):
         if isinstance(item, OutputFile):
             files[item.path] = b"".join(item.chunks)
         elif item == NEXT_PASS_INPUT_PATH:

@@ -26,8 +26,8 @@ from accord.executor.run.context import Run, StopReason
 from accord.executor.run.failures import failure_from, internal_failure
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
+from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.run.warm_worker import WarmWorkerHolder
-from accord.executor.run.workspace import Workspace
 from accord.ports.reports import FinishedReplica
 
 replace = msgspec.structs.replace
@@ -87,13 +87,13 @@ def _read_input(run: Run, content: Content) -> Iterator[bytes]:
 def _run_once(run: Run, outputs: Outputs) -> Result:
     """Run a task that has no test cases."""
     spec = run.assignment.task.spec
-    with Workspace(run, spec) as workspace:
-        workspace.open()
-        compiled, verdict = workspace.prepare(outputs)
+    with ProgramRunner(run, spec) as runner:
+        runner.open()
+        compiled, verdict = runner.prepare(outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled)
-        result, _ = judge(run, workspace, spec, outputs, create_checker_runner(run, outputs))
+        result, _ = judge(run, runner, spec, outputs, create_checker_runner(run, outputs))
     if result.execute is not None and "stdout" in outputs.streams:
         result = replace(result, execute=outputs.with_streams(result.execute))
     return replace(result, compile=compiled)

@@ -30,8 +30,8 @@ from accord.core.model.user import AUDIT_USER
 from accord.executor.run.context import Run
 from accord.executor.run.machine_faults import note_interruption
 from accord.executor.run.outputs import Outputs
+from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.run.step import step_result, verdict_of
-from accord.executor.run.workspace import Workspace
 from accord.ports.sandbox import Command, CommandResult, LapStarter, OutputSink
 from accord.sandbox.guest.unzip import write_all
 
@@ -68,7 +68,7 @@ class WarmWorkerHolder:
         return self._worker is not None
 
     def run(self, run: Run, outputs: Outputs, *, keep: bool) -> Result:
-        """Run a task on the worker, or on a new one if that has died. Raises like ``Workspace``."""
+        """Run a task on the worker, or on a new one if that has died. Raises like ``ProgramRunner``."""
         key = warm_key(run.assignment.task)
         try:
             # The slot has compared them too, but this check keeps users apart whatever its state.
@@ -97,9 +97,9 @@ class _WarmWorker:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._spec = run.assignment.task.spec
-        self._workspace = Workspace(run, self._spec)
+        self._runner = ProgramRunner(run, self._spec)
         self._resources = ExitStack()
-        self._resources.enter_context(self._workspace)
+        self._resources.enter_context(self._runner)
         self._files = _source_files(self._spec)
         """The source files that it has received and not been told to remove."""
         self._sinks: tuple[OutputSink, OutputSink] = (_discard, _discard)
@@ -112,14 +112,14 @@ class _WarmWorker:
 
     def start(self, outputs: Outputs) -> Result:
         """Start the program, and run its first task."""
-        self._workspace.open()
-        self._workspace.prepare(outputs)
+        self._runner.open()
+        self._runner.prepare(outputs)
         stdin, self._requests = os.pipe()
         requests = self._resources.enter_context(os.fdopen(self._requests, "wb", buffering=0))
         response_fd, responses = os.pipe()
         self._reader = self._resources.enter_context(os.fdopen(response_fd, "rb"))
         command = replace(
-            self._workspace.build_command(self._spec.execute, stdin),
+            self._runner.build_command(self._spec.execute, stdin),
             responses=responses,
             record_crash=False,
             on_running=self._start_lap.set_result,
@@ -138,7 +138,7 @@ class _WarmWorker:
     def serve(self, run: Run, outputs: Outputs) -> Result | None:
         """Run another task. Return None if the program ended before it accepted the task."""
         self._run = run
-        self._workspace.hand_over(run)
+        self._runner.hand_over(run)
         run.raise_if_stopped()
         try:
             self._send_files(_source_files(run.assignment.task.spec))
@@ -161,7 +161,7 @@ class _WarmWorker:
     def _supervise(self, command: Command) -> None:
         stdout, stderr = (partial(self._write_output, index) for index in (0, 1))
         try:
-            self._exit.set_result(self._workspace.sandbox.run(command, stdout, stderr, self._stop))
+            self._exit.set_result(self._runner.sandbox.run(command, stdout, stderr, self._stop))
         except Exception as error:  # noqa: BLE001 - it is raised in the task's thread
             self._exit.set_exception(error)
         finally:  # wakes the task's thread

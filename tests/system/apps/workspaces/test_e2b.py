@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from tests.support.waiting import poll_until
-
 import json
 import os
 import select
@@ -27,6 +25,7 @@ from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
 
 DOMAIN = "boxes.test"
 JAVASCRIPT = """
@@ -134,7 +133,9 @@ def test_memory_is_kept_or_the_request_is_refused():
 
 
 def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
-    shell = entry("usr/bin/bash", '#!/bin/sh\n[ $1 = -l ] && shift\nexec /bin/sh "$@"\n', mode=0o755)
+    shell = entry(
+        "usr/bin/bash", '#!/bin/sh\n[ $1 = -l ] && shift\nexec /bin/sh "$@"\n', mode=0o755
+    )
     push_image(build_image(tmp_path, [shell]), registry, "library/box:1")
     (tmp_path / "numbers").write_text("42\n")
     dockerfile = "FROM box:1\nWORKDIR /app\nCOPY numbers .\nENV A=b\nRUN echo $A > /etc/mark\n"

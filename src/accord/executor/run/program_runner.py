@@ -1,4 +1,4 @@
-"""A workspace: the sandbox in which one program is prepared and run, be it a submission or a checker."""
+"""Prepares and runs one program in a sandbox, be it a submission or a checker."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ replace = msgspec.structs.replace
 _log = logs.get_logger("executor.run")
 
 
-class Workspace:
+class ProgramRunner:
     """Runs the program of ``spec``: ``open``, ``prepare``, ``execute``, ``collect``, ``clean_up``.
 
     After ``clean_up`` it can be opened again, with a clean sandbox. Use it as a context manager.
@@ -101,7 +101,7 @@ class Workspace:
         self._environment: UnpackedEnvironment | None = None
         self._has_modified_image = False
 
-    def __enter__(self) -> Workspace:
+    def __enter__(self) -> ProgramRunner:
         return self
 
     def __exit__(self, *_: object) -> None:
