@@ -58,11 +58,9 @@ $(GROUP)%: $(RUN)
 	@mv $@.txt $@ && touch $@
 
 # Installs that a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
-# dependencies; the JavaScript clients are npm packages.
+# dependencies.
 $(VENV)/.clients: $(GROUP)system
 	@$(INSTALL) --no-deps verl
-	@! command -v npm >/dev/null || npm install --silent --no-save --no-audit --no-fund --prefix $(VENV) \
-	  piston-client@1.0.2 e2b@2.52.0 @e2b/code-interpreter@2.8.0
 	@touch $@
 
 # These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.

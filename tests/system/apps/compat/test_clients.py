@@ -10,13 +10,13 @@ import socket
 import subprocess
 import sys
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Literal
 
 import httpx
 import pytest
 
 from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.paths import ROOT
 from tests.support.waiting import poll_until
 from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
 
@@ -96,9 +96,9 @@ def test_the_client_of_piston_runs_programs(server):
 
 
 def test_the_client_of_piston_for_node_runs_programs(server, tmp_path):
-    modules = Path(sys.prefix) / "node_modules"
+    modules = ROOT / "tests/support/node/node_modules"
     if not shutil.which("node") or not (modules / "piston-client").exists():
-        skip_missing_dependency("piston-client is not there. Install npm, then: make test-system")
+        skip_missing_dependency("piston-client is not there. make deps-system installs it.")
     script = tmp_path / "run.mjs"
     script.write_text(
         f"import piston from '{modules}/piston-client/index.js';\n"

@@ -13,7 +13,6 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 
 import e2b
 import httpx
@@ -24,6 +23,7 @@ from accord.client import Client
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
 from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -176,7 +176,8 @@ def test_a_port_never_shares_the_origin_of_the_website(server):
 
 def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, token):
     with Client(server.url, create_token(server, "teacher", "admin")) as teacher:
-        teacher.put_problem("secret", {"groups": [{"points": 1, "cases": [{"expected": "1\n"}]}]})
+        groups = [{"cases": [{"expected": "1\n"}]}]
+        teacher.put_problem("secret", {"audience": {"everyone": True}, "groups": groups})
     with Sandbox.create() as box, Client(server.url, token) as student:
         box.commands.run("echo kept > file; sleep 600 >/dev/null 2>&1 &")
         assert (
@@ -187,9 +188,9 @@ def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, toke
 
 
 def test_javascript_clients_work():
-    modules = Path(sys.prefix) / "node_modules"
+    modules = ROOT / "tests/support/node/node_modules"
     if not shutil.which("node") or not (modules / "e2b").exists():
-        skip_missing_dependency("e2b is not there. Install Node 20 and npm, then: make test-system")
+        skip_missing_dependency("e2b is not there. make deps-system installs it.")
     env = {**os.environ, "NODE_PATH": str(modules)}
     result = subprocess.run(["node", "-e", JAVASCRIPT], capture_output=True, env=env, check=False)
     assert result.returncode == 0, result.stderr.decode()

@@ -36,7 +36,7 @@ from accord.core.model.spec import (
     Source,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
-from accord.executor.run import cases, runner
+from accord.executor.run import cases, program_runner
 from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
 from accord.executor.run.context import StopReason
 from accord.executor.run.replica import RunOutcome, run_replica
@@ -225,7 +225,7 @@ def test_cases_get_separate_sandboxes_and_compile_once(bench):
 
 def test_cases_never_share_a_sandbox(bench, monkeypatch):
     bench.provider.acts["gcc"] = ScriptedProgram(files={"a": b"", "b": b""})
-    monkeypatch.setattr(runner, "_MAX_SNAPSHOT_FILES", 1)
+    monkeypatch.setattr(program_runner, "_MAX_SNAPSHOT_FILES", 1)
     outcome = failure(run(bench, cases=CASES, compile=make_compile_step()))
     assert outcome.error_class is ErrorClass.BAD_INPUT
     assert "cannot be copied" in outcome.message
