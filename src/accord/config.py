@@ -74,6 +74,7 @@ computes. Only code that builds the structs itself, such as a test, can vary the
 """
 
 _SETTINGS_IN_BYTES = {
+    "workspaces": ("disk_bytes",),
     "judicator": ("upload_space", "user_storage", "disk_reserve"),
     "executor": ("cache_bytes", "environment_bytes"),
     "sandbox": ("max_archive_bytes", "max_output_bytes"),
@@ -81,6 +82,7 @@ _SETTINGS_IN_BYTES = {
     "caps": ("memory", "output", "file", "disk"),
 }
 _SETTINGS_IN_SECONDS = {
+    "workspaces": ("idle_seconds",),
     "judicator": ("lease",),
     "executor": ("drain",),
     "mongodb": ("bootstrap_timeout", "replace_after", "hang_timeout"),
@@ -505,7 +507,7 @@ class WorkspaceSettings(msgspec.Struct, frozen=True, kw_only=True):
     memory_share: float = 0.5
     """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
     disk_bytes: int = 10 << 30
-    """The maximum size of the files that one workspace adds to its image."""
+    """The maximum size of the files that one workspace adds to its image, in bytes."""
     idle_seconds: float = 600.0
     """After this long without requests, a workspace that is paused or has no processes frees its memory."""
     domain: str = ""

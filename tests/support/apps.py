@@ -8,6 +8,7 @@ from functools import partial
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.autoscale.interface import Scaler
 from accord.apps.problems import judicator_extension as problems
+from accord.apps.workspaces.judicator import extension as workspaces
 from accord.config import PoolSettings, Settings
 from accord.judicator.extension import ExtensionFactory
 
@@ -18,5 +19,6 @@ def judicator_apps(
     """Return all apps, with the test's scalers in place of real ones."""
     return [
         partial(problems.extend, Settings()),
+        partial(workspaces.extend, Settings()),
         partial(autoscale.extend_with_scalers, pools, {} if scalers is None else scalers),
     ]

@@ -77,8 +77,8 @@ def test_the_menu_has_one_section_per_job(auth_site):
     ("role", "path", "section", "tabs"),
     [
         (Role.ADMIN, "/pools", "Admin", "Executors, Pools, Judicators, Users, Storage"),
-        (Role.ADMIN, "/dead-letters", "Tasks", "Tasks, Dead letters"),
-        (Role.SUBMITTER, "/storage", "Tasks", "Tasks, Dead letters, Storage"),
+        (Role.ADMIN, "/dead-letters", "Tasks", "Tasks, Workspaces, Dead letters"),
+        (Role.SUBMITTER, "/storage", "Tasks", "Tasks, Workspaces, Dead letters, Storage"),
         (Role.TEACHER, "/courses", "Problems", "Problems, Courses, Scores"),
         (Role.SUBMITTER, "/problems", "Problems", ""),
         (Role.ADMIN, "/upload-problem", "Problems", ""),

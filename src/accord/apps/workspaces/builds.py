@@ -45,7 +45,7 @@ _COPY_SCRIPT = r"""
 set -e
 files=$(mktemp -d)
 trap 'rm -rf "$files" "$1"' EXIT
-tar -xf "$1" -C "$files" --no-same-owner
+tar -xzf "$1" -C "$files" --no-same-owner 2>/dev/null || tar -xf "$1" -C "$files" --no-same-owner
 [ -z "$4" ] || chmod -R "$4" "$files"/* "$files"/.[!.]* 2>/dev/null || true
 target=$3
 case $target in /*) ;; *) target=$PWD/$target ;; esac

@@ -10,6 +10,7 @@ from prometheus_client import generate_latest, values
 from prometheus_client.parser import text_string_to_metric_families
 
 from accord.apps.autoscale.planner import PoolRecord, Pools
+from accord.apps.workspaces.model import Workspaces
 from accord.config import PoolSettings
 from accord.core.model.errors import Unavailable
 from accord.core.model.health import Problem
@@ -37,9 +38,11 @@ def parse_metrics(text: str) -> Samples:
 
 
 class PoolChannel(Channel):
-    """Responds to the one call of an app that the metrics make."""
+    """Responds to the calls of apps that the metrics make."""
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
+        if call.name == "list_all_workspaces":
+            return Workspaces((), 5.0)
         assert call.name == "list_pools"
         lab = PoolRecord(
             pool=PoolSettings(name="lab"), desired_size=3, error="The quota is used up."
