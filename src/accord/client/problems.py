@@ -70,8 +70,9 @@ class ProblemMethods(BatchMethods):
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
         options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}
         path = f"{target_path(problem)}/submissions"
+        query = {} if user is None else {"user": user}
         return Task.from_json(
-            self._http.json("POST", path, idempotent=True, params={"user": user}, **options)
+            self._http.json("POST", path, idempotent=True, params=query, **options)
         )
 
     def submit_all_to(

@@ -104,6 +104,7 @@ def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
 
 def test_only_idempotent_calls_are_always_retried():
     assert {call.name for call in CALLS if call.retry is not always} == {
+        "copy_course",
         *("retry_task", "purge", "purge_batch", "commit_blob", "enroll"),  # never
         *("add", "create_batch", "extend_batch", "write_input"),  # with a key or a position
     }
