@@ -1,5 +1,6 @@
 """The error hierarchy. A class's docstring is its default message, and its ``code`` is stable.
 
+The docstring's first sentence is the title of every response with that code, so it must fit all uses.
 ``retryable`` says whether the same call may succeed later. ``fields`` holds machine-readable details.
 """
 
@@ -27,43 +28,43 @@ class Invalid(AccordError):
 
 
 class NotSupported(AccordError):
-    """This version of Accord does not support that yet."""
+    """Accord does not support this."""
 
     code = "not_supported"
 
 
 class NotFound(AccordError):
-    """There is nothing with this id. Check the id."""
+    """Nothing was found. Check the name or id."""
 
     code = "not_found"
 
 
 class AlreadyDone(AccordError):
-    """The task is already done, so it cannot be changed. Retry starts it again as a new task."""
+    """This is already done or closed. Submit something new instead."""
 
     code = "already_done"
 
 
 class NotDone(AccordError):
-    """The task is not done yet. Wait for it, or cancel it first."""
+    """The task or batch is not done yet. Wait for it, or cancel it first."""
 
     code = "not_done"
 
 
 class NoResult(AccordError):
-    """The task ended without a result. Retry starts it again as a new task."""
+    """The task ended without an accepted result. Retry starts it again as a new task."""
 
     code = "no_result"
 
 
 class KeyReused(AccordError):
-    """This idempotency key was used for another task. Use a new key for a new task."""
+    """This idempotency key was used for another request. Use a new key for a new task or batch."""
 
     code = "key_reused"
 
 
 class TooLarge(AccordError):
-    """The request is too large. Send less, or ask the administrator."""
+    """A size limit is exceeded. Send or request less, or ask the administrator."""
 
     code = "too_large"
 
@@ -81,13 +82,13 @@ class Unauthenticated(AccordError):
 
 
 class Forbidden(AccordError):
-    """This token does not allow this. Ask an administrator for a token with another role."""
+    """This is not allowed. Ask the owner, a teacher or an administrator."""
 
     code = "forbidden"
 
 
 class NameTaken(AccordError):
-    """Another executor with this name is running. Give this executor another name."""
+    """This name is taken. Choose another name."""
 
     code = "name_taken"
 
