@@ -5,6 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+_CONTEST_FILES = ("contest.yaml", "problems.yaml")
+"""They mark the parent of a contest's packages, also in a download without Git's files."""
+
 
 def check_link(path: Path, root: Path) -> None:
     """Raise ValueError if ``path`` is a link to something outside ``root``, or to a hidden file in it.
@@ -26,11 +29,31 @@ def is_hidden(path: Path) -> bool:
     return any(part.startswith(".") for part in path.parts)
 
 
-def check_package_links(root: Path) -> None:
+def find_repository(package: Path) -> Path | None:
+    """Return the Git repository or the contest directory that a package is part of, or None.
+
+    A home directory is never one, even if its settings are kept in Git.
+    """
+    real, home = package.resolve(), Path.home().resolve()
+    for directory in (real, *real.parents):
+        if home.is_relative_to(directory):
+            break
+        is_contest = directory == real.parent and any(
+            (directory / n).is_file() for n in _CONTEST_FILES
+        )
+        if is_contest or (directory / ".git").exists():
+            return directory
+    return None
+
+
+def check_package_links(root: Path, repository: Path | None) -> set[Path]:
     """Raise ValueError if a link in a package fails ``check_link``, or if links form a loop.
 
-    Hidden directories at the top, such as ``.venv``, are not part of the package.
+    Links may also lead into ``repository``: return their targets, relative to it. Hidden directories at the
+    top, such as ``.venv``, are not part of the package.
     """
+    shared: set[Path] = set()
+    real_root = root.resolve()
     checked: set[Path] = set()
 
     def check_directory(directory: Path, ancestors: tuple[Path, ...]) -> None:
@@ -45,8 +68,14 @@ def check_package_links(root: Path) -> None:
         for path in directory.iterdir():
             if not ancestors and path.name.startswith(".") and path.is_dir():
                 continue
-            check_link(path, root)
+            target = Path(os.path.realpath(path))
+            if repository and path.is_symlink() and not target.is_relative_to(real_root):
+                check_link(path, repository)
+                shared.add(target.relative_to(repository))
+            else:
+                check_link(path, root)
             if path.is_dir():
                 check_directory(path, (*ancestors, real))
 
     check_directory(root, ())
+    return shared

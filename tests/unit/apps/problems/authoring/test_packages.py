@@ -478,6 +478,49 @@ def test_links_within_the_package_are_followed(tmp_path: Path) -> None:
     assert list(cases_of(read_package(root))) == ["sample/1", "1", "again/1"]
 
 
+@pytest.mark.parametrize("constants", ["", "problem_format_version: 2023-07\nconstants: {n: 1}"])
+@pytest.mark.parametrize("marker", [".git/config", "contest.yaml"])
+def test_links_may_lead_into_the_repository(tmp_path: Path, marker: str, constants: str) -> None:
+    write(
+        tmp_path, {"private": "", f"repo/{marker}": "", "repo/.env": "", "repo/lib/2.in": "shared"}
+    )
+    files = {**CASE_FILES, "problem.yaml": f"name: Sum\n{constants}", "data/secret/2.ans": ""}
+    root = write(tmp_path / "repo/sum", files)
+    link = root / "data/secret/2.in"
+    link.symlink_to("../../../lib/2.in")
+    package = read_package(root)
+    assert cases_of(package)["2"]["stdin"].read_text() == "shared"
+    assert "lib/2.in" in package.notes[0]
+    for target in ("../../../.env", "../../../../private"):
+        link.unlink()
+        link.symlink_to(target)
+        with pytest.raises(ValueError, match="is a link to"):
+            read_package(root)
+
+
+def test_home_directory_is_no_repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(write(tmp_path, {".git/config": "", "exam": ""})))
+    root = write(tmp_path / "sum", PACKAGE)
+    (root / "data/secret/2.in").symlink_to("../../../exam")
+    with pytest.raises(ValueError, match="is a link to"):
+        read_package(root)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "message"),
+    [
+        ("task.yaml", "", "CMS package"),
+        ("init.yml", "", "DMOJ package"),
+        ("accord.yaml", "closes: 2036-12-24 18:00", "assignment set COURSE/NAME --closes"),
+    ],
+)
+def test_what_a_plain_directory_cannot_honour_is_named(
+    tmp_path: Path, name: str, text: str, message: str
+) -> None:
+    with pytest.raises(ValueError, match=message):
+        read(tmp_path, {"1.in": "", "1.ans": "", name: text})
+
+
 def test_settings_cannot_name_a_directory_outside_the_package(tmp_path: Path) -> None:
     write(tmp_path / "exam", {"1.in": "private", "1.ans": "private"})
     files = {

@@ -12,8 +12,17 @@ import tempfile
 from pathlib import Path
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
-from accord.client.links import check_package_links
+from accord.client.links import check_package_links, find_repository
 
+_UNSUPPORTED_FORMATS = {
+    "task.yaml": "CMS",
+    "task.yaml.orig": "CMS",
+    "gen/GEN": "CMS",
+    "problem.json": "CMS (TPS)",
+    "init.yml": "DMOJ",
+    "init.json": "DMOJ",
+}
+"""By the file that marks them. Reading their tests as a plain directory would ignore checkers and scoring."""
 _ASSIGNMENT_KEYS = (
     "opens",
     "closes",
@@ -29,7 +38,7 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
 
     Archives and packages with constants are unpacked to the empty directory ``scratch``, by default one
     that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot judge the
-    package as its format specifies, or if a link leaves it.
+    package as its format specifies, or if a link leaves its repository.
     """
     from accord.apps.problems.authoring.packages.archive import unpack_package
 
@@ -42,8 +51,12 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
     if not path.is_dir():
         root = unpack_package(path, scratch / "unpacked")
     try:
-        check_package_links(root)
-        return _with_overrides(_read_directory(root, scratch), root)
+        shared = check_package_links(root, find_repository(root) if path.is_dir() else None)
+        package = _with_overrides(_read_directory(root, scratch), root)
+        notes = [
+            f"A link leaves the package for its repository's {name}." for name in sorted(shared)
+        ]
+        return dataclasses.replace(package, notes=[*notes, *package.notes])
     except (ValueError, OSError) as error:
         # Name the files that the user knows rather than their temporary copies.
         message = str(error).replace(
@@ -62,6 +75,13 @@ def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
         return kattis.read_kattis(root, scratch)
     if (root / "problem.xml").is_file():
         return polygon.read_polygon(root)
+    for name, system in _UNSUPPORTED_FORMATS.items():
+        if (root / name).is_file():
+            raise ValueError(
+                f"{root} has {name}, so it is a {system} package. Accord does not support that format. "
+                "Convert it to a Kattis package, or put its tests into a new directory as 1.in, 1.ans and "
+                "so on."
+            )
     return plain.read_plain(root)
 
 
