@@ -1,16 +1,18 @@
 """Listings and scoreboards with many problems: ``python -m benchmarks.problems [PROBLEMS]``.
 
-Fills a store with 35,000 problems of 20 test cases each, and with two submissions by each of 500 users to
-20 of them. Then starts a server on that store and requests pages sequentially over HTTP.
+Fills a store with 35,000 problems of 20 test cases each, and with two courses of 20 assignments.
+They have 500 and 1,000 students, who submit twice to each; half of them are late.
+Then starts a server on that store and requests pages sequentially over HTTP.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import statistics
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -18,8 +20,13 @@ from pathlib import Path
 import msgspec
 from tests.support.samples import START_TIME, succeeded
 
+from accord.apps.problems.assignments.model import Assignment
+from accord.apps.problems.assignments.target import assignment_key
 from accord.apps.problems.catalog.handler import ENTRY_PREFIX, version_key
 from accord.apps.problems.catalog.model import GroupSummary, ProblemVersion, build_entry
+from accord.apps.problems.courses.handler import COURSE_PREFIX, ROSTER_PREFIX
+from accord.apps.problems.courses.model import Course
+from accord.apps.problems.courses.roster import Profile, Roster
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
 from accord.config import Settings
@@ -38,9 +45,11 @@ from benchmarks.echo import start_server
 
 PROBLEMS, CASES_PER_PROBLEM = 35_000, 20
 USERS, SCOREBOARD_PROBLEMS, ATTEMPTS = 500, 20, 2
+GRADEBOOK_USERS = 1000
 ROUNDS = 20
 OWNER = UserName("local")
 replace = msgspec.structs.replace
+_numbers = itertools.count()
 
 
 def problem_name(number: int) -> ProblemName:
@@ -74,27 +83,50 @@ def store_problem(store: Store, blobs: BlobStore, number: int) -> ProblemVersion
     return version
 
 
-def make_submission(number: int, version: ProblemVersion) -> Task:
-    user = UserName(f"person-{number % USERS:03}")
+def make_submission(number: int, user: UserName, version: ProblemVersion, key: str) -> Task:
     task = succeeded(number, user=user)
     replica = task.replicas[0]
     result = replace(replica.result, points=float(number % 21)) if replica.result else None
-    spec = replace(task.spec, case_pack=version.case_pack)
+    spec = replace(task.spec, case_pack=replace(version.case_pack, assignment=key))
     return replace(task, spec=spec, replicas=(replace(replica, result=result),))
+
+
+def store_course(store: Store, name: str, size: int, versions: Sequence[ProblemVersion]) -> None:
+    students = tuple(UserName(f"person-{n:03}") for n in range(size))
+    assignments = tuple(
+        Assignment(
+            name=version.name,
+            problem=version.name,
+            closes=START_TIME + (-1 if index % 2 else 1) * 100_000,
+            late_days=7,
+            late_penalty=10,
+        )
+        for index, version in enumerate(versions)
+    )
+    course = Course(
+        name=name,
+        owner=OWNER,
+        created=START_TIME,
+        timezone="Europe/Berlin",
+        students=students,
+        assignments=assignments,
+    )
+    profiles = {
+        user: Profile(f"Person {n}", f"Section {n % 30}") for n, user in enumerate(students)
+    }
+    store.put_if_absent(COURSE_PREFIX + name, encode(course))
+    store.put_if_absent(ROSTER_PREFIX + name, encode(Roster(profiles=profiles)))
+    for version, assignment in zip(versions, assignments, strict=True):
+        key = assignment_key(course, assignment)
+        store.add([make_submission(next(_numbers), u, version, key) for u in students * ATTEMPTS])
 
 
 def fill_store(data: str, problem_count: int) -> None:
     DataLayout(Path(data)).create_dirs()
     with open_storage(Settings(data=data)) as (store, blobs), ThreadPoolExecutor(16) as pool:
         versions = list(pool.map(partial(store_problem, store, blobs), range(problem_count)))
-        submissions_per_problem = USERS * ATTEMPTS
-        for index, version in enumerate(versions[:SCOREBOARD_PROBLEMS]):
-            store.add(
-                [
-                    make_submission(index * submissions_per_problem + n, version)
-                    for n in range(submissions_per_problem)
-                ]
-            )
+        for name, size in (("board", USERS), ("term", GRADEBOOK_USERS)):
+            store_course(store, name, size, versions[:SCOREBOARD_PROBLEMS])
 
 
 def print_latency(name: str, call: Callable[[], object]) -> None:
@@ -137,11 +169,15 @@ def main(problem_count: int) -> None:
             print_latency("one problem", get_page(f"{api}/{problem_name(7)}"))
             print_latency(
                 f"scores of {USERS} students in one problem",
-                get_page(f"{api}/{problem_name(7)}/scores"),
+                get_page(f"/api/v1/courses/board/assignments/{problem_name(7)}/scores"),
             )
-            students = [f"person-{n:03}" for n in range(USERS)]
-            board = [problem_name(n) for n in range(SCOREBOARD_PROBLEMS)]
-            client.update_course("board", students=students, problems=board)
+            gradebook = "/courses/term/scores"
+            print_latency(
+                f"the gradebook page of {GRADEBOOK_USERS} students in {SCOREBOARD_PROBLEMS} assignments",
+                get_page(gradebook),
+            )
+            print_latency("the same as JSON", get_page(f"/api/v1{gradebook}"))
+            print_latency("the same as CSV", get_page(f"/api/v1{gradebook}?format=csv"))
             scores = "/courses/board/scores"
             print_latency(
                 f"scores of {USERS} students in {SCOREBOARD_PROBLEMS} problems",

@@ -6,6 +6,7 @@ These are values and pure functions. ``rules`` enforces them, and ``model`` appl
 from __future__ import annotations
 
 import datetime
+import functools
 import math
 import zoneinfo
 from collections.abc import Mapping
@@ -84,6 +85,7 @@ def to_local(time: float, zone: str) -> datetime.datetime:
     return datetime.datetime.fromtimestamp(time, zoneinfo.ZoneInfo(zone))
 
 
+@functools.lru_cache(10_000)  # a gradebook asks for the same few deadlines for every student
 def add_days(time: float, days: float, zone: str) -> float:
     """Return the same time of day, so many calendar days later. A day may have 23 or 25 hours.
 

@@ -75,7 +75,8 @@ class ProblemRules(SubmissionRules):
                 groups[pack.submitted_to, user, by_staff].append(task)
         with ExitStack() as reservations:
             for (key, user, by_staff), group in groups.items():
-                if not (targets := self._find_targets(key, user)):
+                targets = self._find_targets(key, user)
+                if not targets and ("/" in key or find_entry(self._store, key)):  # it was deleted
                     raise problem_not_found(key.rpartition("/")[0] or key)
                 for target in targets:
                     adjustment = find_adjustments(self._store, target.key).of(user)
