@@ -489,7 +489,7 @@ def test_links_may_lead_into_the_repository(tmp_path: Path, marker: str, constan
     link = root / "data/secret/2.in"
     link.symlink_to("../../../lib/2.in")
     package = read_package(root)
-    assert cases_of(package)["2"]["stdin"].read_text() == "shared"
+    assert Path(str(cases_of(package)["2"]["stdin"])).read_text() == "shared"
     assert "lib/2.in" in package.notes[0]
     for target in ("../../../.env", "../../../../private"):
         link.unlink()
