@@ -520,6 +520,63 @@ class WorkspaceSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
 
+class OidcSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings for signing in with OpenID Connect."""
+
+    issuer: str = ""
+    """The issuer URL of the OpenID Connect provider; see docs/howto/administration/single-sign-on.md.
+    Empty: no such sign-in.
+    """
+    client_id: str = ""
+    """The client id that the provider gave Accord."""
+    client_secret: str = ""
+    """The client's secret. Only judicators need it. Empty: a public client."""
+    scopes: tuple[str, ...] = ("email", "profile")
+    """The scopes to request besides ``openid``. Some providers send groups only for the scope ``groups``."""
+    trust_email: bool = False
+    """Count an email address as verified if the provider does not say whether it is. Set it only if users
+    cannot choose their address.
+    """
+    groups_claim: str = "groups"
+    """The claim that lists a user's groups."""
+    admin_groups: tuple[str, ...] = ()
+    """Members of these groups are administrators."""
+    teacher_groups: tuple[str, ...] = ()
+    """Members of these groups are teachers."""
+    submitter_groups: tuple[str, ...] = ()
+    """Members of these groups are submitters who also see the machines and the pages of batches."""
+    student_groups: tuple[str, ...] = ()
+    """Members of these groups are students, and users in no listed group cannot sign in. Empty: they are
+    students too.
+    """
+
+
+class PlatformSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """One registration of Accord as an LTI 1.3 tool in a learning management system (LMS)."""
+
+    issuer: str
+    """The platform id."""
+    client_id: str
+    """The client id that the platform gave Accord."""
+    deployments: tuple[str, ...]
+    """The deployment ids from which launches are accepted."""
+    auth_url: str
+    """The URL for authentication requests."""
+    token_url: str
+    """The URL for access tokens."""
+    keys_url: str
+    """The URL of the platform's public key set."""
+    trust_email: bool = False
+    """Count its email addresses as verified. Set it only if users cannot choose their address."""
+
+
+class LtiSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings for LTI 1.3."""
+
+    platforms: tuple[PlatformSettings, ...] = ()
+    """The learning management systems that may launch Accord; see docs/howto/teaching/lms.md."""
+
+
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings."""
 
@@ -543,6 +600,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Audits of executors that returned wrong results."""
     scaling: ScalingSettings = ScalingSettings()
     workspaces: WorkspaceSettings = WorkspaceSettings()
+    oidc: OidcSettings = OidcSettings()
+    lti: LtiSettings = LtiSettings()
+
+    @property
+    def has_single_sign_on(self) -> bool:
+        """True if people can sign in through an OpenID Connect provider or an LMS."""
+        return bool(self.oidc.issuer or self.lti.platforms)
 
 
 def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Settings:
@@ -602,6 +666,7 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     _check_etcd(settings.etcd)
     _check_toolchains(settings.executor.languages)
     _check_pools(settings)
+    _check_single_sign_on(settings)
     return settings
 
 
@@ -754,6 +819,43 @@ def _check_etcd(etcd: EtcdSettings) -> None:
         )
     if etcd.initial_size and not etcd.discover:
         raise config_error("etcd.initial_size needs etcd.discover.")
+
+
+def _check_single_sign_on(settings: Settings) -> None:
+    oidc, platforms = settings.oidc, settings.lti.platforms
+    if oidc != OidcSettings() and not (oidc.issuer and oidc.client_id):
+        raise config_error("The settings of oidc need both oidc.issuer and oidc.client_id.")
+    if len({(platform.issuer, platform.client_id) for platform in platforms}) < len(platforms):
+        raise config_error(
+            "lti.platforms has an issuer and client_id twice. Merge the deployments."
+        )
+    urls = [("oidc.issuer", oidc.issuer)] if oidc.issuer else []
+    for platform in platforms:
+        fields = ("auth_url", "token_url", "keys_url")
+        urls += [(f"lti.platforms.{field}", getattr(platform, field)) for field in fields]
+    if urls and settings.node.role in ("", "gateway"):
+        urls.append(("gateway.external_url", settings.gateway.external_url))
+    for name, url in urls:
+        if not is_secure_url(url):
+            raise config_error(
+                f"For single sign-on, {name} must be a URL that starts with https://."
+            )
+
+
+def is_secure_url(url: str) -> bool:
+    """Return whether a URL uses HTTPS, or HTTP without leaving this machine.
+
+    >>> [is_secure_url(u) for u in ("https://a.org", "http://localhost:1", "http://a.org", "javascript:x")]
+    [True, True, False, False]
+    """
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    host = parts.hostname or ""
+    return bool(host) and (
+        parts.scheme == "https" or (parts.scheme == "http" and is_loopback(host))
+    )
 
 
 def _check_trust(settings: Settings) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from accord.apps.autoscale.interface import PoolCalls
+from accord.apps.lti.interface import LtiCalls
+from accord.apps.oidc.interface import OwnTokenCalls, SignInCalls
 from accord.apps.problems.interface import (
     AssignmentCalls,
     CourseCalls,
@@ -23,6 +25,9 @@ PROTOCOLS: tuple[type, ...] = (
     ScoreCalls,
     CourseCalls,
     PoolCalls,
+    SignInCalls,
+    OwnTokenCalls,
+    LtiCalls,
 )
 CALLS = [call for protocol in PROTOCOLS for call in remote_calls_of(protocol)]
 SERVICES = list(dict.fromkeys(call.service for call in CALLS))

@@ -95,6 +95,19 @@ def test_invalid_trust_settings_are_rejected(file, text, name):
         load(file(text), {}, {})
 
 
+@pytest.mark.parametrize(
+    ("external_url", "oidc", "named"),
+    [
+        ("", {"issuer": "https://id.example", "client_id": "a"}, "gateway.external_url"),
+        ("https://a.example", {"issuer": "http://id.example", "client_id": "a"}, "oidc.issuer"),
+        ("https://a.example", {"admin_groups": ["it"]}, "oidc.client_id"),
+    ],
+)
+def test_incomplete_or_unencrypted_single_sign_on_is_rejected(external_url, oidc, named):
+    with pytest.raises(Invalid, match=named):
+        load(None, {}, {"gateway": {"external_url": external_url}, "oidc": oidc})
+
+
 def test_setting_one_cap_keeps_the_other_defaults(file):
     caps = load(file("[caps]\nmemory = 1_000_000_000\n"), {}, {}).caps
     assert caps == msgspec.structs.replace(DEFAULT_MAX_LIMITS, memory=1_000_000_000)

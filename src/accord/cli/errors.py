@@ -85,7 +85,10 @@ def report_error(error: Exception) -> int:
     from accord.core.model.errors import AccordError
 
     if isinstance(error, Unauthenticated):
-        print_error("This server needs a valid token. Use --token or ACCORD_TOKEN.")
+        print_error(
+            "This server needs a valid token. Use --token or ACCORD_TOKEN. "
+            "With single sign-on, run: accord login"
+        )
         return EXIT_FAILURE
     if isinstance(error, AccordClientError):
         print_error(error.message)

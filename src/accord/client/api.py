@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from accord.client.batches import encode_changes
 from accord.client.courses import CourseMethods
+from accord.client.credentials import read_saved_tokens
 from accord.client.errors import AccordClientError
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
@@ -33,7 +34,8 @@ class Client(CourseMethods):
     """A client of the gateway's HTTP API. Use it as a context manager, or call ``close``.
 
     ``url`` defaults to ``ACCORD_URL``, then to a server on this machine; ``HOST:PORT`` is accepted too.
-    ``token`` defaults to ``ACCORD_TOKEN``. ``timeout`` is in seconds per response.
+    ``token`` defaults to ``ACCORD_TOKEN``, then to the one that ``accord login`` saved for this URL.
+    ``timeout`` is in seconds per response.
     """
 
     def __init__(
@@ -45,10 +47,10 @@ class Client(CourseMethods):
         transport: Callable[[str, str | None, float], Transport] = Transport,
     ) -> None:
         url = url or os.environ.get("ACCORD_URL") or DEFAULT_URL
-        token = token or os.environ.get("ACCORD_TOKEN") or None
         if "://" not in url:
             url = f"http://{url}"
         self.url = url.rstrip("/")
+        token = token or os.environ.get("ACCORD_TOKEN") or read_saved_tokens().get(self.url)
         self._http = transport(url, token, timeout)
 
     def __enter__(self) -> Self:

@@ -96,6 +96,8 @@ APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
     Command(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),
     Command(_PROGRAMS, "assignment", "accord.apps.problems.assignments.cli:app"),
+    Command(_PROGRAMS, "login", "accord.apps.oidc.cli:login"),
+    Command(_PROGRAMS, "logout", "accord.apps.oidc.cli:logout"),
     Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
     Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )

@@ -3,6 +3,8 @@
 from accord.apps.autoscale.gateway_extension import AUTOSCALE
 from accord.apps.compat.gateway_extension import COMPAT
 from accord.apps.evaluation.gateway_extension import EVALUATION
+from accord.apps.lti.gateway_extension import LTI
+from accord.apps.oidc.gateway_extension import OIDC, OWN_TOKENS
 from accord.apps.problems.gateway_extension import PROBLEMS
 from accord.apps.workspaces.gateway_extension import WORKSPACES
 from accord.gateway.extension import GatewayExtension
@@ -13,4 +15,7 @@ APPS: tuple[GatewayExtension, ...] = (
     COMPAT,
     EVALUATION,
     WORKSPACES,
+    OIDC,
+    OWN_TOKENS,
+    LTI,
 )

@@ -14,6 +14,8 @@ from prometheus_client import CollectorRegistry
 
 from accord import logs
 from accord.apps.autoscale import judicator_extension as autoscale
+from accord.apps.lti import judicator_extension as lti
+from accord.apps.oidc import judicator_extension as oidc
 from accord.apps.problems import judicator_extension as problems
 from accord.apps.workspaces.judicator import extension as workspaces
 from accord.clock import BackgroundLoop, SystemClock, SystemIds
@@ -58,6 +60,8 @@ APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     problems.extend,
     autoscale.extend,
     workspaces.extend,
+    oidc.extend,
+    lti.extend,
 ]
 APP_ROOT_HELPERS: list[Callable[[Settings], None]] = [
     autoscale.start_root_helpers,

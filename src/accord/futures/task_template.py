@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.client import Client, Unavailable, new_idempotency_key, spec
+from accord.client.credentials import read_saved_tokens
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
 from accord.client.specs import UploadRef
@@ -292,6 +293,7 @@ class TemplateBuilder:
         env = self._options.fields.get("env") or {}
         secrets = [value.get("secret") for value in env.values() if isinstance(value, Mapping)]
         secrets += [self._options.token, os.environ.get("ACCORD_TOKEN")]
+        secrets += read_saved_tokens().values()
         return [secret for secret in secrets if secret and len(secret) >= _MIN_SECRET_CHARS]
 
     def _share(self, content: Content) -> Content:

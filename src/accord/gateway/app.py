@@ -118,12 +118,14 @@ def make_app(
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
     app.register_blueprint(docs.blueprint)
+    extensions = app.extensions[EXTENSIONS_KEY]
     for extension in extensions:
         # Under "web", so that the site's error handler applies.
-        for page_blueprint in extension.pages:
-            app.register_blueprint(
-                page_blueprint, name=f"{site.blueprint.name}.{page_blueprint.name}"
-            )
+        for page_blueprint in (*extension.pages, *extension.public_pages):
+            name = f"{site.blueprint.name}.{page_blueprint.name}"
+            app.register_blueprint(page_blueprint, name=name)
+            if page_blueprint in extension.public_pages:
+                app.config["PUBLIC_BLUEPRINTS"].add(name)
     compat_apis = {api.name: api for extension in extensions for api in extension.compat_apis}
     for name in settings.gateway.compat_apis:
         if name not in compat_apis:
@@ -162,6 +164,7 @@ def make_api(
     extensions: Sequence[GatewayExtension] = (),
 ) -> T:
     """Build an ``app_class`` application that serves only the API."""
+    extensions = [extension for extension in extensions if extension.is_enabled(settings)]
     app = _make_base_app(app_class, settings)
     shared_dir = Path(path) if (path := os.environ.get(middleware.METRICS_DIR_VARIABLE)) else None
     app.extensions["accord"] = auth.Services(
@@ -237,6 +240,7 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         MAX_FORM_MEMORY_SIZE=parsing.MAX_DOCUMENT_BYTES,
         BOOTSTRAP_SERVE_LOCAL=True,
         EXTERNAL_URL="",  # for templates; the debug service is not published
+        PUBLIC_BLUEPRINTS=set(),
         SEND_FILE_MAX_AGE_DEFAULT=300,
         OPENAPI_HTML_STRING=web.API_HOME_TEMPLATE,
         SWAGGER_HTML_STRING=web.API_BROWSER_TEMPLATE,

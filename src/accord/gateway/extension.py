@@ -9,6 +9,7 @@ import msgspec
 from flask import Blueprint, current_app
 from flask_openapi3.blueprint import APIBlueprint
 
+from accord.config import Settings
 from accord.gateway.http.auth import Caller, Services, TaskPolicy
 from accord.metrics.catalog import Sample
 
@@ -44,6 +45,8 @@ class McpTool(msgspec.Struct, frozen=True, kw_only=True):
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of one app that run in the gateway."""
 
+    is_enabled: Callable[[Settings], bool] = lambda _: True
+    """If it returns False, the gateway has none of these parts."""
     apis: Sequence[APIBlueprint] = ()
     """Served by the gateway and its debug service, and described in the OpenAPI document."""
     compat_apis: Sequence[Blueprint] = ()
@@ -54,6 +57,10 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
     pages: Sequence[Blueprint] = ()
     """Parts of the website. Their endpoints are ``web.BLUEPRINT.VIEW``."""
+    public_pages: Sequence[Blueprint] = ()
+    """Pages to which other sites send a browser. They get no check of the origin or the role, so they must
+    not act on the sign-in cookie.
+    """
     menu: Sequence[MenuItem] = ()
     includes: Mapping[str, str] = {}
     """Maps the name of a kernel template to the app's template that it includes."""

@@ -184,6 +184,7 @@ class JudicatorService(JudicatorStub):
         )
         executor_admin = ExecutorAdminHandler(context)
         batches = BatchHandler(context, ids, task_factory)
+        accounts = AccountHandler(store, lambda token: self.extensions.check_token(token))
         kernel = Kernel(
             context=context,
             ids=ids,
@@ -192,7 +193,10 @@ class JudicatorService(JudicatorStub):
                 peer.address for peer in registry.judicators() if peer.name != member.name
             ],
             charge_usage=lambda user, usage: evaluator.shares.charge(user, usage, store.now()),
+            accounts=accounts,
+            get_courses=lambda: self.extensions.get_courses(),
         )
+        self.extensions: CompositeExtension
         self.extensions = extensions = CompositeExtension(
             create_extension(kernel) for create_extension in apps
         )
@@ -267,7 +271,7 @@ class JudicatorService(JudicatorStub):
                 ReportHandler(context, claimer, volunteer_claimer, intake),
                 executor_admin,
                 StatisticsHandler(context),
-                AccountHandler(store, extensions.check_token),
+                accounts,
                 ClusterHandler(
                     context,
                     self.leader.elector,

@@ -443,6 +443,8 @@ struct Token {
   7: optional double revoked
   8: optional string note
   9: optional string course
+  10: optional bool student
+  11: optional string issuer
 }
 
 /** An optional token. */

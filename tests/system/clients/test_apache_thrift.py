@@ -11,6 +11,7 @@ import json
 import math
 import typing
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -22,8 +23,10 @@ from thrift.Thrift import TType
 
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord
+from accord.apps.lti import judicator_extension as lti
+from accord.apps.oidc import judicator_extension as oidc
 from accord.clock import SystemClock, SystemIds
-from accord.config import PoolSettings
+from accord.config import LtiSettings, OidcSettings, PlatformSettings, PoolSettings, Settings
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
@@ -67,6 +70,22 @@ TASK = {
 }
 """A NewTask document, as a third party would write it from the docs."""
 LAB = PoolSettings(name="lab", scaler="none", maximum=4)
+NOWHERE = "http://127.0.0.1:1"
+SIGN_IN = Settings(
+    oidc=OidcSettings(issuer=NOWHERE, client_id="accord"),
+    lti=LtiSettings(
+        platforms=(
+            PlatformSettings(
+                issuer=NOWHERE,
+                client_id="accord",
+                deployments=("1",),
+                auth_url=NOWHERE,
+                token_url=NOWHERE,
+                keys_url=NOWHERE,
+            ),
+        )
+    ),
+)
 _numbers = itertools.count()
 
 
@@ -108,7 +127,7 @@ def service(
         nodes=CertificateIssuer(
             authority, NodeRecords(StoreExpiringMap(store, clock), authority, clock), clock, 1.0
         ),
-        apps=judicator_apps([LAB]),
+        apps=[*judicator_apps([LAB]), *(partial(app.extend, SIGN_IN) for app in (oidc, lti))],
     )
     real.start()
     yield FailingChannel(real)
@@ -583,10 +602,57 @@ class Examples:
     def pin_pool_size(self) -> None:
         assert msgpack.decode(self.client.pin_pool_size(LAB.name, 3))["pinned_size"] == 3
 
-    def make_token(self) -> Any:
+    def expect_code(self, code: str, call: Callable[..., Any], *arguments: Any) -> None:
+        """For calls that need a provider or an LMS to succeed. Other errors propagate."""
+        if (fault := self.fault(call, *arguments)).code != code:
+            raise fault
+
+    def begin_sign_in(self) -> None:
+        self.expect_code("unavailable", self.client.begin_sign_in, "secret", NOWHERE)
+
+    def finish_sign_in(self) -> None:
+        self.expect_code(
+            "unavailable", self.client.finish_sign_in, "secret", NOWHERE, "code", "0" * 64
+        )
+
+    def list_own_tokens(self) -> None:
+        assert "tokens" in msgpack.decode(
+            self.client.list_own_tokens(self.make_token(NOWHERE).hash)
+        )
+
+    def create_own_token(self) -> None:
+        token_hash = f"3{next(_numbers):063x}"
+        self.client.create_own_token(self.make_token(NOWHERE).hash, token_hash, "laptop", 1)
+        assert self.client.authenticate(token_hash).token.note == "laptop"
+
+    def accept_launch(self) -> None:
+        self.expect_code("forbidden", self.client.accept_launch, "x.y.z", "state", "")
+
+    def choose_assignment(self) -> None:
+        self.expect_code(
+            "forbidden", self.client.choose_assignment, "ticket", "algo", "hw1", NOWHERE
+        )
+
+    def list_connections(self) -> None:
+        assert msgpack.decode(self.client.list_connections("alice")) == {"items": []}
+
+    def resync_connection(self) -> None:
+        self.expect_code("not_found", self.client.resync_connection, "1", "alice")
+
+    def delete_connection(self) -> None:
+        self.expect_code("not_found", self.client.delete_connection, "1", "alice")
+
+    def tool_keys(self) -> None:
+        assert "RS256" in self.client.tool_keys()
+
+    def rotate_tool_key(self) -> None:
+        self.client.rotate_tool_key()
+
+    def make_token(self, issuer: str | None = None) -> Any:
         hash_ = hashlib.sha256(b"%d" % next(_numbers)).hexdigest()
         role = self.types.Role.READER
         token = self.types.Token(id=hash_[:9], user="alice", role=role, hash=hash_, created=1.0)
+        token.issuer = issuer
         self.client.put_token(token)
         return token
 

@@ -6,6 +6,8 @@ from typing import Any, Protocol
 import pytest
 
 from accord.apps.autoscale.client import PoolStub
+from accord.apps.lti.client import LtiStub
+from accord.apps.oidc.client import OidcStub
 from accord.apps.problems.client import ProblemStub
 from accord.core.model.errors import NotSupported
 from accord.ports import method_names
@@ -92,7 +94,7 @@ def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
     channel = RecordingChannel()
     (stub,) = (
         stub_class
-        for stub_class in (JudicatorStub, ProblemStub, PoolStub)
+        for stub_class in (JudicatorStub, ProblemStub, PoolStub, OidcStub, LtiStub)
         if call in remote_calls_of(stub_class)
     )
     method = getattr(stub, call.name)
@@ -106,5 +108,6 @@ def test_only_idempotent_calls_are_always_retried():
     assert {call.name for call in CALLS if call.retry is not always} == {
         "copy_course",
         *("retry_task", "purge", "purge_batch", "commit_blob", "enroll"),  # never
+        *("finish_sign_in", "accept_launch", "choose_assignment", "rotate_tool_key"),  # never
         *("add", "create_batch", "extend_batch", "write_input"),  # with a key or a position
     }

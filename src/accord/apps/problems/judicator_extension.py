@@ -7,6 +7,7 @@ from functools import partial
 from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.assignments.migration import migrate
 from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
+from accord.apps.problems.courses.directory import Directory
 from accord.apps.problems.courses.handler import CourseHandler
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.apps.problems.submissions.handler import SubmissionHandler
@@ -24,6 +25,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         settings.judicator.max_users_per_teacher,
         kernel.context.storage.charge,
         partial(migrate, store),
+        has_single_sign_on=settings.has_single_sign_on,
     )
     assignments = AssignmentHandler(store, courses)
     scores = ScoreHandler(kernel.context, courses, assignments)
@@ -38,5 +40,6 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         blob_roots=partial(problem_blobs, store),
         storage_usage=lambda: problem_bytes(store) + courses.count_bytes(),
         submission_rules=ProblemRules(store, courses, assignments),
+        courses=Directory(courses, assignments, scores),
         check_token=courses.check_token,
     )

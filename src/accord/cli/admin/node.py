@@ -45,7 +45,7 @@ _DNS_POLL_INTERVAL_SECONDS = 0.5
 _SETTING_GROUPS_BY_ROLE = {
     "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
     "executor": ("node", "executor", "sandbox"),
-    "gateway": ("node", "gateway"),
+    "gateway": ("node", "gateway", "oidc", "lti"),
 }
 
 

@@ -27,7 +27,16 @@ from accord.config import (
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
 
-JUDICATOR_SETTING_GROUPS = ("judicator", "caps", "policy", "trust", "audits", "scaling")
+JUDICATOR_SETTING_GROUPS = (
+    "judicator",
+    "caps",
+    "policy",
+    "trust",
+    "audits",
+    "scaling",
+    "oidc",
+    "lti",
+)
 STANDALONE_SETTING_GROUPS = (*JUDICATOR_SETTING_GROUPS, "executor", "sandbox", "gateway")
 
 
@@ -205,7 +214,7 @@ def _require_token(settings: Settings) -> Settings:
         service.host for service in (site, debug) if service and not is_loopback(service.host)
     ]
     public_hosts += filter(None, [site.external_url])
-    if not public_hosts and not site.tokens:
+    if settings.has_single_sign_on or (not public_hosts and not site.tokens):
         return settings
     database = Path(settings.data) / "store"
     if database.exists():

@@ -62,6 +62,16 @@ def validate_name(text: str, field: str = "name") -> str:
     return text
 
 
+def is_email_name(text: str) -> bool:
+    """Return whether ``text`` is both a valid user name and an email address.
+
+    >>> [is_email_name(text) for text in ("ada@uni.example", "ada", "ada@bob", "a@b@uni.example")]
+    [True, False, False, False]
+    """
+    domain = text.partition("@")[2]
+    return bool(_NAME_PATTERN.fullmatch(text)) and "." in domain and "@" not in domain
+
+
 def parse_task_id(text: str) -> TaskId | None:
     """Parse a task id, ignoring case. Return None if it is malformed.
 

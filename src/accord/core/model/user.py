@@ -66,11 +66,15 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""
     course: str = ""
     """The course that issued it. Such a token cannot see the machines."""
+    student: bool = False
+    """True if it cannot see the machines although no course issued it."""
+    issuer: str = ""
+    """For the logins of single sign-on, the provider or LMS that vouched for the user."""
 
     @property
     def can_see_machines(self) -> bool:
         """True if its user may see which machines run the programs, and how."""
-        return self.role is not Role.TEACHER and not self.course
+        return self.role is not Role.TEACHER and not self.course and not self.student
 
     def is_valid(self, now: float) -> bool:
         """Return whether it is neither revoked nor expired at ``now``."""

@@ -125,6 +125,7 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
     sees_machines: bool = True
     """False for teachers and course members."""
+    used_single_sign_on: bool = False
 
     @property
     def admin(self) -> bool:
@@ -211,7 +212,12 @@ def _authenticate(services: Services) -> Caller:
             else "This request has other credentials than a token, or came through a proxy (it has a "
             "forwarding header or uses HTTP/1.0). Send a token, which 'accord token create' issues."
         )
-    return Caller(user=token.user, role=token.role, sees_machines=token.can_see_machines)
+    return Caller(
+        user=token.user,
+        role=token.role,
+        sees_machines=token.can_see_machines,
+        used_single_sign_on=bool(token.issuer),
+    )
 
 
 def _request_token(services: Services) -> Token | None:

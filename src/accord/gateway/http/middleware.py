@@ -44,6 +44,8 @@ _METRICS_FILE_BYTES = 1 << 20
 """Enough for all routes."""
 _PUBLIC_ENDPOINTS = frozenset({None, "web.submit_sign_in", "web.sign_out"})
 """Endpoints that accept unsafe methods without a role. None stands for a URL that matched no route."""
+_MAX_PUBLIC_BODY_BYTES = 64 * 1024
+"""For ``GatewayExtension.public_pages``, which anonymous clients can post to."""
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
@@ -78,10 +80,14 @@ def _before_request() -> None:
     )
     unwrap_proxy(g).started = services.clock.monotonic()
     check_before_status_request(current_request.endpoint, services)
-    check_csrf(current_request, services.settings.gateway)
+    is_public = current_request.blueprint in unwrap_proxy(current_app).config["PUBLIC_BLUEPRINTS"]
+    if not is_public:
+        check_csrf(current_request, services.settings.gateway)
     limit_body_size(current_request)
     check_query(current_request)
-    if (
+    if is_public:
+        current_request.max_content_length = _MAX_PUBLIC_BODY_BYTES
+    elif (
         current_request.method not in SAFE_METHODS
         and current_request.endpoint not in _PUBLIC_ENDPOINTS
     ):

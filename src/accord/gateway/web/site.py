@@ -68,7 +68,7 @@ for _part in (batches, forms, images, sweep, task_list, users):
 PageResponse = str | BaseResponse | tuple[str, int]
 
 _MAX_SIGN_IN_BYTES = 64 * 1024
-"""Small, because this is the only form accepted from unauthenticated clients."""
+"""Small, because this form is accepted from unauthenticated clients."""
 
 _ACTIONS_BY_EXECUTOR_STATE = {
     ExecutorState.ONLINE: ("drain", "quarantine"),
@@ -271,7 +271,7 @@ def api_start() -> PageResponse:
 def sign_in() -> PageResponse:
     """Show the sign-in form."""
     return render_template(
-        "sign_in.html", next=_safe_redirect_target(request.args.get("next")), error=None
+        "sign_in.html", next=safe_redirect_target(request.args.get("next")), error=None
     )
 
 
@@ -280,7 +280,7 @@ def submit_sign_in() -> PageResponse:
     """Validate the token and start a login, whose secret goes into an HttpOnly, SameSite cookie."""
     request.max_content_length = _MAX_SIGN_IN_BYTES
     secret = request.form.get("token", "").strip()
-    next_url = _safe_redirect_target(request.form.get("next"))
+    next_url = safe_redirect_target(request.form.get("next"))
     services = current_services()
     _, login_secret = services.ids.new_token()
     if not secret or not services.judicator.start_login(
@@ -288,10 +288,25 @@ def submit_sign_in() -> PageResponse:
     ):
         message = "This token is not valid. It may have expired. Ask whoever gave it to you for a new one."
         return render_template("sign_in.html", next=next_url, error=message), 401
+    return _set_login_cookie(redirect(next_url, 303), login_secret)
+
+
+def enter_site(login_secret: str, next_url: str, notice: str = "") -> BaseResponse:
+    """Set the cookie of a login that began on another site, and lead on to ``next_url``.
+
+    A redirect would count as part of that site's request, so the browser would withhold the cookie. With a
+    ``notice``, the page waits for a click.
+    """
+    page = render_template(
+        "signed_in.html", next=safe_redirect_target(next_url), notice=notice, viewer=None
+    )
+    return _set_login_cookie(make_response(page), login_secret)
+
+
+def _set_login_cookie(response: BaseResponse, login_secret: str) -> BaseResponse:
     _end_login()
-    _note_for_access_log(secret)
-    response = redirect(next_url, 303)
-    settings = services.settings.gateway
+    _note_for_access_log(login_secret)
+    settings = current_services().settings.gateway
     # Only the browser knows whether a proxy in front of the gateway has terminated TLS.
     secure = (
         request.is_secure
@@ -340,7 +355,7 @@ def _cookie_path() -> str:
     return request.script_root or "/"
 
 
-def _safe_redirect_target(target: str | None) -> str:
+def safe_redirect_target(target: str | None) -> str:
     """Return ``target`` if it is a path on this site, otherwise the home page. Prevents open redirects."""
     home = site_path("/")
     if not target or not target.startswith(home) or not target.isprintable():

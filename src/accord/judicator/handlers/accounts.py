@@ -70,6 +70,14 @@ class AccountHandler(AccountCalls):
         ids.parse_digest(token.hash)
         self._store.put_token(token, User(name=token.user, created=self._store.now()))
 
+    def replace_token(self, token: Token) -> None:
+        """Store a token under an id that may be in use. The logins of the earlier token are deleted."""
+        if earlier := self._store.token_by_id(token.id):
+            logins = self._store.get_value(_TOKEN_LOGINS_PREFIX + earlier.hash) or b""
+            for login_hash in logins.decode().split():
+                self.end_login(login_hash)
+        self.put_token(token)
+
     def tokens(self) -> list[Token]:
         return self._store.tokens()
 

@@ -90,6 +90,8 @@ class CourseHandler(CourseCalls):
         max_users_per_teacher: int,
         charge: Callable[[UserName, int], None],
         migrate: Callable[[], None],
+        *,
+        has_single_sign_on: bool = False,
     ) -> None:
         """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it.
 
@@ -97,6 +99,7 @@ class CourseHandler(CourseCalls):
         a judicator must start also while its store cannot be read or written.
         """
         self.migrate = functools.cache(migrate)
+        self._has_single_sign_on = has_single_sign_on
         self._charge = charge
         self._max_users_per_teacher = max_users_per_teacher
         self._store = store
@@ -140,6 +143,10 @@ class CourseHandler(CourseCalls):
             self._independent_users.update(t.user for t in self._store.tokens() if not t.course)
         return user in self._independent_users
 
+    def _signs_in_elsewhere(self, user: UserName) -> bool:
+        """Return whether single sign-on decides who this is. No course creates or renames such a user."""
+        return self._has_single_sign_on and ids.is_email_name(user)
+
     def resolve_names(
         self, owner: UserName, names: Iterable[UserName], field: str
     ) -> dict[UserName, UserName]:
@@ -149,6 +156,7 @@ class CourseHandler(CourseCalls):
         """
         users = {name: name for name in names}
         foreign = [name for name in users if self._creator_of(name) not in (None, owner)]
+        foreign = [name for name in foreign if not self._signs_in_elsewhere(name)]
         independent = {t.user for t in self._store.tokens() if not t.course} if foreign else set()
         for name in foreign:
             qualified = UserName(f"{name}@{owner}")
@@ -361,6 +369,7 @@ class CourseHandler(CourseCalls):
         existing = {LOCAL_USER, AUDIT_USER, *(known.name for known in self._store.users())}
         creators = {member: self._creator_of(member) for member in members}
         new_users = [m for m in members if m not in existing and creators[m] is None]
+        new_users = [member for member in new_users if not self._signs_in_elsewhere(member)]
         managed = {member for member in members if creators[member] == owner} - {
             token.user for token in self._store.tokens() if not token.course
         }

@@ -1,0 +1,185 @@
+"""The stored state: connections between LMS courses and Accord's, and the grades that each has been sent.
+
+Only a teacher of both courses makes a connection. A link names just an assignment, so whoever edits links in
+one LMS course cannot reach another course of Accord.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from urllib.parse import urlsplit
+
+import msgspec
+
+from accord.apps.lti.messages import GradeEndpoint, Launch
+from accord.config import PlatformSettings
+from accord.core.model.ids import UserName
+from accord.core.model.serialization import Decoder, encode
+from accord.core.model.user import hash_token
+from accord.judicator.courses import CourseSummary, Grade
+from accord.judicator.extension import Kernel
+from accord.judicator.state.versioned import scan_all, update_value
+
+_CONNECTION_PREFIX, _DELIVERIES_PREFIX = "lti-connection/", "lti-grades/"
+_SCAN_PAGE_SIZE = 20
+"""Small, because a connection holds its class list."""
+
+
+class Column(msgspec.Struct, frozen=True, kw_only=True):
+    """A line item of the LMS, and the assignment whose grades it gets."""
+
+    url: str
+    assignment: str
+
+
+class Connection(msgspec.Struct, frozen=True, kw_only=True):
+    """A course of an LMS, joined to one of Accord."""
+
+    id: str
+    issuer: str
+    client_id: str
+    course: str
+    course_created: float
+    """A later course of the same name is not connected."""
+    title: str = ""
+    members_url: str = ""
+    line_items_url: str = ""
+    scopes: tuple[str, ...] = ()
+    """What the LMS allows with grades."""
+    columns: Mapping[str, Column] = {}
+    """By ``column_key``."""
+    students: Mapping[str, UserName] = {}
+    """By their subject, which is their id in the LMS."""
+    sync_due: float = 0.0
+    synced: float | None = None
+    sync_error: str = ""
+    passback_error: str = ""
+
+
+class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The grade that one student should have in one column."""
+
+    grade: Grade | None
+    """None clears the LMS's grade."""
+    timestamp: float
+    """When this grade was first seen. Retries keep it, so the LMS refuses them if it has a newer one."""
+    is_sent: bool = False
+    attempted: float = 0.0
+    """When the last attempt ended."""
+    failures: int = 0
+    error: str = ""
+
+
+class _Deliveries(msgspec.Struct, frozen=True):
+    by_subject: dict[str, Delivery]
+
+
+_read_connection, _read_deliveries = Decoder(Connection), Decoder(_Deliveries)
+
+
+def connection_id_of(platform: PlatformSettings, launch: Launch) -> str:
+    """Return the id of the connection for the LMS course that a launch comes from."""
+    parts = (platform.issuer, platform.client_id, launch.deployment, launch.context.id)
+    return hash_token("\n".join(parts))[:32]
+
+
+def column_key(url: str) -> str:
+    """Identify a line item without its host, since one LMS may have several."""
+    return hash_token(urlsplit(url)._replace(scheme="", netloc="").geturl())[:16]
+
+
+def apply_launch(connection: Connection, launch: Launch) -> Connection:
+    """Return the connection with the services and the line item that a launch names."""
+    grades = launch.grades or GradeEndpoint()
+    members_url = launch.roster.context_memberships_url if launch.roster else None
+    columns = dict(connection.columns)
+    if grades.lineitem and launch.assignment:
+        columns[column_key(grades.lineitem)] = Column(
+            url=grades.lineitem, assignment=launch.assignment
+        )
+    return msgspec.structs.replace(
+        connection,
+        title=(launch.context.title or launch.context.id)[:200],
+        members_url=members_url or connection.members_url,
+        line_items_url=grades.lineitems or connection.line_items_url,
+        scopes=grades.scope or connection.scopes,
+        columns=columns,
+    )
+
+
+class ConnectionStore:
+    """Reads and updates connections and deliveries. Every update is a compare-and-swap."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        self._store = kernel.context.store
+        self._get_courses = kernel.get_courses
+
+    def find(self, connection_id: str) -> Connection | None:
+        """Return a connection, unless its course has been deleted."""
+        stored = self._store.get_value(_CONNECTION_PREFIX + connection_id)
+        connection = _read_connection(stored) if stored else None
+        return connection if connection and self.find_course(connection) else None
+
+    def find_course(self, connection: Connection) -> CourseSummary | None:
+        course = self._get_courses().find_course(connection.course)
+        return course if course and course.created == connection.course_created else None
+
+    def scan(self) -> Iterator[Connection]:
+        """Yield all connections, also those whose course has been deleted."""
+        for entry in scan_all(self._store, _CONNECTION_PREFIX, page_size=_SCAN_PAGE_SIZE):
+            yield _read_connection(entry.value)
+
+    def create(self, connection: Connection) -> Connection:
+        """Store a connection unless its LMS course has one. Return the one that is stored."""
+        key = _CONNECTION_PREFIX + connection.id
+        stored = self._store.get_value(key)
+        if stored and not self.find_course(_read_connection(stored)):
+            self.delete(connection.id)
+        return _read_connection(self._store.put_if_absent(key, encode(connection)))
+
+    def update(self, connection_id: str, change: Callable[[Connection], Connection]) -> None:
+        """Change a connection, if it still exists."""
+        self._update(
+            _CONNECTION_PREFIX + connection_id,
+            lambda stored: stored and encode(change(_read_connection(stored))),
+        )
+
+    def set_fields(self, connection_id: str, **fields: object) -> None:
+        self.update(connection_id, lambda stored: msgspec.structs.replace(stored, **fields))
+
+    def delete(self, connection_id: str) -> None:
+        """Delete a connection and its deliveries."""
+        for entry in scan_all(self._store, f"{_DELIVERIES_PREFIX}{connection_id}/"):
+            self._update(entry.name, lambda _: None)
+        self._update(_CONNECTION_PREFIX + connection_id, lambda _: None)
+
+    def read_deliveries(self, connection: Connection, column: str) -> dict[str, Delivery]:
+        """Return the deliveries to a column, by the student's subject."""
+        stored = self._store.get_value(_deliveries_key(connection, column))
+        return _read_deliveries(stored).by_subject if stored else {}
+
+    def update_deliveries(
+        self,
+        connection: Connection,
+        column: str,
+        change: Callable[[dict[str, Delivery]], dict[str, Delivery]],
+    ) -> None:
+        """Replace the deliveries to a column with what ``change`` makes of them."""
+
+        def apply(stored: bytes | None) -> bytes | None:
+            deliveries = change(_read_deliveries(stored).by_subject if stored else {})
+            return encode(_Deliveries(deliveries)) if deliveries else None
+
+        self._update(_deliveries_key(connection, column), apply)
+
+    def _update(self, key: str, change: Callable[[bytes | None], bytes | None]) -> None:
+        stored = self._store.get_value(key)
+        if change(stored) != stored:  # most passes change nothing, and a write waits for the disk
+            update_value(
+                self._store, key, lambda current: (change(current), None), subject="course"
+            )
+
+
+def _deliveries_key(connection: Connection, column: str) -> str:
+    # With the course's time, so that nothing left from an earlier connection clears a grade.
+    return f"{_DELIVERIES_PREFIX}{connection.id}/{connection.course_created}/{column}"

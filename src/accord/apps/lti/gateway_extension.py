@@ -1,0 +1,19 @@
+"""What LTI adds to the gateway."""
+
+from __future__ import annotations
+
+from accord.apps.lti import connection_pages, launch_pages
+from accord.core.model.user import Role
+from accord.gateway.extension import GatewayExtension, MenuItem
+
+LTI = GatewayExtension(
+    is_enabled=lambda settings: bool(settings.lti.platforms),
+    pages=[connection_pages.blueprint],
+    public_pages=[launch_pages.blueprint],
+    menu=[
+        MenuItem(
+            54, "Problems", "web.lms.index", "LMS", lambda who: who.role.includes(Role.TEACHER)
+        )
+    ],
+    includes={"course.html": "lms_warning.html"},
+)

@@ -1,0 +1,128 @@
+"""The remote calls of this app, and their documents."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from accord.core.model.user import hash_token
+from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, remote, rpc
+
+
+class Choice(msgspec.Struct, frozen=True, kw_only=True):
+    """An assignment that a teacher can link."""
+
+    course: str
+    course_title: str
+    assignment: str
+    title: str
+
+
+class LaunchResult(msgspec.Struct, frozen=True, kw_only=True):
+    """Either a login has started and ``path`` is set, or a teacher is to choose and ``ticket`` is set."""
+
+    path: str = ""
+    notice: str = ""
+    """What to tell the user before they go on."""
+    ticket: str = ""
+    """A secret for ``choose_assignment``. It replaces a cookie, which a frame may not have."""
+    user: str = ""
+    choices: tuple[Choice, ...] = ()
+
+
+class DeepLinkResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """What the browser posts to the LMS."""
+
+    return_url: str
+    jwt: str
+
+
+class GradeFailure(msgspec.Struct, frozen=True, kw_only=True):
+    """A grade that the LMS has refused."""
+
+    user: str
+    error: str
+
+
+class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How many grades of one assignment the LMS has."""
+
+    assignment: str
+    sent: int
+    waiting: int
+    failed: int
+    failures: tuple[GradeFailure, ...]
+    """The first few."""
+
+
+class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """An LMS course that is connected to a course."""
+
+    id: str
+    course: str
+    title: str
+    issuer: str
+    students: int
+    synced: float | None
+    """When its class list was last read, in seconds since the epoch."""
+    errors: tuple[str, ...]
+    assignments: tuple[PassbackStatus, ...]
+
+
+class Connections(msgspec.Struct, frozen=True, kw_only=True):
+    """A list of connections."""
+
+    items: tuple[ConnectionStatus, ...] = ()
+
+
+SERVICE = ThriftService(
+    path=Path(__file__).with_name("lti.thrift"),
+    name="Lti",
+    response_documents=(LaunchResult, DeepLinkResponse, Connections),
+)
+
+
+def derive_nonce(state: str) -> str:
+    """Return the nonce of a launch. Deriving it ties the ID token to ``state`` without storing either."""
+    return hash_token(f"nonce {state}")
+
+
+@remote(SERVICE)
+class LtiCalls(Protocol):
+    """Launches, connections and keys. A *connection* joins a course of an LMS to one of Accord."""
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    def accept_launch(self, id_token: str, state: str, login_hash: str) -> LaunchResult:
+        """Verify a launch, once. Raises Forbidden, NotFound or Unavailable.
+
+        ``login_hash`` is the SHA-256 of the secret for a new login. It is "" unless the browser has shown
+        that it began this launch; then only a deep linking request is accepted.
+        """
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    def choose_assignment(
+        self, ticket: str, course: str, assignment: str, launch_url: str
+    ) -> DeepLinkResponse:
+        """Connect the LMS course to ``course``, and link an assignment. Raises Forbidden."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_connections(self, user: str) -> Connections:
+        """Return the connections of the courses that a user teaches."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def resync_connection(self, connection_id: str, user: str) -> None:
+        """Have the class list read and all grades sent again. Raises NotFound unless ``user`` teaches it."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def delete_connection(self, connection_id: str, user: str) -> None:
+        """Disconnect. Students and grades stay on both sides. Raises NotFound unless ``user`` teaches it."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def tool_keys(self) -> str:
+        """Return Accord's public keys as a JSON Web Key Set."""
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    def rotate_tool_key(self) -> None:
+        """Sign with a new key from now on. The previous one stays published until the next rotation."""

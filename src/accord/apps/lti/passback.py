@@ -1,0 +1,162 @@
+"""The periodic job that sends grades to the LMS.
+
+It is level-triggered: each pass compares the current grades with the stored deliveries, so it follows
+submissions, rejudging and adjustments alike. A changed grade is stored with its timestamp before it is sent,
+and marked as sent afterwards. A crash in between repeats the same message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+import msgspec
+
+from accord import logs
+from accord.apps.lti.connections import Connection, ConnectionStore, Delivery
+from accord.apps.lti.platforms import AccessTokens, CourseServices, Platforms
+from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.failures import exponential_delay
+from accord.judicator.courses import Grade
+from accord.judicator.daemons.periodic import FailureBackoff
+from accord.judicator.extension import Kernel
+
+MIN_CHANGE_INTERVAL_SECONDS = 2.0
+"""Between two grades of one student. Moodle compares timestamps in whole seconds, and refuses equal ones."""
+INITIAL_RETRY_SECONDS, MAX_RETRY_SECONDS = 30.0, 3600.0
+"""For a grade that the LMS has refused. During an outage, ``FailureBackoff`` decides."""
+_TURN_SECONDS = 3.0
+"""How long one connection may send before it is the next one's turn."""
+
+_log = logs.get_logger("lti")
+replace = msgspec.structs.replace
+
+
+def plan_deliveries(
+    grades: Mapping[str, Grade | None], now: float, deliveries: Mapping[str, Delivery]
+) -> dict[str, Delivery]:
+    """Return the deliveries for the grades that were read at ``now``. Both are by subject.
+
+    A delivery only ever gives way to one with a later timestamp, even if a former leader calls this late.
+    """
+    planned = dict(deliveries)
+    for subject, grade in grades.items():
+        last = deliveries.get(subject)
+        if grade == (last.grade if last else None):
+            continue
+        if last is None or now >= max(last.timestamp, last.attempted) + MIN_CHANGE_INTERVAL_SECONDS:
+            planned[subject] = Delivery(grade=grade, timestamp=now)
+    return planned
+
+
+def record_attempts(
+    attempts: Mapping[str, Delivery], deliveries: Mapping[str, Delivery]
+) -> dict[str, Delivery]:
+    """Return the deliveries with the outcomes of attempts, except where a newer grade has come since."""
+    return {
+        subject: attempt
+        if (attempt := attempts.get(subject)) and attempt.timestamp == delivery.timestamp
+        else delivery
+        for subject, delivery in deliveries.items()
+    }
+
+
+def is_due(delivery: Delivery, now: float) -> bool:
+    delay = exponential_delay(delivery.failures, INITIAL_RETRY_SECONDS, MAX_RETRY_SECONDS)
+    return not delivery.is_sent and now >= delivery.attempted + delay
+
+
+class SendGrades:
+    """Makes the LMS's grades equal to Accord's."""
+
+    name = "lti_grades"
+    interval_seconds = 10.0
+
+    def __init__(self, kernel: Kernel, connections: ConnectionStore, platforms: Platforms) -> None:
+        self._store = kernel.context.store
+        self._get_courses = kernel.get_courses
+        self._connections = connections
+        self._platforms = platforms
+        self._tokens = AccessTokens()
+        self._backoff: FailureBackoff[str] = FailureBackoff()
+
+    def run(self, now: float) -> int:  # noqa: ARG002  # a pass is long, so each step reads the time
+        """Return the number of grades that were sent or refused."""
+        return sum(
+            self._serve(connection)
+            for connection in self._connections.scan()
+            if connection.columns and self._connections.find_course(connection)
+        )
+
+    def _serve(self, connection: Connection) -> int:
+        due = {key: self._plan(connection, key) for key in connection.columns}
+        if not any(due.values()):
+            if connection.passback_error:
+                self._connections.set_fields(connection.id, passback_error="")
+            return 0
+        return self._backoff.attempt(
+            connection.id,
+            self._store.now(),
+            partial(self._send, connection, due),
+            partial(self._record_outage, connection),
+        )
+
+    def _plan(self, connection: Connection, key: str) -> dict[str, Delivery]:
+        """Store the grades that have changed in a column, and return the deliveries that are due."""
+        now = self._store.now()  # first, so that no grade is newer by its timestamp than it is
+        assignment = connection.columns[key].assignment
+        by_user = self._get_courses().read_grades(connection.course, assignment)
+        grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}
+        self._connections.update_deliveries(connection, key, partial(plan_deliveries, grades, now))
+        return {
+            subject: delivery
+            for subject, delivery in self._connections.read_deliveries(connection, key).items()
+            if subject in grades and delivery.grade == grades[subject] and is_due(delivery, now)
+        }
+
+    def _send(self, connection: Connection, due: Mapping[str, Mapping[str, Delivery]]) -> int:
+        deadline, count = self._store.now() + _TURN_SECONDS, 0
+        with self._platforms.connect(connection, self._tokens) as services:
+            for key, deliveries in due.items():
+                attempts: dict[str, Delivery] = {}
+                try:
+                    for subject, delivery in deliveries.items():
+                        if count and self._store.now() > deadline:
+                            break
+                        url = connection.columns[key].url
+                        attempts[subject] = self._attempt(services, url, subject, delivery)
+                        count += 1
+                finally:
+                    self._connections.update_deliveries(
+                        connection, key, partial(record_attempts, attempts)
+                    )
+        self._connections.set_fields(connection.id, passback_error="")
+        return count
+
+    def _attempt(
+        self, services: CourseServices, url: str, subject: str, delivery: Delivery
+    ) -> Delivery:
+        """Return the delivery after sending it. Raises Unavailable."""
+        try:
+            services.send_score(url, subject, delivery)
+        except Invalid as error:
+            failures = delivery.failures + 1
+            return replace(
+                delivery, attempted=self._store.now(), failures=failures, error=error.message
+            )
+        return replace(delivery, attempted=self._store.now(), is_sent=True, failures=0, error="")
+
+    def _record_outage(self, connection: Connection, error: Exception, delay: float) -> None:
+        is_expected = isinstance(error, Unavailable)
+        extra = {"action": "passback_failed", "course": connection.course, "retry_delay": delay}
+        message = (
+            str(error)
+            if is_expected
+            else "Accord has an internal error. Its logs have the details."
+        )
+        _log.warning(
+            "Grades were not sent and will be retried",
+            extra={**extra, "reason": message},
+            exc_info=None if is_expected else error,
+        )
+        self._connections.set_fields(connection.id, passback_error=message)

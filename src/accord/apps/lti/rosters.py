@@ -1,0 +1,117 @@
+"""The periodic job that reads each connected LMS course's class list and line items."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+import msgspec
+
+from accord import logs
+from accord.apps.lti.connections import Column, Connection, ConnectionStore, column_key
+from accord.apps.lti.messages import (
+    RESOURCE_ID_PREFIX,
+    LineItem,
+    Member,
+    describe_person,
+    read_access,
+)
+from accord.apps.lti.platforms import AccessTokens, Platforms
+from accord.core.model.errors import AccordError, Invalid
+from accord.core.model.ids import UserName
+from accord.judicator.extension import Kernel
+from accord.judicator.sign_in.identities import STUDENT, Identities
+
+SYNC_INTERVAL_SECONDS = 900.0
+RETRY_SECONDS = 120.0
+MAX_STUDENTS = 10_000
+
+_log = logs.get_logger("lti")
+
+
+class SyncRosters:
+    """Enrolls the LMS's students, removes those who have left, and finds line items that nobody opened."""
+
+    name = "lti_rosters"
+    interval_seconds = 10.0
+
+    def __init__(self, kernel: Kernel, connections: ConnectionStore, platforms: Platforms) -> None:
+        self._get_courses = kernel.get_courses
+        self._identities = Identities(kernel)
+        self._connections = connections
+        self._platforms = platforms
+        self._tokens = AccessTokens()
+
+    def run(self, now: float) -> int:
+        """Handle the connection that is most overdue. Return 1 if there was one."""
+        due = (connection for connection in self._connections.scan() if connection.sync_due <= now)
+        connection = min(due, key=lambda each: each.sync_due, default=None)
+        if connection is None:
+            return 0
+        if not self._connections.find_course(connection):
+            self._connections.delete(connection.id)
+            return 1
+        # First, so that even an unexpected error lets the other connections have their turn.
+        self._connections.set_fields(connection.id, sync_due=now + RETRY_SECONDS)
+        try:
+            self._sync(connection)
+        except AccordError as error:
+            extra = {"action": "sync_failed", "course": connection.course, "reason": error.message}
+            _log.warning("A class list was not read and will be retried", extra=extra)
+            self._connections.set_fields(connection.id, sync_error=error.message)
+        else:
+            synced = now if connection.members_url else None
+            self._connections.set_fields(
+                connection.id, sync_error="", synced=synced, sync_due=now + SYNC_INTERVAL_SECONDS
+            )
+        return 1
+
+    def _sync(self, connection: Connection) -> None:
+        with self._platforms.connect(connection, self._tokens) as services:
+            if connection.members_url:
+                self._sync_students(connection, services.list_members())
+            if (items := services.list_line_items()) is not None:
+                self._connections.update(connection.id, partial(merge_columns, connection, items))
+
+    def _sync_students(self, connection: Connection, members: Sequence[Member]) -> None:
+        platform = self._platforms.get(connection.issuer, connection.client_id)
+        people = [
+            describe_person(platform, str(member.user_id), member.name, member.email)
+            for member in members
+            if member.status == "Active" and read_access(member.roles) == STUDENT
+        ]
+        if len(people) > MAX_STUDENTS:
+            raise Invalid(f"A course can have {MAX_STUDENTS:,} students. Split it in the LMS.")
+        students = {
+            person.subject: connection.students.get(person.subject)
+            or self._identities.ensure_user(person)
+            for person in people
+        }
+        courses = self._get_courses()
+        courses.add_students(connection.course, {students[p.subject]: p.name for p in people})
+        if departed := {*connection.students.values()} - {*students.values()}:
+            for other in self._connections.scan():  # they may have moved to another section
+                if other.course == connection.course and other.id != connection.id:
+                    departed -= {*other.students.values()}
+            courses.remove_students(connection.course, departed)
+        self._connections.update(connection.id, partial(merge_students, connection, students))
+
+
+def merge_students(
+    before: Connection, listed: Mapping[str, UserName], current: Connection
+) -> Connection:
+    """Return the connection with the listed students, and those whose first launch came after ``before``."""
+    launched = {s: user for s, user in current.students.items() if s not in before.students}
+    return msgspec.structs.replace(current, students=dict(sorted({**listed, **launched}.items())))
+
+
+def merge_columns(before: Connection, items: Sequence[LineItem], current: Connection) -> Connection:
+    """Return the connection with new line items, and without those that the LMS has deleted."""
+    listed = {column_key(item.id): item for item in items}
+    found = {
+        key: Column(url=item.id, assignment=item.resource_id.removeprefix(RESOURCE_ID_PREFIX))
+        for key, item in listed.items()
+        if item.resource_id and item.resource_id.startswith(RESOURCE_ID_PREFIX)
+    }
+    kept = {k: c for k, c in current.columns.items() if k in listed or k not in before.columns}
+    return msgspec.structs.replace(current, columns=found | kept)

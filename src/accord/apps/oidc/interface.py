@@ -1,0 +1,58 @@
+"""The remote calls of this app, and the values that both sides derive from a secret."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Protocol
+
+from accord.core.model.user import Accounts, hash_token
+from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, remote, rpc
+
+SERVICE = ThriftService(path=Path(__file__).with_name("oidc.thrift"), name="Oidc")
+MAX_TOKEN_DAYS = 365
+DEFAULT_TOKEN_DAYS = 90
+MAX_NOTE_CHARS = 100
+
+
+def derive(purpose: str, secret: str) -> str:
+    """Return the ``state``, ``nonce`` or PKCE ``verifier`` of a sign-in. None reveals the others.
+
+    Only the browser keeps the secret, so any gateway and judicator can finish what another began.
+    """
+    return hash_token(f"{purpose} {secret}")
+
+
+def confirmation_code(token_hash: str) -> str:
+    """Return the code that ``accord login`` shows, and that its user types into the browser.
+
+    >>> len(confirmation_code("0" * 64))
+    9
+    """
+    digits = derive("confirmation", token_hash).upper()
+    return f"{digits[:4]}-{digits[4:8]}"
+
+
+@remote(SERVICE)
+class SignInCalls(Protocol):
+    """The authorization code flow with PKCE. Both calls raise Unavailable if the provider is."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def begin_sign_in(self, secret: str, redirect_uri: str) -> str:
+        """Return the provider's URL to which to send the browser that holds ``secret``. Stores nothing."""
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    def finish_sign_in(self, secret: str, redirect_uri: str, code: str, login_hash: str) -> None:
+        """Redeem the code, and start a login whose secret has this SHA-256. Raises Forbidden."""
+
+
+@remote(SERVICE)
+class OwnTokenCalls(Protocol):
+    """A user's own tokens. Both calls raise Forbidden unless the login comes from single sign-on."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_own_tokens(self, login_hash: str) -> Accounts:
+        """Return the valid tokens that the login's user has created, oldest first, without their hashes."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def create_own_token(self, login_hash: str, token_hash: str, note: str, days: int) -> None:
+        """Create a token with the login's permissions. Idempotent. Raises Invalid."""

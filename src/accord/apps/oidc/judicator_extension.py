@@ -1,0 +1,18 @@
+"""What OpenID Connect and users' own tokens add to the judicator."""
+
+from __future__ import annotations
+
+from accord.apps.oidc.own_tokens import OwnTokenHandler
+from accord.config import Settings
+from accord.judicator.extension import JudicatorExtension, Kernel
+
+
+def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
+    """Build the extension."""
+    own_tokens = OwnTokenHandler(kernel)
+    if not settings.oidc.issuer:
+        return JudicatorExtension(handlers=[own_tokens])
+    from accord.apps.oidc.handler import SignInHandler  # its libraries are slow to import
+
+    sign_in = SignInHandler(settings.oidc, kernel, own_tokens)
+    return JudicatorExtension(handlers=[own_tokens, sign_in], leader_jobs=[sign_in.nonces])

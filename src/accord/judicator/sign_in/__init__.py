@@ -1,0 +1,1 @@
+"""What the apps for single sign-on share. It runs in the judicator: a gateway must not issue tokens."""
