@@ -100,7 +100,8 @@ def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
     if (key := idempotency_key(request)) is None:
         return wait_for_result(submit_compat_task(api_name, document))
     submission = _complete_submission(api_name, document)
-    return wait_for_result(submit_deduplicated(current_caller(), submission, key))
+    task = submit_deduplicated(current_caller(), submission, key, len(_waiting_body_sizes))
+    return wait_for_result(task)
 
 
 def wait_for_result(task: Task) -> Task:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, Literal
 
 import msgspec
-from flask import Request, Response, g, request
+from flask import Request, Response, current_app, g, request
 from pydantic import BaseModel, Field, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
@@ -38,6 +38,7 @@ from accord.gateway.api.responses import (
     short_form,
     task_out,
 )
+from accord.gateway.grouped_adds import GroupedAdds
 from accord.gateway.http.auth import (
     Caller,
     current_caller,
@@ -196,15 +197,25 @@ def submit_task(
 ) -> Task:
     """Validate and submit a task for the caller. ``key`` is the idempotency key."""
     parser = _task_parser(caller.user)
-    return _store_task(parser, parser.parse(document, key, lax=lax))
+    new_task = parser.parse(document, key, lax=lax)
+    parser.blobs.send([new_task])
+    return _log_new_task(current_services().judicator.add([new_task])[0])
 
 
-def submit_deduplicated(caller: Caller, document: object, scope: str) -> Task:
-    """Submit a task, or return the caller's existing task with the same content and ``scope``."""
-    parser = _task_parser(caller.user)
+def submit_deduplicated(
+    caller: Caller, document: object, scope: str, waiting_requests: int
+) -> Task:
+    """Submit a task, or return the caller's existing task with the same content and ``scope``.
+
+    The more ``waiting_requests`` this process has, the more tasks it sends together.
+    """
+    services, parser = current_services(), _task_parser(caller.user)
     new_task = parser.parse(document)
     key = hashlib.sha256(encode((scope, new_task))).hexdigest()
-    return _store_task(parser, msgspec.structs.replace(new_task, key=key))
+    new_task = msgspec.structs.replace(new_task, key=key)
+    parser.blobs.send([new_task])
+    groups = current_app.extensions.setdefault("grouped_adds", GroupedAdds(services.clock))
+    return _log_new_task(groups.add(services.judicator, new_task, waiting_requests))
 
 
 def _task_parser(user: UserName) -> TaskParser:
@@ -213,9 +224,7 @@ def _task_parser(user: UserName) -> TaskParser:
     )
 
 
-def _store_task(parser: TaskParser, new_task: NewTask) -> Task:
-    parser.blobs.send([new_task])
-    (task,) = current_services().judicator.add([new_task])
+def _log_new_task(task: Task) -> Task:
     g.changed_object = f"{API_PREFIX}/tasks/{task.id}"  # for the access log
     return task
 
