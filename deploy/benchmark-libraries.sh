@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the libraries and test frameworks that code benchmarks assume, as SandboxFusion's image does.
-# Run it as root on an executor with Debian 12 or later, or build an image with benchmarks.Dockerfile.
+# Run it as root on an executor with Debian 12 or later, or while you build an image.
 # Its arguments are further Debian packages. Afterwards, "accord doctor" lists nothing as missing.
 set -eu
 PREFIX=${PREFIX:-/usr/local}

@@ -9,7 +9,7 @@
 name: accord
 
 x-node: &node
-  image: accord
+  image: accord:0.2.0
   build:
     context: ..
     dockerfile: deploy/Dockerfile

@@ -4,8 +4,8 @@ name: CI
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -35,6 +35,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the upgrade test installs the previous release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make deps-system
       - run: ${{ matrix.command }}

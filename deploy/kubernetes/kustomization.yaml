@@ -1,6 +1,6 @@
 # kubectl apply -k deploy/kubernetes
 #
-# Set your image's name and tag here. See docs/howto/administration/containers.md.
+# Set your image's name here. See docs/howto/administration/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: accord
@@ -14,4 +14,4 @@ resources:
 images:
   - name: accord
     newName: registry.example/accord
-    newTag: latest
+    newTag: 0.2.0

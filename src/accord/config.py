@@ -973,7 +973,26 @@ def _read_file(path: Path) -> dict[str, Any]:
         raise config_error(f"{path} cannot be parsed: {error}.") from error
     if not isinstance(parsed, dict):
         raise config_error(f"{path} must hold a table.")
+    if path.suffix == ".json":
+        _drop_removed_defaults(parsed)
     return parsed
+
+
+def _drop_removed_defaults(values: dict[str, Any]) -> None:
+    """Version 0.1 wrote all its settings into a node's files. A removed one that was changed stays, and is
+    rejected.
+    """
+    node, judicator = values.get("node"), values.get("judicator")
+    if not (isinstance(node, dict) and isinstance(judicator, dict) and "certificate_days" in node):
+        return
+    defaults = msgspec.to_builtins(Settings())
+    removed = {(g, n): defaults[g][n] for g, names in INTERNAL_FIELDS.items() for n in names}
+    removed["node", "certificate_days"] = 90.0
+    removed["judicator", "name"] = judicator.get("name")  # these two are derived now
+    removed["executor", "lease"] = values.get("executor", {}).get("lease")
+    for (group, name), default in removed.items():
+        if name in values.get(group, ()) and values[group][name] == default:
+            del values[group][name]
 
 
 def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> Any:

@@ -64,6 +64,8 @@ class RunningCluster(GatewayClient):
             *(["--no-tls"] if plain else []),
         ]
         self._env = clean_env(**{**UID_ENV, **env})
+        self.python = sys.executable
+        """Runs the commands, and so the nodes that they start."""
         self._watcher: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -89,7 +91,7 @@ class RunningCluster(GatewayClient):
     def try_accord(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run ``accord cluster …`` without checking the exit code."""
         return subprocess.run(
-            [sys.executable, "-m", "accord", "cluster", *arguments, "--dir", str(self.directory)],
+            [self.python, "-m", "accord", "cluster", *arguments, "--dir", str(self.directory)],
             capture_output=True,
             text=True,
             env=self._env,

@@ -23,6 +23,7 @@ _GROUPS = {
     "faults/test_cluster.py": "clusters",
     "apps/chaos/test_chaos.py": "clusters",
     "release/test_readme_cluster.py": "clusters",
+    "release/test_upgrade.py": "clusters",
     "faults/test_etcd_nodes.py": "servers",
     "faults/test_mongodb.py": "servers",
     "stores/test_mongodb_failover.py": "servers",

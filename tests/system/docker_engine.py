@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from accord import __version__
 from accord.apps.chaos import network
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.mongodb_server import launch_server
@@ -101,7 +102,7 @@ class Engine:
         # builds use the machine's network, and need none of the engine's
         self._start("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
         self._make_debian()
-        self.build("--tag=accord")
+        self.build("--tag=accord", f"--tag=accord:{__version__}")
         self.stop()
 
     def build(self, *options: str) -> None:

@@ -77,11 +77,13 @@ KERNEL_COMMANDS = (
     Command(
         _SERVER, "verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
     ),
+    Command(_SERVER, "move-blobs", "accord.cli.admin.backup:move_blobs"),
     Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
     Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
     Command(_SERVER, "user", "accord.cli.admin.users:users_app"),
     Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
     Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
+    Command(_CLUSTERS, "finish-mongodb-upgrade", "accord.cli.admin.node:finish_mongodb_upgrade"),
     Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
     Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
     Command(_ATTESTATIONS, "attestation", "accord.cli.user.attestations:attestation"),

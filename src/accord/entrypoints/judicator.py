@@ -45,7 +45,8 @@ from accord.stores.directory import TERM_FILE_NAME
 from accord.stores.factory import (
     etcd_client,
     mongo_client,
-    open_blobs,
+    open_cluster_blobs,
+    open_local_blobs,
     open_registry,
     open_store,
     store_path,
@@ -225,13 +226,12 @@ def _open_standalone_backends(settings: Settings) -> _Backends:
             settings, Credentials(node_directory(settings)), StoreExpiringMap(store, SystemClock())
         )
     own_address = registry.judicators()[0].address
-    return _Backends(store, open_blobs(settings), registry, own_address, tls=tls)
+    return _Backends(store, open_local_blobs(settings, store), registry, own_address, tls=tls)
 
 
 def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backends | None:
     """Wait until the replica set accepts writes, then open the backends. Return None if stopped first."""
     from accord.stores.health import ServerHealth
-    from accord.stores.mongodb.blobs import GridFsBlobStore
     from accord.stores.mongodb.client import load_shared_key
     from accord.stores.mongodb.store import MongoStore
 
@@ -242,7 +242,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 cleanup.callback(client.close)
                 store = MongoStore(client, SystemClock())
                 cleanup.callback(store.close)
-                blobs = GridFsBlobStore(client, SystemClock())
+                blobs = open_cluster_blobs(client, store)
                 etcd = etcd_client(settings)
                 cleanup.callback(etcd.close)
                 health = ServerHealth(etcd, client, load_shared_key(etcd, settings.mongodb.key))

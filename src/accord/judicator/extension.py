@@ -22,6 +22,7 @@ from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.state.submissions import SubmissionRules
 from accord.ports.clock import IdGenerator
+from accord.ports.registry import JudicatorAddresses
 
 
 class Kernel(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,6 +31,7 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     context: JudicatorContext
     ids: IdGenerator
     batches: BatchHandler
+    registry: JudicatorAddresses
     list_peer_addresses: Callable[[], Sequence[str]]
     """Returns those of the other judicators. Raises Unavailable."""
     charge_usage: Callable[[UserName, float], None]

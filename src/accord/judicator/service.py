@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 
-from accord import logs
+from accord import __version__, logs
 from accord.config import JudicatorSettings
 from accord.core.model.errors import NotRegistered, Unavailable
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
@@ -159,7 +159,7 @@ class JudicatorService(JudicatorStub):
     ) -> None:
         self._lock = threading.Lock()
         self._started = self._stopped = False
-        member = RegisteredJudicator(name=settings.name, address=address)
+        member = RegisteredJudicator(name=settings.name, address=address, version=__version__)
         self.context = context = JudicatorContext(
             store, blobs, clock, settings, policy, trust_policy, lambda: self.housekeeping.kick()
         )
@@ -189,6 +189,7 @@ class JudicatorService(JudicatorStub):
             context=context,
             ids=ids,
             batches=batches,
+            registry=registry,
             list_peer_addresses=lambda: [
                 peer.address for peer in registry.judicators() if peer.name != member.name
             ],

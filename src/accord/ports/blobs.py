@@ -75,3 +75,7 @@ class BlobStore(Protocol):
         ``marked`` is consumed completely before anything is removed, and otherwise only as far as needed.
         A blob whose ``put`` is in progress, or finishes during the sweep, is never removed.
         """
+
+    def has_outage(self) -> bool:
+        """Return whether a storage service apart from the database has just failed. Does no I/O."""
+        return False

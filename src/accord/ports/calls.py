@@ -82,6 +82,10 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
     path: Path
     name: str
+    revision: int = 1
+    """Raised when calls change their meaning. From 2 on, a message is named ``NAMEREVISION:CALL``, as by
+    Thrift's multiplexed protocol, and nodes of different revisions refuse each other's calls.
+    """
     request_documents: Mapping[type, int] = {}
     """Argument types that travel as msgpack, each with the values it may hold beyond
     ``rpc.codec.BASE_VALUE_ALLOWANCE``.

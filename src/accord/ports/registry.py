@@ -14,6 +14,8 @@ class RegisteredJudicator(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     address: str
     """``host:port`` of its Thrift service. Empty means the address at which it was queried."""
+    version: str = ""
+    """Of Accord. Empty in 0.1."""
 
 
 class JudicatorAddresses(Protocol):

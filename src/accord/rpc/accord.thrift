@@ -129,6 +129,8 @@ struct RegisteredJudicator {
   1: required string name
   /** host:port of its Thrift service. */
   2: required string address
+  /** Of Accord. Absent in 0.1. */
+  3: optional string version
 }
 
 /** A node's request for a TLS certificate. */
@@ -623,7 +625,8 @@ service Judicator {
   /** Read up to `size` bytes (at most 1 MiB). Empty at the end of the blob. */
   binary read_blob(1: string digest, 2: i64 offset, 3: i64 size) throws (1: Fault fault)
 
-  MaybeSize blob_size(1: string digest) throws (1: Fault fault)
+  /** `user`: "". Gateways of version 0.1 send a name to get blob_size_for. */
+  MaybeSize blob_size(1: string digest, 2: string user) throws (1: Fault fault)
 
   /** The size of a blob that `user` may reference. */
   MaybeSize blob_size_for(1: string digest, 2: string user) throws (1: Fault fault)

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from accord import disk, logs
-from accord.core.model.errors import AccordError, DiskFull, Invalid
+from accord import __version__, disk, logs
+from accord.core.model.errors import AccordError, DiskFull, Invalid, Unavailable
 from accord.ports.calls import Channel
 from accord.ports.reports import ParkedPoll, Report
 from accord.rpc import binary, methods, tracing
@@ -46,11 +46,20 @@ def parse_request(
     header = reader.header
     if header.kind != binary.CALL:
         raise MalformedMessage(f"a message of kind {header.kind} instead of a call")
-    method = served.get(header.name)
+    method = served.get(header.name.rpartition(":")[2])
     if method is None and header.name == tracing.OBSERVE_METHOD and not observed:
         return _parse_observed(header, reader, served)
     if method is None:
         return RpcRequest(header, None, [], methods.encode_unknown_method(header))
+    if header.name != method.wire_name:
+        # Unavailable makes the caller try another judicator, which may still be of its version.
+        refusal = Unavailable(
+            f"The judicator runs Accord {__version__}, and this gateway another version. Upgrade the "
+            "gateways when all judicators are upgraded."
+        )
+        return RpcRequest(
+            header, method, [], method.encode_error(header.sequence, refusal, header.name)
+        )
     try:
         return RpcRequest(header, method, method.decode_arguments(reader))
     except AccordError as error:

@@ -41,6 +41,8 @@ class MethodCodec:
     def __init__(self, call: RemoteCall) -> None:
         self.call = call
         self.name = call.name
+        revision = call.service.revision
+        self.wire_name = f"{call.service.name}{revision}:{call.name}" if revision > 1 else call.name
         service = codec.load_service(call.service)
         hints = typing.get_type_hints(call.method)
         return_type = hints.pop("return")
@@ -64,7 +66,9 @@ class MethodCodec:
     def encode_request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
         """Raises Invalid if an argument does not fit its field, or TooLarge."""
         return check_frame_size(
-            binary.encode_message(self.name, binary.CALL, sequence, self._args_codec, arguments)
+            binary.encode_message(
+                self.wire_name, binary.CALL, sequence, self._args_codec, arguments
+            )
         )
 
     def decode_arguments(self, reader: ThriftReader) -> list[Any]:
@@ -78,19 +82,23 @@ class MethodCodec:
         if self._returns_value and success is None:
             raise Invalid(f"{self.name} returned no value.")
         fields = (success, None) if self._returns_value else (None,)
-        data = binary.encode_message(self.name, binary.REPLY, sequence, self._result_codec, fields)
+        data = binary.encode_message(
+            self.wire_name, binary.REPLY, sequence, self._result_codec, fields
+        )
         smaller = self._shrink(value) if self._shrink and len(data) > MAX_FRAME_BYTES else None
         return (
             check_frame_size(data) if smaller is None else self.encode_response(sequence, smaller)
         )
 
-    def encode_error(self, sequence: int, error: AccordError) -> bytes:
+    def encode_error(self, sequence: int, error: AccordError, wire_name: str = "") -> bytes:
         fields = (None, error) if self._returns_value else (error,)
-        return binary.encode_message(self.name, binary.REPLY, sequence, self._result_codec, fields)
+        return binary.encode_message(
+            wire_name or self.wire_name, binary.REPLY, sequence, self._result_codec, fields
+        )
 
     def decode_response(self, data: Frame, sequence: int) -> Any:
         """Return the call's result. Raises RemoteError, or MalformedMessage if the connection is unusable."""
-        values = decode_response_fields(self.name, sequence, self._result_codec, data)
+        values = decode_response_fields(self.wire_name, sequence, self._result_codec, data)
         if self._returns_value and values[0] is None:
             raise MalformedMessage("a response without a result")
         return values[0][0] if self._returns_optional else values[0]
@@ -141,7 +149,10 @@ def _application_error(name: str, kind: int | None) -> Exception:
     """Return the error to raise if the other side did not understand the call."""
     if kind == binary.UNKNOWN_METHOD:
         return RemoteError(
-            NotSupported(f"The judicator is of a version without {name}.", field=name)
+            NotSupported(
+                f"The judicator is of a version without {name}. Upgrade all nodes.",
+                field=name,
+            )
         )
     return MalformedMessage(f"a TApplicationException of type {kind}")
 

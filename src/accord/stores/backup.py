@@ -43,6 +43,7 @@ from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.blobs import BlobStore
 from accord.ports.store import KeyValue, Record, RecordKind, Store
+from accord.stores import s3
 from accord.stores.checked_blobs import hash_blob
 from accord.stores.common import chunk_by_size
 from accord.stores.damage import BlobRoots, Damage, StoreScan
@@ -51,6 +52,8 @@ RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
 TASKS_PER_INSERT = 100
 """Small enough for a slow MongoDB to commit them before the transaction expires."""
+_OLDEST_FORMAT_VERSION = 2
+"""That of version 0.1."""
 _GZIP_LEVEL = 1
 """Higher levels take several times as long and save little."""
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
@@ -120,7 +123,9 @@ def write_backup(
         )
         record_counts: Counter[str] = Counter()
         chunks = chunk_by_size(
-            scan.records(), lambda record: len(record.document), RECORDS_MEMBER_BYTES
+            filter(_is_portable, scan.records()),
+            lambda record: len(record.document),
+            RECORDS_MEMBER_BYTES,
         )
         for number, chunk in enumerate(chunks, start=1):
             record_counts.update(kind.value for kind, _ in chunk)
@@ -136,6 +141,12 @@ def write_backup(
         )
         archive.add(_TRAILER_NAME, msgspec.json.encode(contents))
     return contents
+
+
+def _is_portable(record: Record) -> bool:
+    """A restored server must not share the bucket's index, or it would delete this server's objects."""
+    is_pair = record.kind is RecordKind.KEY_VALUE
+    return not (is_pair and _read_key_value(record.document).name.startswith(s3.KEY_PREFIX))
 
 
 class _ArchiveWriter:
@@ -227,7 +238,7 @@ def _parse_header(path: Path, data: bytes) -> BackupHeader:
         raise Corrupt(f"{path} is not an Accord backup.") from error
     if header.format > FORMAT_VERSION:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
-    if header.format < FORMAT_VERSION:
+    if header.format < _OLDEST_FORMAT_VERSION:
         raise Corrupt(
             f"{path} is in a pre-release format that this Accord cannot read. Nothing was restored. "
             "To read its data, restore it with the Accord that wrote it."

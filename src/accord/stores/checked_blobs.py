@@ -8,13 +8,17 @@ blob that fails that test loses its checksums, so that later reads fail before t
 from __future__ import annotations
 
 import hashlib
+import tempfile
 import zlib
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
+from contextlib import contextmanager
+from functools import partial
+from typing import IO, NamedTuple
 
-from accord import logs
-from accord.core.model.errors import Corrupt, NotFound, Unavailable
+from accord import disk, logs
+from accord.core.model import ids
+from accord.core.model.errors import Corrupt, DiskFull, NotFound, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.blobs import BlobStore
 
@@ -55,8 +59,12 @@ class CheckedBlobStore(BlobStore):
         """Replace the blob's checksums. Raises Unavailable."""
 
     @abstractmethod
-    def _read_block(self, digest: Digest, index: int) -> bytes:
-        """Return a block as it is stored, or b"" if it cannot be read."""
+    def _read_blocks(self, digest: Digest, indexes: range) -> Iterator[bytes]:
+        """Yield each block as it is stored, or b"" if it is lost."""
+
+    @abstractmethod
+    def remove(self, digest: Digest, written_before: float) -> bool:
+        """Remove the blob if it was last written before this time. Return whether it was removed."""
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         info = self._require_info(digest)
@@ -81,13 +89,14 @@ class CheckedBlobStore(BlobStore):
         return info
 
     def _read_range(self, digest: Digest, info: BlobInfo, start: int, stop: int) -> Iterator[bytes]:
-        while start < stop:
-            index, skipped = divmod(start, BLOCK_BYTES)
-            block = self._read_block(digest, index)
+        indexes = range(start // BLOCK_BYTES, -(-stop // BLOCK_BYTES) if start < stop else 0)
+        for index, block in zip(indexes, self._read_blocks(digest, indexes), strict=True):
             if not _matches(info, index, block):
                 info = self._check_digest(digest)
-                if not _matches(info, index, block := self._read_block(digest, index)):
+                (block,) = self._read_blocks(digest, range(index, index + 1))
+                if not _matches(info, index, block):
                     raise Unavailable(f"The blob {digest} changed while it was read. Try again.")
+            skipped = start % BLOCK_BYTES
             data = block[skipped : skipped + stop - start]
             start += len(data)
             yield data
@@ -96,7 +105,7 @@ class CheckedBlobStore(BlobStore):
         """Read the whole blob, and update its checksums. Raises NotFound or Corrupt."""
         stored = self._require_info(digest)
         indexes = range(-(-stored.size // BLOCK_BYTES))
-        found, info = hash_blob(self._read_block(digest, index) for index in indexes)
+        found, info = hash_blob(self._read_blocks(digest, indexes))
         if found != digest or info.size != stored.size:
             self._require_info(digest)  # a sweep is no damage
             info = BlobInfo(stored.size, b"")
@@ -135,6 +144,28 @@ def hash_blob(
             size += len(part)
     checksums = size.to_bytes(_SIZE_BYTES) + b"".join(crc.to_bytes(_CRC_BYTES) for crc in crcs)
     return Digest(sha256.hexdigest()), BlobInfo(size, checksums)
+
+
+@contextmanager
+def spool_blob(
+    chunks: Iterable[bytes], expected: Digest | None
+) -> Iterator[tuple[Digest, BlobInfo, IO[bytes]]]:
+    """Provide the digest and a temporary file with the content. Raises Invalid, DiskFull or Unavailable."""
+    with tempfile.SpooledTemporaryFile(max_size=BLOCK_BYTES) as spool:
+        digest, info = hash_blob(chunks, partial(_write_chunk, spool))
+        ids.check_digest(digest, expected)
+        yield digest, info, spool
+
+
+def _write_chunk(spool: IO[bytes], chunk: bytes) -> None:
+    try:
+        if spool.tell() + len(chunk) > BLOCK_BYTES:
+            disk.require_room(spool.fileno(), len(chunk))
+        spool.write(chunk)
+    except OSError as error:
+        if disk.is_full_error(error):
+            raise DiskFull from error
+        raise Unavailable(f"Cannot buffer the blob on local disk: {error.strerror}.") from error
 
 
 def _matches(info: BlobInfo, index: int, block: bytes) -> bool:

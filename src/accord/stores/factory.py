@@ -9,16 +9,19 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from accord import __version__, logs
 from accord.clock import SystemClock
 from accord.config import Settings, format_address, is_loopback, local_judicator_address
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.ports.blobs import BlobStore
 from accord.ports.registry import RegisteredJudicator, Registry
-from accord.ports.store import Store
+from accord.ports.store import KeyValue, Store
+from accord.stores.s3 import scan_values
 from accord.stores.sqlite.blobs import FileBlobStore
 from accord.stores.sqlite.registry import StaticRegistry
 from accord.stores.sqlite.store import ReplacementDatabase, SqliteStore
+from accord.stores.tiered_blobs import TieredBlobStore
 from accord.tls.credentials import credentials_of
 
 if TYPE_CHECKING:
@@ -38,24 +41,32 @@ def open_store(settings: Settings) -> Store:
     return SqliteStore(store_path(settings), SystemClock())
 
 
-def open_blobs(settings: Settings) -> BlobStore:
-    return FileBlobStore(store_path(settings).parent / "blobs", SystemClock())
+def open_local_blobs(settings: Settings, store: Store) -> TieredBlobStore:
+    """Open the blobs of a single machine."""
+    files = FileBlobStore(store_path(settings).parent / "blobs", SystemClock())
+    return TieredBlobStore(files, store)
+
+
+def open_cluster_blobs(client: Client, store: Store) -> TieredBlobStore:
+    from accord.stores.mongodb.blobs import GridFsBlobStore
+
+    return TieredBlobStore(GridFsBlobStore(client, SystemClock()), store)
 
 
 @contextmanager
-def open_storage(settings: Settings) -> Iterator[tuple[Store, BlobStore]]:
+def open_storage(settings: Settings) -> Iterator[tuple[Store, TieredBlobStore]]:
     """Open the store and the blob store for the duration of the context. Raises Unavailable."""
     with ExitStack() as stack:
         if settings.node.role:
-            from accord.stores.mongodb.blobs import GridFsBlobStore
             from accord.stores.mongodb.store import MongoStore
 
             client = mongo_client(settings)
             stack.callback(client.close)
             store: Store = MongoStore(client, SystemClock())
-            blobs: BlobStore = GridFsBlobStore(client, SystemClock())
+            blobs = open_cluster_blobs(client, store)
         else:
-            store, blobs = open_store(settings), open_blobs(settings)
+            store = open_store(settings)
+            blobs = open_local_blobs(settings, store)
         stack.callback(store.close)
         yield store, blobs
 
@@ -67,7 +78,7 @@ def open_registry(settings: Settings, term_file: Path | None = None) -> Registry
 
         return EtcdRegistry(etcd_client(settings))
     member = RegisteredJudicator(
-        name=settings.judicator.name, address=local_judicator_address(settings)
+        name=settings.judicator.name, address=local_judicator_address(settings), version=__version__
     )
     return StaticRegistry([member], term_file)
 
@@ -142,18 +153,34 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
     replacement.discard()
     try:
         with closing(SqliteStore(replacement.new_path, SystemClock())) as store:
+            for pair in _read_bucket_index(settings):
+                store.put_if_absent(pair.name, pair.value)
             # no other restore can take over: the data directory is locked
-            yield store, open_blobs(settings), lambda: None
+            yield store, open_local_blobs(settings, store), lambda: None
     except BaseException:
         replacement.discard()
         raise
     replacement.install()
 
 
+def _read_bucket_index(settings: Settings) -> list[KeyValue]:
+    """Return what the database that a restore replaces knows about its bucket, if it can be read."""
+    if not store_path(settings).exists():
+        return []
+    try:
+        with closing(open_store(settings)) as store:
+            return list(scan_values(store))
+    except Corrupt as error:
+        logs.get_logger("store").warning(
+            "The old database cannot be read. If it used a bucket, run 'accord move-blobs' again",
+            extra={"action": "bucket_unknown", "reason": error.message},
+        )
+        return []
+
+
 @contextmanager
 def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[RestoreTarget]:
     from accord.stores.mongodb.backup import RestoreMarker
-    from accord.stores.mongodb.blobs import GridFsBlobStore
     from accord.stores.mongodb.store import MongoStore
 
     with closing(mongo_client(settings)) as client:
@@ -179,7 +206,7 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
         marker.check_ownership()
         marker.clear_database()
         with closing(MongoStore(client, SystemClock(), restoring=True)) as store:
-            yield store, GridFsBlobStore(client, SystemClock()), marker.check_ownership
+            yield store, open_cluster_blobs(client, store), marker.check_ownership
             marker.check_ownership()
         marker.release()
 

@@ -1,5 +1,6 @@
 """The blob stores satisfy the Blobs contract, plus cases specific to each backend."""
 
+import io
 import os
 import shutil
 import subprocess
@@ -13,14 +14,17 @@ from pathlib import Path
 import gridfs
 import pytest
 
-from accord.core.model.errors import Corrupt, Unavailable
+from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
+from accord.stores import s3
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
+from accord.stores.tiered_blobs import TieredBlobStore
 from tests.support.clock import FakeClock
-from tests.support.memory import MemoryBlobs
+from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.mongodb_server import ReplicaSet
-from tests.support.suites.blobs_suite import ANN, GRACE_SECONDS, MIB, BlobsSuite, digest_of
+from tests.support.s3_server import S3Server, start_s3_server
+from tests.support.suites.blobs_suite import ANN, BOB, GRACE_SECONDS, MIB, BlobsSuite, digest_of
 
 
 class TestMemoryBlobs(BlobsSuite):
@@ -300,3 +304,95 @@ class RacingSweepBlobs(GridFsBlobStore):
         while self.sweeps:
             self.sweeps.pop()()
         return super()._try_publish(file, chunks)
+
+
+s3_server = pytest.fixture(scope="module")(start_s3_server)
+
+
+@pytest.mark.timeout(600)  # the first test may install the server
+class TestBucketBlobs(DamageSuite):
+    """A server's blobs after ``move-blobs``, on a real S3 server."""
+
+    server: S3Server
+    blobs: TieredBlobStore
+    race_rounds = 5  # the server makes concurrent writes of one object wait a second
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def servers(cls, s3_server):
+        cls.server = s3_server
+
+    def open_blobs(self, clock):
+        self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
+        self.files, self.store = FileBlobStore(self.directory, clock), MemoryStore(clock)
+        self.location = s3.BucketLocation.parse(
+            f"s3://accord/{self.directory.name}", self.server.url
+        )
+        blobs = TieredBlobStore(self.files, self.store)
+        blobs.use_bucket(self.location)
+        return blobs
+
+    def teardown_method(self):
+        shutil.rmtree(self.directory)
+
+    def objects(self):
+        return self.server.list_objects(self.location.prefix)
+
+    def overwrite_end(self, digest, data):
+        (name,) = (name for name in self.objects() if name.startswith(digest))
+        bucket = s3.Bucket(self.location)
+        bucket.upload(name, io.BytesIO(bucket.read(name, 0, 99 * MIB)[:-4] + data))
+
+    def test_a_blob_of_several_parts_is_one_object_until_it_is_swept(self):
+        data = os.urandom(17 * MIB)
+        digest = self.put(data)
+        assert b"".join(self.blobs.read(digest, 5, 16 * MIB)) == data[5 : 5 + 16 * MIB]
+        assert (len(self.objects()), list(self.files.digests())) == (1, [])
+        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        assert self.objects() == []
+
+    def test_a_lost_object_is_damage(self):
+        digest = self.put(b"hello")
+        s3.Bucket(self.location).delete(*self.objects())
+        with pytest.raises(Corrupt):
+            self.blobs.verify(digest)
+
+    def test_an_outage_is_no_damage_and_the_next_sweep_finishes_what_it_interrupted(self):
+        kept, garbage = self.blobs.put([b"kept"], ANN)[0], self.put(b"garbage")
+        self.clock.advance(GRACE_SECONDS + 1)
+        sweep = partial(self.blobs.sweep, [kept], self.clock.now(), GRACE_SECONDS)
+        assert not self.blobs.has_outage()
+        with self.server.outage():
+            for call in (partial(self.blobs.verify, kept), partial(self.put, b"new"), sweep):
+                with pytest.raises(Unavailable):
+                    call()
+            assert self.blobs.has_outage()
+            assert self.blobs.size_for(kept, ANN) == 4  # so tasks are still accepted
+        assert not self.exists(garbage)
+        self.blobs.sweep([kept], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        assert len(self.objects()) == len(self.store.scan_prefix("blobs/entry/")) == 1
+        self.blobs.verify(kept)
+
+    def test_a_move_can_be_resumed_and_keeps_access_and_open_reads(self):
+        contents = [os.urandom(2 * MIB) for _ in range(3)]
+        digests = [self.files.put([content], ANN)[0] for content in contents]
+        reads = [self.blobs.read(digest) for digest in digests]
+        starts = [next(chunks) for chunks in reads]
+        next(self.blobs.move_to_bucket())
+        assert list(self.blobs.digests()) == sorted(digests)
+        assert len(list(self.blobs.move_to_bucket())) == 2
+        assert (len(self.objects()), list(self.files.digests())) == (3, [])
+        assert [b"".join((s, *rest)) for s, rest in zip(starts, reads, strict=True)] == contents
+        assert [self.blobs.size_for(digests[0], user) for user in (ANN, BOB)] == [2 * MIB, None]
+
+    def test_a_damaged_file_is_moved_only_after_its_repair(self):
+        digest, _ = self.files.put([b"hello"], ANN)
+        next(self.directory.glob(f"*/*/{digest}")).write_bytes(b"jello")
+        assert list(self.blobs.move_to_bucket()) == [(digest, None)]
+        assert b"".join(self.blobs.read(self.put(b"hello"))) == b"hello"
+        assert list(self.blobs.move_to_bucket()) == [(digest, 5)]
+        assert self.blobs.users(digest) == [ANN]
+
+    def test_a_second_bucket_is_refused(self):
+        with pytest.raises(Invalid, match="already stores"):
+            self.blobs.use_bucket(s3.BucketLocation.parse("s3://accord/other", self.server.url))

@@ -11,12 +11,13 @@ from accord.core.model import ids
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 
 CHUNK_BYTES = 1 << 20
 
 
-class MemoryBlobs:
+class MemoryBlobs(BlobStore):
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
@@ -41,6 +42,11 @@ class MemoryBlobs:
             self._damaged.discard(digest)
             self._users.setdefault(digest, set()).update([user] if user else [])
         return digest, len(data)
+
+    is_failing = False
+
+    def has_outage(self) -> bool:
+        return self.is_failing
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         """Let a user reference the blob."""

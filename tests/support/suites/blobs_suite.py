@@ -30,6 +30,7 @@ class BlobsSuite:
 
     clock: FakeClock
     blobs: BlobStore
+    race_rounds = 30
 
     def open_blobs(self, clock: Clock) -> BlobStore:
         """A new, empty blob store."""
@@ -289,7 +290,7 @@ class BlobsSuite:
 
     def test_blob_put_concurrently_with_sweeps_survives(self) -> None:
         """An old blob is put again and swept at the same time, often: it must be there after."""
-        for n in range(30):
+        for n in range(self.race_rounds):
             data = b"blob %d" % n
             self.put(data)
             self.clock.advance(GRACE_SECONDS + 1)

@@ -631,7 +631,7 @@ class _Working:
         machine.finish(machine.take()[0], end=fault)
         (group,) = judicator.all_dead_letters().groups
         assert (group.count, group.latest.id) == (1, task.id)
-        assert judicator.dead_letters("nobody").groups == judicator.dead_letters("").groups == ()
+        assert judicator.dead_letters("nobody").groups == ()
         again = judicator.retry_task(task.id)
         assert judicator.all_dead_letters().groups == ()
         assert judicator.get(task.id).task.replayed_by == again.id

@@ -25,7 +25,7 @@ from thrift.transport.TTransport import TFramedTransport, TMemoryBuffer
 from accord.rpc.codec import THRIFT_PATH
 from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.rpc_helpers import TIMEOUT_SECONDS
-from tests.support.wire import SERVICES
+from tests.support.wire import METHODS, SERVICES
 
 _APP_METHODS = "".join(
     service.path.read_text().partition(f"service {service.name} {{")[2].rstrip("}\n")
@@ -110,6 +110,15 @@ def generate_code(definition: str, name: str, directory: Path) -> Generated:
         sys.path.remove(str(directory))
 
 
+class _MultiplexingProtocol(TBinaryProtocol):
+    """Like TMultiplexedProtocol, for a client of all services."""
+
+    def writeMessageBegin(self, name: str, kind: int, sequence: int) -> None:  # noqa: N802
+        super().writeMessageBegin(
+            METHODS[name].wire_name if name in METHODS else name, kind, sequence
+        )
+
+
 @contextlib.contextmanager
 def connect_client(code: Generated, address: str) -> Iterator[Any]:
     """Yield an Apache client on its own connection. It supplies the newer IDL's extra argument."""
@@ -118,7 +127,7 @@ def connect_client(code: Generated, address: str) -> Iterator[Any]:
     sock.setTimeout(TIMEOUT_SECONDS * 1000)
     transport = TFramedTransport(sock)
     transport.open()
-    client = code.service.Client(TBinaryProtocol(transport))
+    client = code.service.Client(_MultiplexingProtocol(transport))
     if "newer" in inspect.signature(client.ping).parameters:
         for name in code.methods:
             setattr(client, name, functools.partial(getattr(client, name), newer="new"))

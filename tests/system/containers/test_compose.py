@@ -67,6 +67,11 @@ def test_image_compiles_and_sandboxes_use_namespaces(cluster):
     assert {member.isolation for member in cluster.executors()} == {"bwrap+poll"}
 
 
+def test_image_has_the_converters_for_statements(engine):
+    for program in ("pandoc", "pdftocairo"):
+        engine.docker("run", "--rm", "--network=none", f"--entrypoint={program}", "accord", "-v")
+
+
 def test_the_image_without_compilers_is_smaller_and_starts(engine):
     engine.build("--target=servers", "--tag=accord-servers")
     sizes = engine.docker("image", "inspect", "--format={{.Size}}", "accord-servers", "accord")

@@ -13,9 +13,9 @@ WORKFLOW = ROOT / ".github" / "workflows" / "ci.yml"
 
 
 @pytest.mark.timeout(600)
-def test_actionlint_accepts_the_workflow():
+def test_actionlint_accepts_the_workflows():
     actionlint = install_for_tests("actionlint", "actionlint >=1.7") / "actionlint"
-    subprocess.run([actionlint, WORKFLOW], cwd=ROOT, check=True)
+    subprocess.run([actionlint, *WORKFLOW.parent.glob("*.yml")], cwd=ROOT, check=True)
 
 
 def test_the_workflow_calls_the_same_targets_as_ci():

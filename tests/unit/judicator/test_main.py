@@ -10,6 +10,7 @@ from accord.config import MongodbSettings, NodeSettings, Settings
 from accord.core.model.errors import Unavailable
 from accord.entrypoints import judicator
 from accord.stores.mongodb import blobs, store
+from accord.stores.tiered_blobs import TieredBlobStore
 
 
 class FakeResource:
@@ -51,7 +52,8 @@ def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, tmp_p
     )
     base = judicator._open_cluster_backends(settings, threading.Event())
     assert base
-    needed: list[object] = [base.store, base.blobs]
+    assert isinstance(base.blobs, TieredBlobStore)
+    needed: list[object] = [base.store, base.blobs._local]
     assert needed == resources[-2:]
     assert not any(resource.closed for resource in resources[-3:])
     assert all(resource.closed for resource in resources[:-3])

@@ -17,7 +17,7 @@ from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import RecordKind
-from accord.stores import backup
+from accord.stores import backup, s3
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.samples import batch, batch_id, executor, succeeded, task
@@ -118,6 +118,13 @@ def test_a_backup_of_a_newer_format_names_the_version_that_made_it(parts, tmp_pa
     monkeypatch.undo()
     with pytest.raises(Corrupt, match=r"9\.1.*Upgrade"):
         backup.verify_backup(path)
+
+
+def test_a_backup_does_not_name_the_bucket(parts):
+    store, blobs = parts
+    before = backup.write_backup(store, blobs, io.BytesIO(), "1").records
+    store.put_if_absent(s3.LOCATION_KEY, b"of this server only")
+    assert backup.write_backup(store, blobs, io.BytesIO(), "1").records == before
 
 
 def test_pre_release_backup_is_refused(tmp_path):

@@ -44,6 +44,7 @@ from accord.ports.store import ScoresQuery
 SERVICE = ThriftService(
     path=Path(__file__).with_name("problems.thrift"),
     name="Problems",
+    revision=2,
     request_documents={
         ProblemQuery: 0,
         ScoresQuery: 0,

@@ -14,17 +14,23 @@ from accord.apps.problems.submissions.handler import SubmissionHandler
 from accord.apps.problems.submissions.rules import ProblemRules
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
+from accord.judicator.state.upgrade import require_upgraded_judicators
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     store = kernel.context.store
+
+    def migrate_when_upgraded() -> None:
+        require_upgraded_judicators(kernel.registry)
+        migrate(store)
+
     courses = CourseHandler(
         store,
         kernel.ids,
         settings.judicator.max_users_per_teacher,
         kernel.context.storage.charge,
-        partial(migrate, store),
+        migrate_when_upgraded,
         has_single_sign_on=settings.has_single_sign_on,
     )
     assignments = AssignmentHandler(store, courses)

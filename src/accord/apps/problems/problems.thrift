@@ -4,6 +4,7 @@ include "../../rpc/accord.thrift"
 
 namespace * accord_problems
 
+// Call it with the multiplexed protocol, under the service name "Problems2".
 service Problems {
   /** Stores a ProblemVersion document, and returns it with its number. */
   binary put_problem(1: binary version) throws (1: accord.Fault fault)

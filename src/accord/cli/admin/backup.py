@@ -1,4 +1,4 @@
-"""``accord backup``, ``restore`` and ``verify-store``: save, restore and check a server's data."""
+"""``accord backup``, ``restore``, ``verify-store`` and ``move-blobs``: commands for a server's data."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ from msgspec import to_builtins
 from typer import Argument, Option
 
 from accord import __version__
-from accord.cli.connection import data_dir_layout, load_server_settings
-from accord.cli.errors import CliError
+from accord.cli.connection import data_dir_layout, load_server_settings, print_progress
+from accord.cli.errors import EXIT_UNAVAILABLE, CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.config import Settings
+from accord.core.model.errors import Unavailable
 from accord.disk import open_replacement, sync_directory
 from accord.ports.store import Store
 
@@ -78,6 +79,54 @@ def verify_store(
     else:
         print(f"The store is intact: {record_count:,} records and {file_count:,} files")
     if damage.is_found:
+        raise CliError(f"The store is damaged. {_REPAIR_ADVICE}")
+
+
+def move_blobs(
+    bucket: Annotated[str, Argument(metavar="BUCKET", help="s3://BUCKET or s3://BUCKET/PREFIX.")],
+    endpoint: Annotated[
+        str, Option(metavar="URL", help="The S3 server, if it is not Amazon's.")
+    ] = "",
+    data: Data = None,
+    config: Config = None,
+) -> None:
+    """Store the server's files in an S3 bucket from now on, and move the existing ones there.
+
+    The server keeps running. If the command is interrupted, run it again. In a cluster, run it on the
+    machine of one judicator.
+
+    This command and every judicator need credentials from the usual AWS sources, such as
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Give them to the judicators first.
+
+    Examples:
+      accord move-blobs s3://accord/production --endpoint https://s3.example.org
+    """
+    from accord.judicator.state.upgrade import require_upgraded_judicators
+    from accord.stores.factory import open_registry, open_storage
+    from accord.stores.s3 import BucketLocation
+
+    location = BucketLocation.parse(bucket, endpoint)
+    settings = load_server_settings(config, data, create=True)
+    require_upgraded_judicators(open_registry(settings))
+    count = total_bytes = damaged_count = 0
+    with open_storage(settings) as (_, blobs):
+        try:
+            blobs.use_bucket(location)
+            print_progress(f"New files go to {location}. Moving the existing ones")
+            for digest, size in blobs.move_to_bucket():
+                if size is None:
+                    print(f"File {digest} is damaged, and was not moved")
+                    damaged_count += 1
+                else:
+                    count, total_bytes = count + 1, total_bytes + size
+        except Unavailable as error:
+            reason = str(error.__cause__ or error.message).rstrip(".")
+            message = (
+                f"Stopped after {count:,} files: {reason}. Fix that, and run this command again."
+            )
+            raise CliError(message, EXIT_UNAVAILABLE) from error
+    print(f"Moved {count:,} files of {total_bytes / (1 << 20):,.1f} MiB to {location}")
+    if damaged_count:
         raise CliError(f"The store is damaged. {_REPAIR_ADVICE}")
 
 

@@ -6,6 +6,7 @@ import platform
 import signal
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -25,6 +26,7 @@ from accord.cli.admin.up import JUDICATOR_SETTING_GROUPS
 from accord.cli.connection import (
     data_dir_layout,
     default_data_dir,
+    load_server_settings,
     load_settings,
     merge_settings,
     print_progress,
@@ -323,3 +325,21 @@ def recover(
         )
     decommission.force_single_node_cluster(settings, layout, SystemClock())
     print(f"{settings.node.name} continues alone. Add judicators, so that there are three again.")
+
+
+def finish_mongodb_upgrade(data: Data = None) -> None:
+    """Convert the cluster's data to the MongoDB release series that all members now run.
+
+    Run this on the machine of one judicator, after each was restarted with the new mongod. The cluster
+    keeps running. Afterwards, the previous series cannot read the data.
+    """
+    from accord.stores.factory import etcd_client, mongo_client
+    from accord.stores.mongodb.client import load_shared_key, member_statuses, raise_feature_version
+
+    settings = load_server_settings(None, data)
+    if not settings.node.role:
+        raise CliError("This server is not part of a cluster, so it does not use MongoDB.")
+    with closing(etcd_client(settings)) as etcd, mongo_client(settings) as client:
+        key = load_shared_key(etcd, settings.mongodb.key)
+        series = raise_feature_version(client, member_statuses(client, key, etcd.credentials))
+    print(f"The data are now those of MongoDB {series}.")

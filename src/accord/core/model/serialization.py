@@ -25,7 +25,7 @@ import msgspec
 
 from accord.core.model.errors import Corrupt, Invalid
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 """Version 1 was the pre-release format, which nothing reads."""
 
 T = TypeVar("T")

@@ -29,7 +29,7 @@ from accord.core.lifecycle.events import (
     Event,
     Lost,
 )
-from accord.core.lifecycle.transitioner import extended_deadline
+from accord.core.lifecycle.transitioner import MAX_DEADLINE_FACTOR, extended_deadline
 from accord.core.model.errors import NotRegistered, Superseded
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.model.replica import (
@@ -101,6 +101,7 @@ class ReportHandler(ReportCalls):
         intake: ReportIntake,
     ) -> None:
         self._store = context.store
+        self._blobs = context.blobs
         self._clock = context.clock
         self._policy = context.policy
         self._task_updater = context.task_updater
@@ -204,8 +205,8 @@ class ReportHandler(ReportCalls):
         )
         if difference.events:
             self._task_updater.apply_events_to(held_tasks, difference.events)
-        elif poll.report.load > 1:
-            self._extend_deadlines(poll, held_tasks)
+        elif (load := MAX_DEADLINE_FACTOR if self._blobs.has_outage() else poll.report.load) > 1:
+            self._extend_deadlines(poll, held_tasks, load)
         session.held_runs = difference.held_runs
         poll.response = replace(
             poll.response,
@@ -249,9 +250,9 @@ class ReportHandler(ReportCalls):
         held_seconds = self._clock.monotonic() - poll.opened_at - poll.work_seconds
         return replace(poll.response, held_seconds=max(0.0, held_seconds))
 
-    def _extend_deadlines(self, poll: _OpenPoll, held_tasks: Sequence[Task]) -> None:
-        """Give the long runs of an overloaded executor more time to report."""
-        executor, load = poll.session.name, poll.report.load
+    def _extend_deadlines(self, poll: _OpenPoll, held_tasks: Sequence[Task], load: int) -> None:
+        """Give long runs more time to report, because they wait for a CPU or for the blob store."""
+        executor = poll.session.name
         cutoff = poll.received_at - MIN_DELAYED_RUN_SECONDS
         events: dict[TaskId, list[Event]] = {}
         for task in held_tasks:

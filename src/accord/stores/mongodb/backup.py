@@ -11,6 +11,7 @@ from pymongo.errors import OperationFailure
 from accord.clock import SystemIds
 from accord.core.model.errors import Unavailable
 from accord.ports.store import Record, RecordKind
+from accord.stores import s3
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import DATABASE_NAME, Database, Document
 from accord.stores.mongodb.records import to_row
@@ -21,7 +22,7 @@ from accord.stores.mongodb.schema import (
     is_restore_in_progress,
     read_schema,
 )
-from accord.stores.records import dump_records
+from accord.stores.records import KEY_VALUES, dump_records
 
 PAGE_SIZE = 200
 BACKUP_SNAPSHOT_HISTORY_SECONDS = 6 * 3600
@@ -109,9 +110,11 @@ class RestoreMarker:
             raise Unavailable("Another 'accord restore' has started and taken over from this one.")
 
     def clear_database(self) -> None:
-        """Drop everything except blobs, which are swept once they are unreferenced."""
-        for name in COLLECTIONS:
+        """Drop everything except blobs and their index, which are swept once they are unreferenced."""
+        for name in COLLECTIONS.keys() - {KEY_VALUES.name}:
             self._database.write(self._database[name].drop)
+        others = {"_id": {"$not": {"$regex": f"^{s3.KEY_PREFIX}"}}}
+        self._database.write(lambda: self._database[KEY_VALUES.name].delete_many(others))
         self._database.write(lambda: self._schema.delete_one({"_id": SCHEMA}))  # recreated on open
 
     def release(self) -> None:

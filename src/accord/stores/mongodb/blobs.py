@@ -7,24 +7,20 @@ by a sweep once it is old, so a sweep never deletes the chunks of an upload that
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from functools import partial
 from itertools import islice
 from typing import IO
 
 from pymongo import IndexModel, UpdateOne
 from pymongo.client_session import ClientSession
 
-from accord import disk
 from accord.core.model import ids
-from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
-from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
+from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, spool_blob
 from accord.stores.common import chunk_by_size, select_unmarked
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import (
@@ -67,9 +63,7 @@ class GridFsBlobStore(CheckedBlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        with tempfile.SpooledTemporaryFile(max_size=BLOCK_BYTES) as spool:
-            digest, info = hash_blob(chunks, partial(_write_chunk, spool))
-            ids.check_digest(digest, expected)
+        with spool_blob(chunks, expected) as (digest, info, spool):
             self._time.sync_if_due()
             while not self._try_renew(digest, user):
                 if self._try_store(digest, info, spool, user):
@@ -193,6 +187,9 @@ class GridFsBlobStore(CheckedBlobStore):
         change = {"$set": {"checksums": info.checksums}}
         self._database.write(lambda: self._files.update_one({"_id": digest}, change))
 
+    def _read_blocks(self, digest: Digest, indexes: range) -> Iterator[bytes]:
+        return (self._read_block(digest, index) for index in indexes)
+
     def _read_block(self, digest: Digest, index: int) -> bytes:
         chunk = self._database.read(lambda: self._chunks.find_one({"files_id": digest, "n": index}))
         return bytes(chunk["data"]) if chunk else b""
@@ -216,6 +213,10 @@ class GridFsBlobStore(CheckedBlobStore):
             unmarked, lambda file: int(file["length"]) + BLOCK_BYTES, SWEEP_BYTES_PER_TRANSACTION
         )
         return sum(self._remove_expired(files, expired) for files in groups)
+
+    def remove(self, digest: Digest, written_before: float) -> bool:
+        expired = {"touched_at": {"$lt": written_before}}
+        return bool(self._remove_expired([{"_id": digest}], expired))
 
     def _scan(self, collection: DocumentCollection, condition: Document) -> Iterator[Document]:
         after = ""
@@ -257,17 +258,6 @@ class GridFsBlobStore(CheckedBlobStore):
 
 def _blob_info(file: Document) -> BlobInfo:
     return BlobInfo(int(file["length"]), bytes(file.get("checksums", b"")))
-
-
-def _write_chunk(spool: IO[bytes], chunk: bytes) -> None:
-    try:
-        if spool.tell() + len(chunk) > BLOCK_BYTES:
-            disk.require_room(spool.fileno(), len(chunk))
-        spool.write(chunk)
-    except OSError as error:
-        if disk.is_full_error(error):
-            raise DiskFull from error
-        raise Unavailable(f"Cannot buffer the blob on local disk: {error.strerror}.") from error
 
 
 def _chunk_documents(digest: Digest, spool: IO[bytes]) -> Iterator[Document]:

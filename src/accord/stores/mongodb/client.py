@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pymongo
 from pymongo import MongoClient, ReadPreference
 from pymongo.errors import PyMongoError
 
@@ -23,6 +24,7 @@ from accord.tls.credentials import Credentials
 
 REPLICA_SET_NAME = "accord"
 
+_FEATURE_VERSION_TIMEOUT_SECONDS = 600.0
 DIRECT_TIMEOUT_SECONDS = 2.0
 """For commands that a healthy member responds to immediately."""
 
@@ -217,6 +219,27 @@ def member_statuses(
         )
         for member in configured
     ]
+
+
+def raise_feature_version(client: Client, members: Sequence[MongoMember]) -> str:
+    """Let the data use the features of the members' release series, such as ``8.2``, and return that.
+
+    Idempotent. Raises Unavailable.
+    """
+    series = {".".join(member.version.split(".")[:2]) for member in members}
+    if len(series) != 1 or any(member.state not in ("primary", "secondary") for member in members):
+        states = "; ".join(f"{m.name} is {m.state} {m.version}".strip() for m in members)
+        raise Unavailable(
+            f"All MongoDB members must be healthy and run the same release series, but {states}. "
+            "Upgrade or start them first."
+        )
+    (version,) = series
+    try:
+        with pymongo.timeout(_FEATURE_VERSION_TIMEOUT_SECONDS):
+            client.admin.command("setFeatureCompatibilityVersion", version, confirm=True)
+    except PyMongoError as error:
+        raise Unavailable(f"MongoDB did not finish the upgrade: {error}. Try again.") from error
+    return version
 
 
 def _probe_member(key: str, credentials: Credentials | None, address: str) -> Mapping[str, Any]:

@@ -16,7 +16,7 @@ from pymongo.errors import OperationFailure
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.stores.mongodb.database import Database
 
-MIN_COMPATIBLE_VERSION = 1
+MIN_COMPATIBLE_VERSION = 2
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
@@ -103,8 +103,11 @@ def _create_collections(database: Database) -> None:
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
-MIGRATIONS: Migrations = {1: _create_collections}
-"""For each schema version, the function that migrates to it from the previous one."""
+MIGRATIONS: Migrations = {1: _create_collections, 2: lambda _: None}
+"""For each schema version, the function that migrates to it from the previous one.
+
+Version 2 only keeps Accord 0.1 from starting, which knows neither assignments nor buckets.
+"""
 
 
 def migrate_schema(

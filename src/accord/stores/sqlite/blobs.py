@@ -166,6 +166,9 @@ class FileBlobStore(CheckedBlobStore):
     def _checksums_path(self, name: str) -> Path:
         return self._root / "checksums" / name
 
+    def _read_blocks(self, digest: Digest, indexes: range) -> Iterator[bytes]:
+        return (self._read_block(digest, index) for index in indexes)
+
     def _read_block(self, digest: Digest, index: int) -> bytes:
         try:
             with self._path(digest).open("rb", buffering=0) as file:
@@ -193,6 +196,9 @@ class FileBlobStore(CheckedBlobStore):
         unmarked = select_unmarked(expired, marked)
         return sum(self._remove_if_older(expired[name], cutoff_ns) for name in unmarked)
 
+    def remove(self, digest: Digest, written_before: float) -> bool:
+        return self._remove_if_older(self._path(digest), written_before * 1e9)
+
     def _blob_paths(self) -> Iterator[Path]:
         for directory in self._leaf_directories():
             yield from sorted(path for path in directory.iterdir() if "." not in path.name)
@@ -202,7 +208,7 @@ class FileBlobStore(CheckedBlobStore):
             if len(top_level.name) == 2:  # skip tmp and the lock file
                 yield from sorted(top_level.iterdir())
 
-    def _remove_if_older(self, path: Path, cutoff_ns: int) -> bool:
+    def _remove_if_older(self, path: Path, cutoff_ns: float) -> bool:
         with self._lock():
             if not _is_older(path, cutoff_ns):  # renewed, or removed, in the meantime
                 return False
@@ -247,7 +253,7 @@ def _nanoseconds(time: float) -> int:
     return int(time * 1e9)
 
 
-def _is_older(path: Path, cutoff_ns: int) -> bool:
+def _is_older(path: Path, cutoff_ns: float) -> bool:
     try:
         return path.stat().st_mtime_ns < cutoff_ns
     except FileNotFoundError:

@@ -319,7 +319,9 @@ class CourseHandler(CourseCalls):
     def count_bytes(self) -> Counter[UserName]:
         """Return the total size of class lists and adjustments in bytes, by the owner of the course."""
         usage: Counter[UserName] = Counter()
-        owners = {course.name: course.owner for course in self.list_all_courses().items}
+        # Without a migration, which may have to wait. Every new task needs this count.
+        courses = (_read_course(record.value) for record in scan_all(self._store, COURSE_PREFIX))
+        owners = {course.name: course.owner for course in courses}
         for prefix in (ROSTER_PREFIX, ADJUSTMENTS_PREFIX):
             for record in scan_all(self._store, prefix, page_size=20):
                 if owner := owners.get(record.name.split("/")[1]):

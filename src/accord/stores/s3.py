@@ -1,0 +1,319 @@
+"""A blob store whose bytes are in an S3 bucket, and whose index is in the store's key-value table.
+
+S3 has no transactions, so the index decides. Each blob has one entry, changed by compare-and-swap:
+
+    uploading -> stored -> deleting -> (absent)
+
+An entry exists before its object does and until its object is gone, so a sweep repairs any crash, and the
+bucket is never listed. Each entry has its own object key, so a late deletion cannot hit a new upload.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import cached_property
+from typing import IO, TYPE_CHECKING, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from accord import logs
+from accord.clock import SystemClock, SystemIds
+from accord.core.model import ids
+from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.serialization import Decoder, encode
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.ports.blobs import RENEW_INTERVAL_SECONDS
+from accord.ports.store import KeyValue, KeyValueStore
+from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, spool_blob
+from accord.stores.common import select_unmarked
+
+if TYPE_CHECKING:
+    from botocore.client import BaseClient
+
+KEY_PREFIX = "blobs/"
+"""Of the key-value pairs that describe the bucket. They belong to a server, and are not in its backups."""
+LOCATION_KEY = KEY_PREFIX + "location"
+_ENTRY_PREFIX = KEY_PREFIX + "entry/"
+_BLOCKS_PER_REQUEST = 16
+_CONNECT_TIMEOUT_SECONDS, _READ_TIMEOUT_SECONDS, _MAX_ATTEMPTS = 2, 10, 2
+"""Short, because callers retry, and a waiting call holds a thread."""
+_OUTAGE_MEMORY_SECONDS = 60.0
+"""Longer than an executor waits between two attempts."""
+
+_log = logs.get_logger("store")
+
+
+class BucketLocation(msgspec.Struct, frozen=True, kw_only=True):
+    """Where the objects are."""
+
+    bucket: str
+    prefix: str = ""
+    """Empty, or ends with a slash."""
+    endpoint: str = ""
+    """The server's URL. Empty: the one in the AWS configuration, or Amazon's."""
+
+    @classmethod
+    def parse(cls, url: str, endpoint: str = "") -> BucketLocation:
+        """Parse ``s3://BUCKET/PREFIX``. Raises Invalid."""
+        bucket, _, prefix = url.removeprefix("s3://").partition("/")
+        if not url.startswith("s3://") or not bucket:
+            raise Invalid("The bucket must look like s3://BUCKET or s3://BUCKET/PREFIX.")
+        if endpoint and (not endpoint.startswith(("http://", "https://")) or "@" in endpoint):
+            raise Invalid("The endpoint must look like https://s3.example.org, without a password.")
+        prefix = prefix.strip("/")
+        return cls(bucket=bucket, prefix=prefix and f"{prefix}/", endpoint=endpoint)
+
+    def __str__(self) -> str:
+        return f"s3://{self.bucket}/{self.prefix}"
+
+
+class Bucket:
+    """The objects at a location, with credentials from the usual AWS sources. Methods raise Unavailable."""
+
+    def __init__(self, location: BucketLocation) -> None:
+        self.location = location
+        self.failed_at = -math.inf
+        """When a request last failed, on the monotonic clock."""
+
+    @cached_property
+    def _client(self) -> BaseClient:
+        import boto3  # slow, and most servers have no bucket
+        from botocore.config import Config
+
+        config = Config(
+            connect_timeout=_CONNECT_TIMEOUT_SECONDS,
+            read_timeout=_READ_TIMEOUT_SECONDS,
+            retries={"mode": "standard", "total_max_attempts": _MAX_ATTEMPTS},
+            max_pool_connections=64,
+            # Many compatible servers reject Amazon's newer checksums, and every read checks ours.
+            request_checksum_calculation="when_required",
+            response_checksum_validation="when_required",
+        )
+        endpoint = self.location.endpoint or None
+        return boto3.Session().client("s3", endpoint_url=endpoint, config=config)
+
+    @contextmanager
+    def _address(self, name: str) -> Iterator[dict[str, str]]:
+        """Provide the parameters that name an object, and translate the errors of the request."""
+        from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError
+        from urllib3.exceptions import HTTPError
+
+        try:
+            yield {"Bucket": self.location.bucket, "Key": self.location.prefix + name}
+        except (BotoCoreError, ClientError, HTTPError) as error:
+            if isinstance(error, NoCredentialsError):  # a client never looks for them again
+                vars(self).pop("_client", None)
+            self.failed_at = SystemClock().monotonic()
+            extra = {"action": "bucket_failed", "reason": f"{self.location}: {error}"}
+            _log.warning("The bucket cannot be used", extra=extra)
+            raise Unavailable(
+                f"The object storage cannot be used ({type(error).__name__}). Try again later. The "
+                "log has the details."
+            ) from error
+
+    def upload(self, name: str, file: IO[bytes]) -> None:
+        """Create or replace an object atomically. A large file is sent in parts. It may be closed."""
+        file.seek(0)
+        with self._address(name) as address:
+            self._client.upload_fileobj(file, **address)
+
+    def read(self, name: str, start: int, stop: int) -> bytes:
+        """Return a range of an object. It is shorter if the object is, and empty if there is none."""
+        from botocore.exceptions import ClientError
+
+        with self._address(name) as address:
+            try:
+                response = self._client.get_object(Range=f"bytes={start}-{stop - 1}", **address)
+            except ClientError as error:
+                if error.response["Error"]["Code"] in ("NoSuchKey", "InvalidRange"):
+                    return b""
+                raise
+            with closing(response["Body"]) as body:
+                return bytes(body.read())
+
+    def delete(self, name: str) -> None:
+        with self._address(name) as address:
+            self._client.delete_object(**address)
+
+
+class _Entry(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    """The object's key, below the prefix."""
+    state: Literal["uploading", "stored", "deleting"]
+    touched_at: float
+    size: int = 0
+    checksums: bytes = b""
+    users: tuple[UserName, ...] = ()
+
+    def renew(self, now: float, user: UserName | None = None) -> _Entry:
+        users = tuple(sorted({*self.users, user})) if user else self.users
+        return replace(self, touched_at=max(self.touched_at, now), users=users)
+
+
+_read_entry = Decoder(_Entry)
+
+
+def scan_values(index: KeyValueStore, prefix: str = KEY_PREFIX) -> Iterator[KeyValue]:
+    """Yield all pairs with this prefix, sorted. By default: the bucket's location and its index."""
+    after = ""
+    while page := index.scan_prefix(prefix, after):
+        yield from page
+        after = page[-1].name
+
+
+class S3BlobStore(CheckedBlobStore):
+    """Blobs in a bucket. ``now`` is the time by which they age. Methods raise Unavailable."""
+
+    def __init__(self, bucket: Bucket, index: KeyValueStore, now: Callable[[], float]) -> None:
+        super().__init__()
+        self._bucket = bucket
+        self._index = index
+        self._now = now
+
+    def _update(
+        self, digest: Digest, change: Callable[[_Entry | None], _Entry | None]
+    ) -> _Entry | None:
+        """Replace the entry by ``change(entry)`` atomically, and return that. None is no entry."""
+        key = _ENTRY_PREFIX + ids.parse_digest(digest)
+        while True:
+            document = self._index.get_value(key)
+            entry = _read_entry(document) if document else None
+            changed = change(entry)
+            if changed == entry or self._index.compare_and_swap(
+                key, encode(changed) if changed else None, document
+            ):
+                return changed
+
+    def _update_stored(self, digest: Digest, change: Callable[[_Entry], _Entry]) -> _Entry | None:
+        """Like ``_update``, but return None and change nothing unless the blob is stored."""
+        entry = self._update(digest, lambda e: change(e) if e and e.state == "stored" else e)
+        return entry if entry and entry.state == "stored" else None
+
+    def _find(self, digest: Digest) -> _Entry | None:
+        return self._update_stored(digest, lambda entry: entry)
+
+    def _entries(self) -> Iterator[tuple[Digest, _Entry]]:
+        for pair in scan_values(self._index, _ENTRY_PREFIX):
+            yield Digest(pair.name.removeprefix(_ENTRY_PREFIX)), _read_entry(pair.value)
+
+    def put(
+        self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
+    ) -> tuple[Digest, int]:
+        with spool_blob(chunks, expected) as (digest, info, spool):
+            name = self._reserve(digest)
+            self._bucket.upload(name, spool)  # also if it exists, because that repairs any damage
+
+        def publish(entry: _Entry | None) -> _Entry | None:
+            if not entry or entry.name != name or entry.state == "deleting":
+                return entry
+            entry = entry.renew(self._now(), user)
+            return replace(entry, state="stored", size=info.size, checksums=info.checksums)
+
+        entry = self._update(digest, publish)
+        if not entry or (entry.name, entry.state) != (name, "stored"):
+            self._bucket.delete(name)
+            raise Unavailable("The upload took so long that it expired. Try again.")
+        return digest, info.size
+
+    def _reserve(self, digest: Digest) -> str:
+        """Return the name of the blob's object, which a sweep now spares for a grace period."""
+
+        def renew(entry: _Entry | None) -> _Entry:
+            if entry:
+                return entry.renew(self._now())
+            name = f"{digest}.{SystemIds().random_string()}"
+            return _Entry(name=name, state="uploading", touched_at=self._now())
+
+        while (entry := self._update(digest, renew)) is None or entry.state == "deleting":
+            self._finish_deletion(digest, entry)
+        return entry.name
+
+    def _finish_deletion(self, digest: Digest, entry: _Entry | None) -> None:
+        if entry and entry.state == "deleting":
+            self._bucket.delete(entry.name)
+            self._update(digest, lambda e: None if e and e.name == entry.name else e)
+
+    def has_outage(self) -> bool:
+        return SystemClock().monotonic() - self._bucket.failed_at < _OUTAGE_MEMORY_SECONDS
+
+    def allow(self, digest: Digest, user: UserName) -> int | None:
+        entry = self._update_stored(digest, lambda entry: entry.renew(self._now(), user))
+        return entry.size if entry else None
+
+    def size_for(self, digest: Digest, user: UserName) -> int | None:
+        entry = self._find(digest)
+        if not entry or user not in entry.users:
+            return None
+        if not self._is_intact(digest, BlobInfo(entry.size, entry.checksums)):
+            return None
+        is_recent = entry.touched_at >= self._now() - RENEW_INTERVAL_SECONDS
+        return entry.size if is_recent else self.allow(digest, user)
+
+    def users(self, digest: Digest) -> list[UserName]:
+        return list(entry.users) if (entry := self._find(digest)) else []
+
+    def usage_by_user(self) -> dict[UserName, int]:
+        usage: Counter[UserName] = Counter()
+        for _, entry in self._entries():
+            if entry.state == "stored":
+                usage.update(dict.fromkeys(entry.users, max(entry.size, MIN_CHARGED_FILE_BYTES)))
+        return dict(usage)
+
+    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
+        for digest, since in digests.items():
+
+            def backdate(entry: _Entry, since: float = since) -> _Entry:
+                is_unused = entry.users == (user,) and entry.touched_at <= since
+                return replace(entry, touched_at=written_at) if is_unused else entry
+
+            self._update_stored(digest, backdate)
+
+    def _load_info(self, digest: Digest) -> BlobInfo | None:
+        return BlobInfo(entry.size, entry.checksums) if (entry := self._find(digest)) else None
+
+    def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
+        self._update_stored(digest, lambda entry: replace(entry, checksums=info.checksums))
+
+    def _read_blocks(self, digest: Digest, indexes: range) -> Iterator[bytes]:
+        entry = self._find(digest)
+        for first in indexes[::_BLOCKS_PER_REQUEST]:
+            start = first * BLOCK_BYTES
+            stop = min(first + _BLOCKS_PER_REQUEST, indexes.stop) * BLOCK_BYTES
+            data = self._bucket.read(entry.name, start, stop) if entry else b""
+            yield from (data[n : n + BLOCK_BYTES] for n in range(0, stop - start, BLOCK_BYTES))
+
+    def size(self, digest: Digest) -> int | None:
+        return entry.size if (entry := self._find(digest)) else None
+
+    def digests(self) -> Iterator[Digest]:
+        return (digest for digest, entry in self._entries() if entry.state == "stored")
+
+    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
+        """Delete unmarked blobs and abandoned uploads older than ``grace`` seconds."""
+        cutoff = now - grace
+        states = {
+            digest: entry.state
+            for digest, entry in self._entries()
+            if entry.touched_at < cutoff or entry.state == "deleting"
+        }
+        unmarked = select_unmarked((d for d in states if states[d] == "stored"), marked)
+        removed = {
+            digest
+            for digest, state in states.items()
+            if (digest in unmarked or state != "stored") and self.remove(digest, cutoff)
+        }
+        return len(removed & unmarked)
+
+    def remove(self, digest: Digest, written_before: float) -> bool:
+        def condemn(entry: _Entry | None) -> _Entry | None:
+            is_old = entry and entry.touched_at < written_before
+            return replace(entry, state="deleting") if entry and is_old else entry
+
+        entry = self._update(digest, condemn)
+        self._finish_deletion(digest, entry)
+        return entry is not None and entry.state == "deleting"

@@ -1,0 +1,157 @@
+"""A server's blobs: in files or MongoDB at first, and in a bucket once ``accord move-blobs`` has named one.
+
+The bucket's location is in the database, so all judicators agree on it. A blob is copied before it is
+removed, and lookups try the local store first. So none misses a blob that is being moved.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import merge
+from io import BytesIO
+
+from accord.clock import SystemIds
+from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.serialization import Decoder, encode
+from accord.ports.blobs import BlobStore
+from accord.ports.store import Store
+from accord.stores.checked_blobs import CheckedBlobStore
+from accord.stores.s3 import LOCATION_KEY, Bucket, BucketLocation, S3BlobStore
+
+_read_location = Decoder(BucketLocation)
+
+
+class TieredBlobStore(BlobStore):
+    """Writes to the bucket if ``store`` names one, else to ``local``. Reads from both."""
+
+    def __init__(self, local: CheckedBlobStore, store: Store) -> None:
+        self._local = local
+        self._store = store
+        self._remote: S3BlobStore | None = None
+
+    def _find_remote(self) -> S3BlobStore | None:
+        if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
+            bucket = Bucket(_read_location(document))
+            self._remote = S3BlobStore(bucket, self._store, self._store.now)
+        return self._remote
+
+    def _tiers(self) -> Iterator[BlobStore]:
+        yield self._local
+        if remote := self._find_remote():
+            yield remote
+
+    def use_bucket(self, location: BucketLocation) -> None:
+        """Test the bucket, then use it for new blobs. Raises Unavailable, or Invalid if there is another."""
+        bucket, name = Bucket(location), f"probe.{SystemIds().random_string()}"
+        bucket.upload(name, BytesIO(b"probe"))
+        content = bucket.read(name, 1, 3)
+        bucket.delete(name)
+        # Without the right to list the bucket, this read raises, and a lost object looks like an outage.
+        if (content, bucket.read(name, 1, 3)) != (b"ro", b""):
+            raise Unavailable(f"{location} does not return what was written. Use another server.")
+        current = _read_location(self._store.put_if_absent(LOCATION_KEY, encode(location)))
+        if current != location:
+            raise Invalid(
+                f"This server already stores its files in {current}, at "
+                f"{current.endpoint or 'the default endpoint'}. To change that, restore a backup into a "
+                "new server."
+            )
+
+    def move_to_bucket(self) -> Iterator[tuple[Digest, int | None]]:
+        """Move each local blob, and yield its digest and size. A damaged one stays, and its size is None.
+
+        The server may run meanwhile. Raises Unavailable; another call then continues.
+        """
+        if remote := self._find_remote():
+            for digest in self._local.digests():
+                try:
+                    _, size = remote.put(self._local.read(digest), None, digest)
+                except NotFound:  # swept meanwhile
+                    continue
+                except Corrupt:
+                    if (size_of_repair := remote.size(digest)) is None:
+                        yield digest, None
+                        continue
+                    size = size_of_repair
+                for user in self._local.users(digest):
+                    remote.allow(digest, user)
+                self._local.remove(digest, math.inf)
+                yield digest, size
+
+    def put(
+        self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
+    ) -> tuple[Digest, int]:
+        return (self._find_remote() or self._local).put(chunks, user, expected)
+
+    def has_outage(self) -> bool:
+        return self._remote is not None and self._remote.has_outage()
+
+    def allow(self, digest: Digest, user: UserName) -> int | None:
+        sizes = [tier.allow(digest, user) for tier in self._tiers()]
+        return _first_size(reversed(sizes))
+
+    def size_for(self, digest: Digest, user: UserName) -> int | None:
+        return _first_size(tier.size_for(digest, user) for tier in self._tiers())
+
+    def size(self, digest: Digest) -> int | None:
+        return _first_size(tier.size(digest) for tier in self._tiers())
+
+    def users(self, digest: Digest) -> list[UserName]:
+        return sorted({user for tier in self._tiers() for user in tier.users(digest)})
+
+    def usage_by_user(self) -> dict[UserName, int]:
+        return dict(sum((Counter(tier.usage_by_user()) for tier in self._tiers()), Counter()))
+
+    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
+        for tier in self._tiers():
+            tier.release(digests, user, written_at)
+
+    def _find_copy(self, digest: Digest, error: NotFound | Corrupt) -> BlobStore:
+        """Return the bucket if it has a blob that could not be read locally. Otherwise raise ``error``."""
+        remote = self._find_remote()
+        if remote is None or remote.size(digest) is None:
+            raise error
+        return remote
+
+    def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
+        try:
+            chunks = self._local.read(digest, start, size)
+        except (NotFound, Corrupt) as error:
+            return self._find_copy(digest, error).read(digest, start, size)
+
+        def follow_move() -> Iterator[bytes]:
+            done = 0
+            try:
+                for chunk in chunks:
+                    done += len(chunk)
+                    yield chunk
+            except (NotFound, Corrupt) as error:
+                rest = None if size is None else size - done
+                yield from self._find_copy(digest, error).read(digest, start + done, rest)
+
+        return follow_move()
+
+    def verify(self, digest: Digest) -> None:
+        try:
+            self._local.verify(digest)
+        except (NotFound, Corrupt) as error:
+            self._find_copy(digest, error).verify(digest)
+
+    def digests(self) -> Iterator[Digest]:
+        # Not merged lazily: a blob could move from an unread local page to a remote page that was read.
+        local = list(self._local.digests())
+        remote = self._find_remote()
+        return (d for d, _ in itertools.groupby(merge(local, remote.digests() if remote else ())))
+
+    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
+        tiers = list(self._tiers())
+        marks = itertools.tee(marked, len(tiers))
+        return sum(tier.sweep(m, now, grace) for tier, m in zip(tiers, marks, strict=True))
+
+
+def _first_size(sizes: Iterable[int | None]) -> int | None:
+    return next((size for size in sizes if size is not None), None)

@@ -1,0 +1,16 @@
+"""Everything that names the version agrees on it."""
+
+import re
+
+from accord import __version__
+from tests.support.paths import ROOT
+
+
+def test_the_manifests_name_the_image_of_this_version():
+    for name in ("docker-compose.yml", "docker-stack.yml", "kubernetes/kustomization.yaml"):
+        text = (ROOT / "deploy" / name).read_text()
+        assert set(re.findall(r"(?:\baccord:|newTag: )([\w.]+)", text)) == {__version__}, name
+
+
+def test_the_changelog_has_a_section_for_this_version():
+    assert f"\n## {__version__}\n" in (ROOT / "CHANGELOG.md").read_text()
