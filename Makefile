@@ -118,8 +118,8 @@ dist: docs ## Build the sdist and the wheel into dist/, with the editor and the 
 	rm -rf dist
 	$(PY) -m build --quiet
 
-bench: $(DEV) programs ## Measure the table of docs/benchmarks.md (five minutes)
-	$(PY) -m benchmarks
+bench: $(DEV) programs ## Regenerate the table and the chart of docs/benchmarks.md
+	$(PY) -m benchmarks --write $(PEERS)
 
 # Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
 # nginx, and every preset language except Kotlin, which needs 350 MB.

@@ -1,109 +1,136 @@
-"""The table that opens docs/benchmarks.md, measured in one run: ``python -m benchmarks [--rounds N]``.
+"""Measures users' jobs against peers and controls: ``python -m benchmarks [JOB ...]``.
 
-Each round measures every row once, so that drift affects all rows alike. The table goes to stdout, as
-Markdown, and the details go to stderr. The other modules of this package measure more, one subject each.
+Prints a Markdown table. With ``--write``, it replaces the table and the chart in docs/benchmarks.md.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
+import os
+import re
 import statistics
-import sys
-from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import closing, redirect_stdout
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from pathlib import Path
 
-from accord.client import Client
-from accord.clock import SystemClock
-from accord.config import SandboxSettings
-from accord.sandbox.linux import LinuxSandboxProvider
-from benchmarks import capacity, echo, judging, sandbox, scale_up
+import msgspec
 
+from benchmarks.jobs import JOBS, Job, make_human_eval_job, make_sandboxfusion_job
+from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
+
+DOCS_DIR = Path(__file__).parent.parent / "docs"
 ROUNDS = 3
+ROW_PIXELS, DOUBLING_PIXELS, LABEL_PIXELS, AXIS_PIXELS = 30, 44, 470, 600
 
 
-class Metric(NamedTuple):
-    """A row of the table."""
+class Row(msgspec.Struct, frozen=True):
+    """A job's CPU milliseconds per item, in each round."""
 
-    description: str
-    unit: str
-    module: str
-    """The benchmark that measures it alone."""
+    job: Job
+    accord_ms: Sequence[float]
+    control_ms: Sequence[float]
 
-
-def measure_sandboxes() -> Iterator[tuple[Metric, float]]:
-    metric = partial(Metric, unit="ms", module="sandbox")
-    with closing(LinuxSandboxProvider(SandboxSettings(), SystemClock())) as provider:
-        sandbox.time_sandboxed_run(provider, "ann")
-        reused = sandbox.measure(provider, "ann", sandbox.PAIRS)
-        new = sandbox.measure(provider, "", sandbox.PAIRS // 20)
-    yield metric("overhead of a reused sandbox over a bare process"), 1000 * reused
-    yield metric("overhead of a new sandbox"), 1000 * new
+    @property
+    def ratios(self) -> list[float]:
+        return [ours / theirs for ours, theirs in zip(self.accord_ms, self.control_ms, strict=True)]
 
 
-def measure_short_tasks() -> Iterator[tuple[Metric, float]]:
-    metric = partial(Metric, module="echo")
-    control = echo.measure_spawn_rate()
-    with echo.start_server() as (url, startup_seconds):
-        with Client(url) as client:
-            echo.run_echo(client, 0)
-        clients = echo.measure_client_rate(url)
-        batch = echo.measure_batch_rate(url)
-        latency_ms = statistics.median(echo.measure_latencies_ms(url))
-    yield metric("`accord up`, until it is ready", "s"), startup_seconds
-    yield metric("one `echo` task over HTTP, from submission to stored result", "ms"), latency_ms
-    yield metric(f"`echo` tasks from {echo.CLIENTS} clients", "per second"), clients
-    yield metric("`echo` tasks in a batch", "per second"), batch
-    yield metric("the same ÷ bare processes", "times"), batch / control
+def measure_ms(work: Callable[[int], object], count: int, other_pid: int | None = None) -> float:
+    """Return the CPU milliseconds per item."""
+
+    def read_seconds() -> float:
+        return read_cpu_seconds() + (read_cpu_seconds(other_pid) if other_pid else 0.0)
+
+    before = read_seconds()
+    work(count)
+    return 1000 * (read_seconds() - before) / count
 
 
-def measure_judging() -> Iterator[tuple[Metric, float]]:
-    metric = partial(Metric, module="judging")
-    workload = judging.WORKLOADS["python"]
-    sources = partial(judging.unique_sources, workload)
-    control = judging.measure_rate(partial(judging.judge_unsandboxed, workload), sources("bare"), 2)
-    with echo.start_server() as (url, _):
-        judging.measure_client_rate(url, workload, sources("first")[:2])
-        batch = judging.measure_batch_rate(url, workload, sources("batch"))
-    yield metric(f"Python programs judged on {judging.CASE_COUNT} test cases", "per second"), batch
-    yield metric("the same ÷ bare Python processes", "times"), batch / control
-
-
-def measure_cores() -> Iterator[tuple[Metric, float]]:
-    metric = partial(Metric, unit="cores")
-    judges = {"a batch": scale_up.judge_batch, "single requests": scale_up.judge_requests}
-    for name, judge in judges.items():
-        cores = scale_up.measure_cores(judge, 0, scale_up.TASKS)
-        yield metric(f"cores that one server can keep busy: {name}", module="scale_up"), cores
-    loaded = capacity.measure_cores(capacity.SCENARIOS, capacity.SLOTS, capacity.TASKS)
-    for name, cores in zip(judges, loaded.values(), strict=True):
-        description = f"the same for a judicator with {capacity.SLOTS} simulated slots: {name}"
-        yield metric(description, module="capacity"), cores
+def measure(job: Job, url: str, rounds: int) -> Row:
+    """Accord and the control take turns, so that both see the same drift of the machine's speed."""
+    job.run(url, job.count)  # starts the sandboxes
+    pairs = [
+        (
+            measure_ms(partial(job.run, url), job.count),
+            measure_ms(job.control, job.count, job.control_pid),
+        )
+        for _ in range(rounds)
+    ]
+    return Row(job, *zip(*pairs, strict=True))
 
 
 def format_figure(value: float) -> str:
     return f"{value:,.0f}" if value >= 10 else f"{value:#.2g}"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--rounds", type=int, default=ROUNDS)
-    options = parser.parse_args()
-    samples: defaultdict[Metric, list[float]] = defaultdict(list)
-    with redirect_stdout(sys.stderr):
-        for _ in range(options.rounds):
-            for measure in (measure_sandboxes, measure_short_tasks, measure_judging, measure_cores):
-                for metric, value in measure():
-                    samples[metric].append(value)
-    print("| metric | median | range | benchmark |\n| --- | --- | --- | --- |")
-    for metric, values in samples.items():
-        median, low, high = map(
-            format_figure, (statistics.median(values), min(values), max(values))
+def format_table(rows: Sequence[Row]) -> str:
+    lines = ["| job | Accord, ms | compared with | its ms | ratio | range |", "| --- " * 6 + "|"]
+    for row in rows:
+        ours, theirs, ratio = (
+            format_figure(statistics.median(values))
+            for values in (row.accord_ms, row.control_ms, row.ratios)
         )
-        cells = metric.description, f"**{median}** {metric.unit}", f"{low} to {high}"
-        print("|", " | ".join(cells), f"| `{metric.module}` |")
+        spread = f"{format_figure(min(row.ratios))} to {format_figure(max(row.ratios))}"
+        cells = row.job.description, ours, row.job.control_name, theirs, f"**{ratio}**", spread
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
+def draw_chart(rows: Sequence[Row]) -> str:
+    """Return an SVG with a bar for each ratio, on a logarithmic scale."""
+    height = ROW_PIXELS * (len(rows) + 1)
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 920 {height}" font-family="sans-serif" '
+        'font-size="14">',
+        f'<rect width="920" height="{height}" fill="white"/>',
+        f'<text x="{AXIS_PIXELS - 8}" y="18" text-anchor="end">less CPU time</text>',
+        f'<text x="{AXIS_PIXELS + 8}" y="18">more CPU time</text>',
+    ]
+    for number, row in enumerate(sorted(rows, key=lambda row: statistics.median(row.ratios)), 1):
+        ratio, y = statistics.median(row.ratios), ROW_PIXELS * number
+        width = round(DOUBLING_PIXELS * math.log2(ratio))
+        label = f"{row.job.description} ÷ {row.job.control_name}"
+        parts += [
+            f'<text x="{LABEL_PIXELS}" y="{y + 15}" text-anchor="end">{label}</text>',
+            f'<rect x="{AXIS_PIXELS + min(0, width)}" y="{y}" width="{abs(width)}" height="20" '
+            f'fill="{"#0072b2" if ratio < 1 else "#d55e00"}"/>',
+            f'<text x="{AXIS_PIXELS + max(0, width) + 6}" y="{y + 15}">{format_figure(ratio)}</text>',
+        ]
+    parts += [f'<path d="M{AXIS_PIXELS} 4V{height}" stroke="gray"/>', "</svg>\n"]
+    return "\n".join(parts)
+
+
+def write_docs(rows: Sequence[Row]) -> None:
+    page = DOCS_DIR / "benchmarks.md"
+    table = re.compile(r"^\| job \|.*?\n\n", re.MULTILINE | re.DOTALL)
+    text = table.sub(f"{format_table(rows)}\n\n", page.read_text(encoding="utf-8"), 1)
+    page.write_text(text, encoding="utf-8")
+    (DOCS_DIR / "img" / "benchmarks.svg").write_text(draw_chart(rows), encoding="utf-8")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("jobs", nargs="*", metavar="JOB", help=", ".join(JOBS))
+    parser.add_argument("--rounds", type=int, default=ROUNDS)
+    parser.add_argument("--write", action="store_true")
+    parser.add_argument("--human-eval", type=Path, metavar="CHECKOUT")
+    parser.add_argument("--sandboxfusion", nargs=2, metavar=("URL", "PID"))
+    options = parser.parse_args()
+    if unknown := set(options.jobs) - JOBS.keys():
+        parser.error(f"There is no job {min(unknown)}. Choose from {', '.join(JOBS)}.")
+    jobs = [JOBS[name] for name in options.jobs or JOBS]
+    if options.human_eval:
+        jobs.append(make_human_eval_job(options.human_eval))
+    if options.sandboxfusion:
+        jobs.append(make_sandboxfusion_job(options.sandboxfusion[0], int(options.sandboxfusion[1])))
+    adopt_orphans()
+    os.environ.pop("ACCORD_URL", None)
+    with start_server("--compat") as url:
+        rows = [measure(job, url, options.rounds) for job in jobs]
+    print(format_table(rows))
+    if options.write:
+        write_docs(rows)
 
 
 if __name__ == "__main__":

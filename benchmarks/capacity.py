@@ -42,8 +42,8 @@ from accord.executor.slots.dispatcher import Dispatcher
 from accord.executor.spool import Spool
 from accord.ports.reports import FinishedReplica
 from accord.rpc.client import RemoteJudicator
-from benchmarks.judging import PYTHON_SOURCE
-from benchmarks.scale_up import CASE_COUNT, cpu_seconds, make_inline_cases, make_sources
+from benchmarks.jobs import PYTHON_SOURCE, make_sources
+from benchmarks.scale_up import CASE_COUNT, cpu_seconds, make_inline_cases
 from benchmarks.simulated import BenchmarkServer, start_drained_server
 
 RUN_SECONDS = 0.09
@@ -108,7 +108,9 @@ def waiting_executor(address: str, slots: int) -> Iterator[None]:
 
 
 def judge_batch(server: BenchmarkServer, count: int, _slots: int) -> None:
-    programs = [{"language": "python", "source": source} for source in make_sources(count)]
+    programs = [
+        {"language": "python", "source": source} for source in make_sources("python", count)
+    ]
     with Client(server.url) as client:
         batch = client.wait_batch(client.submit_all_to("scale", programs).id, timeout=3600)
     assert batch.counts["success"] == count, batch

@@ -37,7 +37,7 @@ from accord.apps.problems.authoring.unit_tests.pytest_environment import provide
 from accord.client import Client
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.sandbox.guest.runtime import accord_analysis
-from benchmarks.echo import start_server
+from benchmarks.server import start_server
 
 DEFAULT_MUTANTS = 8
 MAX_MEMORY_BYTES = 1 << 30
@@ -224,7 +224,7 @@ def measure(url: str, directory: Path, mutants: int) -> Counter[str]:
 def main() -> None:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
-    with start_server() as (url, _):
+    with start_server() as url:
         totals = measure(
             url, Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else DEFAULT_MUTANTS
         )

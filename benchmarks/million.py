@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from accord.client import Client
-from benchmarks.echo import measure_spawn_rate
 from benchmarks.simulated import BenchmarkServer, SimulatedExecutor, start_drained_server
 
 TASKS = 1_000_000
@@ -105,7 +104,6 @@ def main() -> None:
     parser.add_argument("--tasks", type=int, default=TASKS)
     parser.add_argument("--where", help="a directory on the disk to measure")
     options = parser.parse_args()
-    print(f"control {measure_spawn_rate():.0f} spawns/s", flush=True)
     with (
         start_drained_server(options.where) as large_server,
         start_drained_server(options.where) as small_server,

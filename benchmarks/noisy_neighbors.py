@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from benchmarks.echo import start_server
+from benchmarks.server import start_server
 
 DURATION_SECONDS = 4.0
 CONNECTIONS = 20
@@ -182,7 +182,7 @@ def main() -> None:
     selected = sys.argv[1:]
     with tempfile.TemporaryDirectory() as data, ProcessPoolExecutor(1) as prober:
         mallory, bob = create_token(data, "mallory"), create_token(data, "bob")
-        with start_server("--gateway-tokens", data=data) as (url, _):
+        with start_server("--gateway-tokens", data=data) as url:
             probe_page_latency(url, bob, 0.5)
             for name, make in _scenarios().items():
                 if selected and name not in selected:

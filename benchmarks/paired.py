@@ -10,82 +10,30 @@ CPU time includes the client, the server and the sandboxes. Wall time means litt
 from __future__ import annotations
 
 import argparse
-import ctypes
 import json
 import os
 import random
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-import uuid
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import ExitStack
 
-import psutil
+from benchmarks.jobs import JOBS
+from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
 
-from accord.futures import Executor
-from benchmarks import compat_apis, echo, judging
-
-PR_SET_CHILD_SUBREAPER = 36
 TURNS = 9
-
-
-def judge_batch(url: str) -> None:
-    """Judge 60 different Python programs, with ten test cases each."""
-    workload = judging.WORKLOADS["python"]
-    judging.measure_batch_rate(url, workload, judging.unique_sources(workload, uuid.uuid4().hex))
-
-
-def send_run_code_requests(url: str) -> None:
-    """Send 100 programs from 16 clients."""
-    with ThreadPoolExecutor(16) as pool:
-        list(pool.map(lambda number: compat_apis.run_code(url, f"print({number})"), range(100)))
-
-
-def sweep_function(url: str) -> None:
-    """Call a function that takes about a millisecond 1,000 times."""
-    with Executor(url=url, environment=None, project=False) as pool:
-        list(pool.map(sum, map(range, range(50_000, 51_000))))
-
-
-def run_without_server(_url: str) -> None:
-    """Run ``accord run hello.py`` in a new process."""
-    with tempfile.TemporaryDirectory() as directory:
-        program = Path(directory, "hello.py")
-        program.write_text("print(6 * 7)\n")
-        argv = [sys.executable, "-m", "accord", "run", str(program)]
-        assert subprocess.check_output(argv, stdin=subprocess.DEVNULL) == b"42\n"
-
-
-JOBS: dict[str, Callable[[str], None]] = {
-    "batch": judge_batch,
-    "run_code": send_run_code_requests,
-    "sweep": sweep_function,
-    "run": run_without_server,
-}
-
-
-def read_cpu_seconds() -> float:
-    """Return the CPU time of this process and all of its descendants, dead or alive."""
-    total = 0.0
-    for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
-        with suppress(psutil.NoSuchProcess):
-            total += sum(process.cpu_times()[:4])
-    return total
 
 
 def serve_turns() -> None:
     """Start a server, and print the CPU and wall seconds of each job that is named on stdin."""
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # orphans count too
+    adopt_orphans()
     os.environ.pop("ACCORD_URL", None)
-    with echo.start_server(compat_apis.COMPAT_API_OPTION) as (url, _):
+    with start_server("--compat") as url:
         for line in sys.stdin:
             cpu, started = read_cpu_seconds(), time.monotonic()
-            JOBS[line.strip()](url)
+            job = JOBS[line.strip()]
+            job.run(url, job.count)
             wall = time.monotonic() - started
             print(json.dumps({"CPU": read_cpu_seconds() - cpu, "wall": wall}), flush=True)
 

@@ -40,8 +40,7 @@ from accord.core.model.task import Task
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 from accord.stores.factory import open_storage
-from benchmarks.compat_apis import descendant_cpu_seconds
-from benchmarks.echo import start_server
+from benchmarks.server import read_cpu_seconds, start_server
 
 PROBLEMS, CASES_PER_PROBLEM = 35_000, 20
 USERS, SCOREBOARD_PROBLEMS, ATTEMPTS = 500, 20, 2
@@ -134,12 +133,12 @@ def print_latency(name: str, call: Callable[[], object]) -> None:
     start = time.perf_counter()
     call()
     first, times = (time.perf_counter() - start) * 1000, []
-    cpu_before = descendant_cpu_seconds()
+    cpu_before = read_cpu_seconds()
     for _ in range(ROUNDS):
         start = time.perf_counter()
         call()
         times.append((time.perf_counter() - start) * 1000)
-    cpu = (descendant_cpu_seconds() - cpu_before) * 1000 / ROUNDS
+    cpu = (read_cpu_seconds() - cpu_before) * 1000 / ROUNDS
     summary = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
     print(f"{name}: {summary}, the first time {first:.0f} ms; CPU {cpu:.0f} ms", flush=True)
 
@@ -152,7 +151,7 @@ def main(problem_count: int) -> None:
             f"{problem_count} problems were written in {time.perf_counter() - start:.0f} s",
             flush=True,
         )
-        with start_server(data=data) as (url, _), Client(url, timeout=120) as client:
+        with start_server(data=data) as url, Client(url, timeout=120) as client:
 
             def get_page(path: str) -> Callable[[], object]:
                 # Any path.

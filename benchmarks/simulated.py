@@ -6,25 +6,19 @@ They isolate the scheduler path: HTTP, Thrift, the state machine and the durable
 from __future__ import annotations
 
 import json
-import multiprocessing
-import os
 import subprocess
 import sys
 import tempfile
 import uuid
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from multiprocessing.synchronize import Event
+from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
 
 from accord.client import Client
 from accord.config import Settings, local_judicator_address
-from accord.core.model.errors import NotRegistered, Unavailable
 
-CA_DIR_VARIABLE = "ACCORD_BENCHMARK_AUTHORITY"
-"""The environment variable that names the directory of the cluster's certificate authority."""
 RESPONSE_TIMEOUT_SECONDS = 120.0
 """Long, because repeating a call on an overloaded machine would add to the measured CPU time."""
 
@@ -46,15 +40,6 @@ class BenchmarkServer:
         process = psutil.Process(self.pid_of(service))
         family = [process, *process.children(recursive=True)]
         return max(p.memory_info().rss for p in family) / (1 << 20)
-
-    def cpu_seconds(self) -> dict[str, float]:
-        """Return each service's CPU time so far, including its child processes."""
-        totals = {}
-        for service in ("judicator", "gateway"):
-            process = psutil.Process(self.pid_of(service))
-            family = [process, *process.children(recursive=True)]
-            totals[service] = sum(sum(p.cpu_times()[:2]) for p in family)
-        return totals
 
 
 @contextmanager
@@ -81,72 +66,6 @@ def start_drained_server(parent_dir: str | None = None) -> Iterator[BenchmarkSer
             process.wait()
 
 
-@contextmanager
-def simulated_executors(
-    judicator: str, processes: int, per_process: int, slots: int, name: str = "sim"
-) -> Iterator[None]:
-    """Run simulated executors in child processes for the duration of the block."""
-    context = multiprocessing.get_context("spawn")
-    stop = context.Event()
-    children = [
-        context.Process(
-            target=_run_executor_threads, args=(judicator, f"{name}{n}", per_process, slots, stop)
-        )
-        for n in range(processes)
-    ]
-    for process in children:
-        process.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        for process in children:
-            process.join(20)
-            process.kill()
-
-
-def _run_executor_threads(judicator: str, name: str, count: int, slots: int, stop: Event) -> None:
-    import threading
-
-    threads = [
-        threading.Thread(target=_run_executor, args=(judicator, f"{name}-{n}", slots, stop))
-        for n in range(count)
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-
-
-def _run_executor(judicator: str, name: str, slots: int, stop: Event) -> None:
-    """Repeatedly claim tasks for all slots and report them as done."""
-    while not stop.is_set():
-        try:
-            with closing(SimulatedExecutor(judicator, name, slots)) as executor:
-                while not stop.is_set():
-                    executor.claim_and_finish(1.0)
-        except (NotRegistered, Unavailable) as error:
-            print(f"{name} starts again, which distorts the figures: {error}", file=sys.stderr)
-            stop.wait(1.0)
-
-
-def connector_for(name: str):
-    """Return the connector for an executor: TLS if a certificate authority is configured, else plain."""
-    from accord.rpc.pool import PLAINTEXT_DIALER, tls_dialer
-
-    ca_dir = os.environ.get(CA_DIR_VARIABLE)
-    if not ca_dir:
-        return PLAINTEXT_DIALER
-    from tests.support.tls_credentials import issue_credentials
-
-    from accord.tls.authority import load_authority
-
-    credentials = issue_credentials(
-        load_authority(Path(ca_dir)), Path(ca_dir, "simulated"), "executor", name
-    )
-    return tls_dialer(credentials.client_context)
-
-
 class SimulatedExecutor:
     """An executor that reports results without running anything."""
 
@@ -156,11 +75,8 @@ class SimulatedExecutor:
         from accord.core.scheduling.executor import ExecutorInfo, Isolation
         from accord.rpc.client import RemoteJudicator
 
-        dial = connector_for(name)
         self._polls, self._pushes = (
-            RemoteJudicator(
-                lambda: [judicator], dial=dial, response_timeout=RESPONSE_TIMEOUT_SECONDS
-            )
+            RemoteJudicator(lambda: [judicator], response_timeout=RESPONSE_TIMEOUT_SECONDS)
             for _ in range(2)
         )
         self._slots = slots
@@ -181,18 +97,12 @@ class SimulatedExecutor:
         )
         self._report(poll=False, hello=self._info)
 
-    def claim_and_finish(self, wait: float) -> int:
-        """Claim tasks, report them as done, and return their number."""
-        assignments = self.claim(self._slots, wait)
-        self.finish(assignments)
-        return len(assignments)
-
     def claim(self, free_slots: int, wait: float = 0.0):
         """Poll once and return the assignments."""
         return self._report(poll=True, vacant=free_slots, wait=wait).assign
 
-    def finish(self, assignments, make_result=None) -> None:
-        """Report assignments as done. ``make_result`` supplies each result."""
+    def finish(self, assignments) -> None:
+        """Report assignments as done."""
         from accord.ports.reports import FinishedReplica
 
         completions = tuple(
@@ -200,16 +110,13 @@ class SimulatedExecutor:
                 task=a.task.id,
                 number=a.number,
                 registration=a.registration,
-                end=make_result() if make_result else self._default_result,
+                end=self._default_result,
             )
             for a in assignments
         )
         if completions:
             stored = self._report(poll=False, finished=completions).acknowledged
             assert len(stored) == len(completions)
-
-    def heartbeat(self) -> None:
-        self._report(poll=False)
 
     def _report(self, *, poll: bool, **fields):
         from accord.ports.reports import Report

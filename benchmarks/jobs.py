@@ -1,0 +1,223 @@
+"""What users do with Accord, and the same work without it. Each job takes a second or two."""
+
+from __future__ import annotations
+
+import gzip
+import http.client
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import msgspec
+
+from accord.client import Client
+from accord.executor.toolchains import DEFAULT_PATH
+from accord.futures import Executor
+
+PYTHON = shutil.which("python3", path=DEFAULT_PATH) or sys.executable
+"""The one that runs programs in sandboxes."""
+CLIENTS = 16
+PYTHON_SOURCE = """import sys
+numbers = [int(word) for word in sys.stdin.read().split()[1:]]
+best = here = numbers[0]
+for number in numbers[1:]:
+    here = max(number, here + number)
+    best = max(best, here)
+print(best)
+"""
+CPP_SOURCE = """#include <bits/stdc++.h>
+using namespace std;
+int main() {
+  int n; cin >> n; vector<long long> a(n); for (auto& x : a) cin >> x;
+  long long best = a[0], here = a[0];
+  for (int i = 1; i < n; ++i) { here = max(a[i], here + a[i]); best = max(best, here); }
+  cout << best << endl;
+}
+"""
+HUMAN_EVAL_HARNESS = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from human_eval.data import read_problems
+from human_eval.execution import check_correctness
+def judge(problem):
+    return check_correctness(problem, problem["canonical_solution"], 60.0)["passed"]
+with ThreadPoolExecutor(2) as pool:
+    assert all(pool.map(judge, read_problems().values()))
+"""
+"""What its command does, without the imports of NumPy and tqdm, which would make each fork slower."""
+
+
+class Job(msgspec.Struct, frozen=True):
+    """``run`` takes the server's URL and the number of items, and ``control`` only that number."""
+
+    description: str
+    count: int
+    run: Callable[[str, int], object]
+    control_name: str
+    control: Callable[[int], object]
+    control_pid: int | None = None
+    """The control's server, whose CPU time counts too."""
+
+
+def make_cases() -> list[dict[str, str]]:
+    """Return ten test cases of the maximum subarray problem."""
+    cases = []
+    for test in range(10):
+        numbers = [(n * 7919 + test * 104729) % 2001 - 1000 for n in range(1, 200 * (test + 1))]
+        best = current = numbers[0]
+        for number in numbers[1:]:
+            current = max(number, current + number)
+            best = max(best, current)
+        stdin = f"{len(numbers)}\n{' '.join(map(str, numbers))}\n"
+        cases.append({"stdin": stdin, "expected": f"{best}\n"})
+    return cases
+
+
+def make_sources(language: str, count: int) -> list[str]:
+    """Return programs that differ in a comment, so that no cache has them."""
+    source = {"python": f"{PYTHON_SOURCE}#", "cpp": f"{CPP_SOURCE}//"}[language]
+    return [f"{source} {uuid.uuid4()}\n" for _ in range(count)]
+
+
+def judge_batch(language: str, url: str, count: int) -> None:
+    cases = make_cases()
+    tasks = [
+        {"language": language, "source": source, "cases": cases}
+        for source in make_sources(language, count)
+    ]
+    with Client(url) as client:
+        batch = client.wait_batch(client.create_batch(tasks=tasks).id, timeout=600)
+    assert batch.counts["success"] == count, batch
+
+
+def judge_without_sandbox(language: str, count: int) -> None:
+    cases = make_cases()
+    for source in make_sources(language, count):
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "source").write_text(source)
+            run = partial(subprocess.run, cwd=directory, check=True, capture_output=True, text=True)
+            if language == "cpp":
+                run(["g++", "-O2", "-x", "c++", "source"])
+            for case in cases:
+                argv = ["./a.out"] if language == "cpp" else [PYTHON, "source"]
+                assert run(argv, input=case["stdin"]).stdout == case["expected"]
+
+
+def run_echo_batch(url: str, count: int) -> None:
+    tasks = [{"execute": {"command": ["/bin/echo", str(number)]}} for number in range(count)]
+    with Client(url) as client:
+        batch = client.wait_batch(client.create_batch(tasks=tasks).id)
+        outputs = [result["stdout"] for result in client.batch_results(batch.id)]
+    assert outputs == [f"{number}\n" for number in range(count)], batch
+
+
+def spawn(argv: list[str], count: int) -> None:
+    for _ in range(count):
+        subprocess.run(argv, check=True, capture_output=True, stdin=subprocess.DEVNULL)
+
+
+def run_code(url: str, code: str) -> None:
+    """Send one program as verl does, to Accord or to SandboxFusion."""
+    connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=600)
+    body = {"code": code, "language": "python", "compile_timeout": 200, "run_timeout": 200}
+    try:
+        connection.request(
+            "POST", "/run_code", json.dumps(body), {"Content-Type": "application/json"}
+        )
+        result = json.loads(connection.getresponse().read())
+    finally:
+        connection.close()
+    assert result["status"] == "Success", result
+
+
+def send_run_code_requests(url: str, count: int) -> None:
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(partial(run_code, url), (f"print({n})" for n in range(count))))
+
+
+def sweep_function(url: str | None, count: int) -> None:
+    """Call a function that takes about a millisecond. Without a URL, in a local pool."""
+    with (
+        Executor(url=url, environment=None, project=False)
+        if url
+        else ProcessPoolExecutor(2) as pool
+    ):
+        list(pool.map(sum, map(range, range(50_000, 50_000 + count))))
+
+
+def run_without_server(_url: str, count: int) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        program = Path(directory, "hello.py")
+        program.write_text("print(1)\n")
+        spawn([sys.executable, "-m", "accord", "run", str(program)], count)
+
+
+_BARE_PYTHON = "bare processes", partial(spawn, [PYTHON, "-c", "print(1)"])
+JOBS = {
+    "batch": Job(
+        "judge a Python program on 10 test cases",
+        60,
+        partial(judge_batch, "python"),
+        "bare processes",
+        partial(judge_without_sandbox, "python"),
+    ),
+    "cpp": Job(
+        "compile and judge a C++ program on 10 test cases",
+        4,
+        partial(judge_batch, "cpp"),
+        "bare processes",
+        partial(judge_without_sandbox, "cpp"),
+    ),
+    "run_code": Job("a /run_code request", 100, send_run_code_requests, *_BARE_PYTHON),
+    "sweep": Job(
+        "a 1 ms call in a function sweep",
+        1000,
+        sweep_function,
+        "ProcessPoolExecutor",
+        partial(sweep_function, None),
+    ),
+    "echo": Job(
+        "an echo task in a batch",
+        1000,
+        run_echo_batch,
+        "bare processes",
+        partial(spawn, ["/bin/echo", "1"]),
+    ),
+    "run": Job("accord run without a server", 4, run_without_server, *_BARE_PYTHON),
+}
+
+
+def make_sandboxfusion_job(url: str, pid: int) -> Job:
+    """Compare with a SandboxFusion server on this machine."""
+    control = partial(send_run_code_requests, url)
+    return msgspec.structs.replace(
+        JOBS["run_code"], control_name="SandboxFusion", control=control, control_pid=pid
+    )
+
+
+def make_human_eval_job(checkout: Path) -> Job:
+    """Compare with the harness in a checkout of github.com/openai/human-eval, on its canonical solutions."""
+    data = checkout.absolute() / "data" / "HumanEval.jsonl.gz"
+    problems = list(map(json.loads, gzip.decompress(data.read_bytes()).splitlines()))
+    lines = [{"task_id": p["task_id"], "completion": p["canonical_solution"]} for p in problems]
+
+    def evaluate(url: str, _count: int) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            samples = Path(directory, "samples.jsonl")
+            samples.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+            argv = [sys.executable, "-m", "accord", "eval", str(data), str(samples), "--url", url]
+            summary = json.loads(subprocess.check_output([*argv, "--quiet", "--json"]))
+        assert (summary["pass@1"], summary["unisolated"]) == (1, {}), summary
+
+    def run_harness(_count: int) -> None:
+        subprocess.run([PYTHON, "-c", HUMAN_EVAL_HARNESS], cwd=checkout, check=True)
+
+    return Job("a HumanEval sample", len(problems), evaluate, "human-eval", run_harness)
