@@ -354,7 +354,12 @@ def find_home(user: str) -> str:
 
 def shell_argv(command: str) -> tuple[str, ...]:
     """Return what runs a command in bash, or in sh if the image has no bash."""
-    return "/bin/sh", "-c", 'exec "$(command -v bash || echo /bin/sh)" -c "$0"', command
+    return (
+        "/bin/sh",
+        "-c",
+        '[ -x /bin/bash ] && exec /bin/bash -c "$0"; exec /bin/sh -c "$0"',
+        command,
+    )
 
 
 def _address(workspace: Workspace, call_id: str, operation: bytes) -> Call:

@@ -27,17 +27,14 @@ from accord.config import (
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
 
-JUDICATOR_SETTING_GROUPS = (
-    "judicator",
-    "caps",
-    "policy",
-    "trust",
-    "audits",
-    "scaling",
-    "oidc",
-    "lti",
+JUDICATOR_SETTING_GROUPS = ("judicator", "caps", "policy", "trust", "audits", "scaling")
+STANDALONE_SETTING_GROUPS = (
+    *JUDICATOR_SETTING_GROUPS,
+    "executor",
+    "sandbox",
+    "gateway",
+    "workspaces",
 )
-STANDALONE_SETTING_GROUPS = (*JUDICATOR_SETTING_GROUPS, "executor", "sandbox", "gateway")
 
 
 def up(

@@ -34,6 +34,8 @@ _READER_TIMEOUT_SECONDS = 30.0
 """For this long after a read, a full buffer makes the process wait. After that, old output is dropped."""
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
+_LINGER_SECONDS = 0.02
+"""A read that has some output waits this long for more, or for the end. That saves most commands a call."""
 
 
 class Process:
@@ -181,7 +183,10 @@ class Process:
             )
             self._changed.notify_all()
             deadline = self._read_at + wait
-            while offset >= self._next_offset and self.ended_at == math.inf:
+            while self.ended_at == math.inf and self._next_offset - offset < MAX_CHUNK_BYTES:
+                if self._next_offset > offset:
+                    linger = 0.0 if self.start.terminal else _LINGER_SECONDS
+                    deadline = min(deadline, self._clock.monotonic() + linger)
                 if (seconds := deadline - self._clock.monotonic()) <= 0:
                     break
                 self._clock.wait(self._changed, seconds)
