@@ -58,7 +58,7 @@ COMMANDS = [
     ("options", "enabled"),
     [
         ([], ()),
-        (["--compat"], ("sandboxfusion", "piston", "judge0", "mcp")),
+        (["--compat"], ("sandboxfusion", "piston", "judge0", "mcp", "e2b")),
         (["--gateway-compat-apis", "mcp"], ("mcp",)),
     ],
 )
