@@ -22,7 +22,7 @@ MINUTES ?= 60
 # Number of parallel test workers. Tests often wait, so the default is one more than
 # two cores. 0 runs the tests serially.
 WORKERS ?= 3
-test-system coverage: WORKERS = 2
+coverage: WORKERS = 2
 # Each file or group of tests stays on one worker; tests/conftest.py sets their order.
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -ra --durations 15
 
