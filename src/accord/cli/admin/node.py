@@ -47,7 +47,7 @@ _DNS_POLL_INTERVAL_SECONDS = 0.5
 _SETTING_GROUPS_BY_ROLE = {
     "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
     "executor": ("node", "executor", "sandbox", "workspaces"),
-    "gateway": ("node", "gateway", "workspaces"),
+    "gateway": ("node", "gateway", "oidc", "lti", "workspaces"),
 }
 
 

@@ -27,7 +27,16 @@ from accord.config import (
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
 
-JUDICATOR_SETTING_GROUPS = ("judicator", "caps", "policy", "trust", "audits", "scaling")
+JUDICATOR_SETTING_GROUPS = (
+    "judicator",
+    "caps",
+    "policy",
+    "trust",
+    "audits",
+    "scaling",
+    "oidc",
+    "lti",
+)
 STANDALONE_SETTING_GROUPS = (
     *JUDICATOR_SETTING_GROUPS,
     "executor",
