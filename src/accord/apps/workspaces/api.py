@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 from typing import Annotated, Literal
 
 from flask import Response, request
@@ -60,7 +61,7 @@ class WorkspaceIn(_Body):
     timeout: Timeout = Field(DEFAULT_TIMEOUT_SECONDS, description="The seconds for which it lives.")
     on_timeout: Literal["kill", "pause"] = "kill"
     memory: int | None = Field(
-        None, ge=0, le=1 << 50, description="In bytes. Default: the template's."
+        None, ge=1, le=1 << 50, description="In bytes. Default: the template's."
     )
     env: dict[str, str] = {}
     metadata: dict[str, str] = {}
@@ -428,12 +429,17 @@ def write_process(path: ProcessPath, body: InputIn) -> Response:
 def read_file(path: WorkspacePath, query: FileQuery) -> Response:
     """Return a file's content."""
     session = services.open_session(path.workspace_id)
-    size, chunks = session.read_file(session.resolve(query.path))
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(services.hold_stream(session.workspace.user))
+        size, chunks = session.read_file(session.resolve(query.path))
+        release_stream = stack.pop_all().close
     headers = {
         "Content-Disposition": "attachment",
         **({"Content-Length": str(size)} if size else {}),
     }
-    return Response(chunks, content_type="application/octet-stream", headers=headers)
+    response = Response(chunks, content_type="application/octet-stream", headers=headers)
+    response.call_on_close(release_stream)
+    return response
 
 
 @api.put(
@@ -443,5 +449,6 @@ def write_file(path: WorkspacePath, query: FileQuery) -> Response:
     """Write the request's body to a file, creating its directory. The file is stored when this returns."""
     session = services.open_session(path.workspace_id)
     body = iter(lambda: request.stream.read(64 << 10), b"")
-    session.run_helper("write", session.resolve(query.path), stdin=body)
+    with services.hold_stream(session.workspace.user):
+        session.run_helper("write", session.resolve(query.path), stdin=body)
     return Response(status=204)

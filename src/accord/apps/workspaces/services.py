@@ -25,7 +25,7 @@ from accord.apps.workspaces.model import (
     owner_key,
 )
 from accord.apps.workspaces.protocol import Measure, Usage
-from accord.apps.workspaces.session import Session, WorkspaceGone, shell_argv
+from accord.apps.workspaces.session import Session, WorkspaceGone, check_variables, shell_argv
 from accord.config import MAX_STREAMS_PER_PROCESS
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
@@ -146,13 +146,7 @@ def _check_workspace(workspace: Workspace) -> None:
         raise Invalid(
             f"Metadata can have {_MAX_METADATA_CHARS} characters in all.", field="metadata"
         )
-    if any(
-        not name or "=" in name or "\0" in name + value
-        for name, value in workspace.setup.env.items()
-    ):
-        raise Invalid(
-            "A variable needs a name without '=', and must not contain NUL bytes.", field="env"
-        )
+    check_variables(workspace.setup.env)
 
 
 def _run_start_commands(session: Session) -> None:

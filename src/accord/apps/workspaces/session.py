@@ -201,6 +201,9 @@ class Session:
         start = Start(
             argv=(*argv,), cwd=self.resolve(cwd or ".", user), env={**own, **env}, **options
         )
+        check_variables(start.env)
+        if any("\0" in argument for argument in start.argv):
+            raise Invalid("A command must not contain a NUL byte.", field="command")
         return self.call(start, ProcessInfo)
 
     def resolve(self, path: str, user: str = "") -> str:
@@ -346,6 +349,14 @@ def split_lines(chunks: Iterable[bytes]) -> Generator[bytes]:
                 f"A result has more than {_MAX_HELPER_OUTPUT_BYTES >> 20} MiB. Write it to a file."
             )
         yield from lines or [b""]
+
+
+def check_variables(env: Mapping[str, str]) -> None:
+    """Raises Invalid unless a process can have them."""
+    if any(not name or "=" in name or "\0" in name + value for name, value in env.items()):
+        raise Invalid(
+            "A variable needs a name without '=', and must not contain NUL bytes.", field="env"
+        )
 
 
 def find_home(user: str) -> str:

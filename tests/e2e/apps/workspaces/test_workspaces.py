@@ -137,6 +137,25 @@ def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
     assert workspace.call("GET")["restart_count"] == 0
 
 
+def test_hard_links_exact_times_and_the_removal_of_a_deep_tree_survive_a_pause(create):
+    workspace = create()
+    workspace.run("mkdir -p d e $(printf 'a/%.0s' $(seq 1100)); echo x > d/f; ln d/f twin; : > e/f")
+    workspace.run("mv d moved; echo more >> e/f; rm -r a")
+    describe = "ls; stat -c '%n %h %y' twin moved/f e e/f"
+    before = workspace.run(describe)
+    workspace.call("POST", "pause")
+    workspace.call("POST", "resume")
+    assert workspace.run(describe) == before
+
+
+def test_a_command_that_cannot_exist_is_refused_instead_of_given_an_exit_code(create):
+    workspace = create()
+    with pytest.raises(AccordClientError, match="NUL"):
+        workspace.call("POST", "processes", command="echo \0")
+    with pytest.raises(AccordClientError, match="without '='"):
+        workspace.call("POST", "processes", command="true", env={"A=B": "c"})
+
+
 def test_limits_bound_a_workspace(create):
     workspace = create()
     _, end = workspace.wait(workspace.api.start(workspace.id, "sleep 600", timeout=0.1))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import select
@@ -157,6 +158,21 @@ def test_others_cannot_use_a_sandbox(server):
         headers = {"E2b-Sandbox-Id": box.sandbox_id, "X-Access-Token": "guessed"}
         url = f"{server.url}/files?path=/etc/passwd"
         assert httpx.get(url, headers=headers, trust_env=False).status_code == 401
+        headers["E2B-Traffic-Access-Token"] = box.traffic_access_token or ""
+        assert httpx.get(url, headers=headers, trust_env=False).status_code == 401
+        assert box.list_code_contexts()
+        headers = {"E2b-Sandbox-Id": box.sandbox_id, "E2b-Sandbox-Port": "3128"}
+        assert httpx.get(server.url, headers=headers, trust_env=False).status_code == 403
+
+
+def test_file_transfers_that_cannot_complete_are_refused():
+    with Sandbox.create() as box:
+        body, headers = 2 * gzip.compress(b"a"), {"Content-Encoding": "gzip"}
+        response = httpx.post(box.upload_url("f"), content=body, headers=headers, trust_env=False)
+        assert response.status_code == 400
+        box.commands.run("mkfifo pipe")
+        with pytest.raises(e2b.SandboxException, match="named pipe"):
+            box.files.read("pipe")
 
 
 def test_a_port_never_shares_the_origin_of_the_website(server):
@@ -171,6 +187,7 @@ def test_a_port_never_shares_the_origin_of_the_website(server):
         response = poll_until(fetch)
     assert response is not None
     assert response.headers["Content-Security-Policy"] == "sandbox"
+    assert response.headers["Cache-Control"] == "no-store"
     assert "Set-Cookie" not in response.headers
 
 

@@ -106,7 +106,7 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
         "clientID": "accord",
         "envdVersion": ENVD_VERSION,
         **(
-            {"envdAccessToken": workspace.secret, "trafficAccessToken": workspace.secret}
+            {"envdAccessToken": workspace.secret, "trafficAccessToken": workspace.port_token}
             if may_use
             else {}
         ),

@@ -35,7 +35,7 @@ from accord.apps.workspaces.session import (
     decode_line,
     split_lines,
 )
-from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound
+from accord.core.model.errors import AccordError, Invalid, NameTaken, NotDone, NotFound
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 
@@ -207,6 +207,8 @@ def start_process() -> Response:
 
     def start() -> Generator[dict[str, Any]]:
         config, pty = data.process, data.pty
+        if data.tag and any(process.start.tag == data.tag for process in _list_processes()):
+            raise NameTaken("A running process has this tag. Connect to it, or choose another tag.")
         is_shell = config.args[-2:-1] == ("-c",)
         process = _session().start(
             (config.cmd, *config.args),
@@ -422,8 +424,8 @@ def upload() -> Response:
                 else _read_chunks(request.stream),
             )
         ]
-    if not all(name for name, _ in files):
-        raise Invalid("A file needs a path.")
+    if not files or not all(name for name, _ in files):
+        raise Invalid("Send a file with a path. In a form, its field has the name 'file'.")
     written = (
         _session().run_helper("write", _resolve(name), _XATTR_PREFIX, metadata, stdin=chunks)
         for name, chunks in files
@@ -448,5 +450,7 @@ def _decompress(chunks: Iterable[bytes]) -> Generator[bytes]:
             while data:
                 yield data
                 data = decompressor.decompress(decompressor.unconsumed_tail, _CHUNK_BYTES)
-    if not decompressor.eof:
-        raise BadRequest("The body is not complete gzip data.")
+            if decompressor.unused_data:
+                break
+    if not decompressor.eof or decompressor.unused_data:
+        raise BadRequest("The body must be exactly one complete gzip stream.")

@@ -16,6 +16,7 @@ from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid
 from accord.gateway.http.auth import TOKEN_COOKIE
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.sandbox.egress import PROXY_PORT
 from accord.tls.credentials import PROXY_USER_HEADER
 
 _HOP_HEADERS = (
@@ -37,6 +38,8 @@ def forward(session: Session, port: int, *, has_own_origin: bool) -> Response:
         and "websocket" in request.headers.get("Upgrade", "").lower()
     ):
         return error_response(501, "Accord does not forward WebSocket connections.")
+    if port == PROXY_PORT and session.workspace.network:  # anyone could reach the allowed hosts
+        return error_response(403, f"Port {port} is the sandbox's proxy. Serve on another port.")
     helper, parser = (
         session.start_helper("connect", port, has_stdin=True),
         h11.Connection(h11.CLIENT),
@@ -59,7 +62,11 @@ def forward(session: Session, port: int, *, has_own_origin: bool) -> Response:
         raise BadGateway("The port has closed the connection without a response.")
     headers = [(name.decode(), value.decode("latin-1")) for name, value in head.headers]
     headers = [pair for pair in headers if _may_pass(*pair, has_own_origin=has_own_origin)]
-    headers += [] if has_own_origin else [("Content-Security-Policy", "sandbox")]
+    headers += (
+        []
+        if has_own_origin
+        else [("Content-Security-Policy", "sandbox"), ("Cache-Control", "no-store")]
+    )
 
     def read_body() -> Generator[bytes]:
         with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):  # cut off
@@ -71,6 +78,8 @@ def forward(session: Session, port: int, *, has_own_origin: bool) -> Response:
 def _may_pass(name: str, value: str, *, has_own_origin: bool) -> bool:
     if name == "set-cookie":  # one with a domain would reach other workspaces
         return has_own_origin and "domain" not in value.lower().partition(";")[2]
+    if name.startswith("x-accel-"):  # nginx would obey it
+        return False
     return name not in (*_HOP_HEADERS, PROXY_USER_HEADER.lower())  # the proxy would believe it
 
 

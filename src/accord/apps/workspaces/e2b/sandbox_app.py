@@ -144,8 +144,12 @@ def _is_same(given: str, wanted: str) -> bool:
 
 def _authenticate(workspace: Workspace, *, is_api: bool) -> None:
     """Raises Unauthorized."""
-    names = ("E2B-Traffic-Access-Token", *["X-Access-Token"] * is_api)
-    if any(_is_same(request.headers.get(name, ""), workspace.secret) for name in names):
+    get = request.headers.get
+    if is_api and _is_same(get("X-Access-Token", ""), workspace.secret):
+        return
+    # Clients send only the ports' token to list, start and end code contexts.
+    takes_port_token = not is_api or request.path.startswith("/contexts")
+    if takes_port_token and _is_same(get("E2B-Traffic-Access-Token", ""), workspace.port_token):
         return
     if not (is_api and request.path == "/files" and _is_signed_by(workspace)):
         raise Unauthorized("The sandbox's access token is missing or wrong.")

@@ -107,8 +107,8 @@ class WorkspaceHost:
             self._clock.wait_event(tenant.ended, max(0.0, deadline - self._clock.monotonic()))
         self._judicators.stop.set()
         abort_calls()
-        for tenant in tenants:
-            tenant.end("")
+        for tenant in tenants:  # those that have not stored their files in time
+            tenant.end("Its executor was stopped before its latest changes were stored.")
 
     # -- resources ---------------------------------------------------------------------------
 
@@ -212,7 +212,7 @@ class WorkspaceHost:
                 tenant.refresh()
             result = instance.perform(call.id, operation)
             return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
-        except (SandboxError, OSError) as error:
+        except (SandboxError, OSError, RuntimeError) as error:  # the last: no thread can start
             if not instance.is_stopping:
                 tenant.end(
                     error.message if isinstance(error, AccordError) else "Its executor has failed."

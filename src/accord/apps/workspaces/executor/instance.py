@@ -126,6 +126,8 @@ class Instance:
         with self._lock:
             if self.is_stopping:
                 raise SandboxError("The workspace is stopping.")
+            if process_id in self._processes:  # other calls have pushed its reply out of the cache
+                return self._processes[process_id].describe(offset=0)
             for process in self._list_running() if start.tag else ():
                 if process.start.tag == start.tag:
                     return process.describe()
@@ -226,7 +228,13 @@ class Instance:
             )
             with self._lock:
                 self._commands = [*self._commands[-_MAX_PROCESSES:], record]
-        return self.commit() if process.start.commits else True
+        if process.start.commits:
+            return self.commit()
+        if (
+            not process.start.is_helper
+        ):  # the limits must go on applying to children that it has left
+            self.measure_disk()
+        return not self.is_stopping
 
     def _has_exceeded_memory(self) -> bool:
         try:

@@ -87,7 +87,8 @@ class Tenant:
                             f"The workspace could not be started: {error.strerror}."
                         ) from error
                     raise
-        return None if self.is_ending else self.instance
+        is_stopping = self.is_ending or (self.instance is not None and self.instance.is_stopping)
+        return None if is_stopping else self.instance
 
     def _create_instance(self, stack: contextlib.ExitStack) -> Instance:
         parts, kernel = self._parts, self._parts.kernel

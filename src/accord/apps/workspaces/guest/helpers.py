@@ -72,6 +72,8 @@ def _to_text(name: str) -> str:
 
 def _read(path: str) -> None:
     """Write the size in 20 characters, and then that many bytes. A size of 0 stands for any number."""
+    if stat.S_ISFIFO(os.stat(path).st_mode):  # opening it could block forever
+        raise OSError(errno.EINVAL, "Only a command can read a named pipe", path)
     with open(path, "rb", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         _write_all(1, b"%20d" % size)

@@ -20,6 +20,8 @@ _WHITEOUT_PREFIX = ".wh."
 _WHITEOUT_OWNER = "whiteout"
 """Tells a deletion from a file that really has such a name."""
 _XATTR_PREFIX = "SCHILY.xattr."
+_MTIME_HEADER = "ACCORD.mtime_ns"
+"""tarfile rounds times, and build tools compare them exactly."""
 _OPAQUE_XATTR = "user.overlay.opaque"
 _CLOCK_REALTIME_COARSE = 5
 _MAX_TICK_SECONDS = 0.02
@@ -41,7 +43,7 @@ def scan(directory: str = ".") -> dict[str, os.stat_result]:
             with os.scandir(pending.pop()) as entries:
                 for entry in entries:
                     status = _lstat(entry.path)
-                    if status is not None and not stat.S_ISSOCK(status.st_mode):
+                    if status is not None:
                         found[entry.path[2:]] = status
                         pending += [entry.path] if stat.S_ISDIR(status.st_mode) else []
         except (FileNotFoundError, NotADirectoryError):  # a process has just removed it
@@ -110,7 +112,11 @@ class ChangeTracker:
     def write_layer(self, file: IO[bytes], first: int) -> None:
         """Write the changes of the layers from this number on, as one layer that gets that number."""
         deleted = {path for path, number in self._deleted.items() if number >= first}
-        changed = [path for path, saved in self._saved.items() if saved[2] >= first]
+        # Applying an entry would cut its hard links, and change its directory's time. So they come too.
+        inodes = {saved[0][0] for saved in self._saved.values() if saved[2] >= first}
+        paths = {path for path, saved in self._saved.items() if saved[0][0] in inodes}
+        paths |= {os.path.dirname(path) for path in paths | deleted}
+        changed = [path for path in self._saved if path in paths]
         for path in sorted(deleted):
             if deleted.isdisjoint(_list_parents(path)):
                 _write_header(file, _describe_deletion(path))
@@ -160,11 +166,12 @@ def _write_entry(file: IO[bytes], path: str, links: dict[int, str]) -> bool:
     """Return False if a process has removed or replaced it meanwhile."""
     try:
         status, info = os.lstat(path), tarfile.TarInfo(path)
-        if stat.S_IFMT(status.st_mode) not in _TYPES:  # a whiteout
+        if stat.S_IFMT(status.st_mode) not in _TYPES:  # a whiteout or a socket
             return True
         info.type, info.mode = _TYPES[stat.S_IFMT(status.st_mode)], stat.S_IMODE(status.st_mode)
         info.mtime = status.st_mtime
         info.pax_headers = _read_xattrs(path) if info.isreg() or info.isdir() else {}
+        info.pax_headers = {**info.pax_headers, _MTIME_HEADER: str(status.st_mtime_ns)}
         if info.issym():
             info.linkname = os.readlink(path)
         elif info.isreg() and status.st_nlink > 1 and status.st_ino in links:
@@ -221,11 +228,17 @@ def apply_layer(file: IO[bytes]) -> None:
 
 def remove(path: str) -> None:
     """Remove an entry and all below it, if it exists. Raises OSError."""
-    status = _lstat(path)
-    if status is not None and stat.S_ISDIR(status.st_mode):
-        shutil.rmtree(path)
-    elif status is not None:
-        os.unlink(path)
+    pending = [path]  # shutil.rmtree recurses, so it fails on a deep tree
+    while pending:
+        status = _lstat(last := pending[-1])
+        if status is None:
+            pending.pop()
+        elif not stat.S_ISDIR(status.st_mode):
+            os.unlink(pending.pop())
+        elif names := os.listdir(last):
+            pending += [os.path.join(last, name) for name in names]
+        else:
+            os.rmdir(pending.pop())
 
 
 def _create_entry(path: str, info: tarfile.TarInfo, tar: Any) -> None:
@@ -253,4 +266,5 @@ def _set_attributes(path: str, info: tarfile.TarInfo) -> None:
             os.setxattr(path, key[len(_XATTR_PREFIX) :], os.fsencode(value))
     if not info.issym():
         os.chmod(path, info.mode)
-    os.utime(path, (info.mtime, info.mtime), follow_symlinks=False)
+    mtime_ns = int(info.pax_headers.get(_MTIME_HEADER, 1e9 * info.mtime))
+    os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
