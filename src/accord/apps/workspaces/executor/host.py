@@ -193,6 +193,8 @@ class WorkspaceHost:
 
     def _perform(self, call: Call, operation: protocol.Operation) -> Reply:
         reply = partial(Reply, id=call.id)
+        if call.session != self._kernel.info.registration:  # it was queued for an earlier process
+            return reply(outcome=Outcome.NOT_STARTED)
         if isinstance(operation, protocol.Refresh):
             if tenant := self._tenants.get(call.workspace):
                 tenant.refresh()
