@@ -333,7 +333,7 @@ def test_tasks_stay_pending_until_drained_executor_is_released(server):
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (("show", "nonsense"), b"no"),
+        (("show", "nonsense"), b"Check the name or id"),
         (("show", "01ARZ3NDEKTSV4RRFFQ69G5FAV"), b"no"),
         (("run", "/does/not/exist.py"), b"/does/not/exist.py"),
         (("run", "-"), b"--language"),

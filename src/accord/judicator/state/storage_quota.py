@@ -458,7 +458,7 @@ class UploadSpool(UploadCalls, BlobCalls):
             return self._committed[name]
 
     def blob_size_for(self, digest: Digest, user: str) -> int | None:
-        return self._blobs.size_for(digest, UserName(user))
+        return self._blobs.size_for(digest, UserName(user)) if user else None
 
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         return self._blobs.allow(digest, UserName(user))

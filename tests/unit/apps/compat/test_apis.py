@@ -21,7 +21,11 @@ from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.reports import Assignment
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
-from tests.unit.apps.problems.catalog.test_api import finish_with_points, put_problem, submit
+from tests.unit.apps.problems.catalog.test_api import (
+    assign,
+    finish_with_points,
+    submit,
+)
 from tests.unit.gateway.api.test_execute import call_with_executor
 
 FAULT = Failure(error_class=ErrorClass.INTERNAL_FAIL, message="no box")
@@ -197,7 +201,7 @@ def test_repeated_compiler_output_is_truncated(
 
 
 def test_compatible_api_cannot_delete_an_attempt_at_a_problem(opened: Site) -> None:
-    put_problem(opened, opened.token("tina", Role.TEACHER), max_attempts=1)
+    assign(opened, opened.token("tina", Role.TEACHER), max_attempts=1)
     token = opened.token("sam", Role.SUBMITTER)
     task = submit(opened, token)["id"]
     finish_with_points(opened, 40, Verdict.WRONG_ANSWER)
