@@ -23,7 +23,7 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
-OPERATION_COUNT = 69
+OPERATION_COUNT = 97
 """Asserted, because the test below would still pass if the document lost operations."""
 
 
@@ -40,6 +40,10 @@ def test_responses_to_random_requests_match_the_document(site: Site) -> None:
     operations = [operation.ok() for operation in parsed]
     assert len(operations) == OPERATION_COUNT
     for operation in operations:
+        if (
+            operation.label == "POST /api/v1/workspaces"
+        ):  # it waits for an executor, and there is none
+            continue
         _fuzz(operation, operation.as_strategy(generation_mode=GenerationMode.POSITIVE))
         if _has_invalid_inputs(operation):
             _fuzz(operation, operation.as_strategy(generation_mode=GenerationMode.NEGATIVE))
