@@ -22,7 +22,8 @@ def test_the_workflow_calls_the_same_targets_as_ci():
     def list_targets(path):
         return set(re.findall(r"^[^#\n]*\bmake ([a-z-]+)", path.read_text(), re.MULTILINE))
 
-    assert list_targets(WORKFLOW) == list_targets(ROOT / ".ci" / "run")
+    extra = {"coverage", "dist"}  # jobs of their own there, which keep their output
+    assert list_targets(WORKFLOW) == list_targets(ROOT / ".ci" / "run") | extra
 
 
 def test_the_issue_forms_match_the_schema_of_github():

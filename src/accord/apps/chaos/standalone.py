@@ -26,6 +26,9 @@ class StandaloneServer(LocalCluster):
         node = replace(settings.node, name=_NAME, role="executor")  # needs neither etcd nor MongoDB
         return [LocalNode(self.directory / _NAME, replace(settings, node=node))]
 
+    def node(self, name: str) -> LocalNode:  # noqa: ARG002 - its judicator has another name
+        return self.nodes()[0]
+
     def create_nodes(
         self,
         counts: Mapping[str, int],  # noqa: ARG002 - see the class
@@ -38,7 +41,6 @@ class StandaloneServer(LocalCluster):
         overrides = {
             "data": str(directory),
             "gateway": {"host": LOOPBACK_HOST, "port": port or find_free_ports(3)[0]},
-            "judicator": {"name": _NAME},
             "executor": {"name": _NAME, "slots": 4},  # as many as the default cluster has
         }
         DataLayout(directory).create_dirs()

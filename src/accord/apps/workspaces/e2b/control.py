@@ -510,11 +510,12 @@ def show_build(name: str, build_id: str) -> Response:
     )
 
 
-@blueprint.route("/sandboxes/<_sandbox_id>/<path:rest>", methods=["GET", "POST", "PUT"])
-@blueprint.route("/<any(templates, volumes, secrets):rest>", methods=["GET", "POST"])
-@blueprint.route("/templates/<path:rest>", methods=["GET", "POST", "PATCH"])
-def refuse(rest: str, _sandbox_id: str = "") -> Response:
+@blueprint.route("/sandboxes/<_sandbox_id>/<path:_rest>", methods=["GET", "POST", "PUT"])
+@blueprint.route("/templates/<path:_rest>", methods=["GET", "POST", "PATCH"])
+@blueprint.route("/templates", methods=["GET", "POST"])
+@blueprint.route("/volumes", methods=["GET", "POST"])
+@blueprint.route("/secrets", methods=["GET", "POST"])
+def refuse(**_: str) -> Response:
     """Say that a call is not supported. A 404 would mean that the sandbox is gone."""
-    return error_response(
-        501, f"Accord does not support this call of E2B's API: {request.method} {rest[:100]}"
-    )
+    call = f"{request.method} {request.path[:100]}"
+    return error_response(501, f"Accord does not support this call of E2B's API: {call}")
