@@ -137,7 +137,7 @@ def test_late_submission_from_the_lms_gets_its_rejudged_grade_there(campus, cont
     page.goto(assignment)
     due = datetime.now(UTC) - timedelta(hours=1)  # noqa: TID251
     page.get_by_label("Closes").fill(f"{due:%Y-%m-%dT%H:%M}")
-    page.get_by_label("Accept late submissions").fill("3")
+    page.get_by_label("Late days accepted").fill("3")
     page.get_by_label("Late penalty").fill("25")
     page.get_by_role("button", name="Save rules").click()
     expect(page.get_by_text("lose 25% of their points")).to_be_visible()
