@@ -16,6 +16,7 @@ from accord.core.lifecycle.status import index_of
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import TaskId
 from accord.ports.store import ChangeNotice
+from accord.stores.mongodb.database import Database
 from accord.stores.mongodb.store import MongoStore
 from tests.support import mongodb_server
 from tests.support.concurrency import in_background
@@ -109,3 +110,20 @@ def test_abandoned_transaction_briefly_blocks_only_its_own_writes(stores, replic
         assert store.apply([task(2)]) == [True]
         assert store.get([task_id(1)])[task_id(1)].version == 1
         assert held() == [True]
+
+
+def test_connection_that_was_opened_while_its_member_recovered_is_replaced(replica_set):
+    primary = replica_set.primary()
+    member = next(member for member in replica_set.members if member is not primary)
+    with member.direct_client() as admin, member.direct_client() as client:
+        admin.admin.command("replSetMaintenance", True)
+        client.admin.command("ping")
+        admin.admin.command("replSetMaintenance", False)
+        poll_until(lambda: admin.admin.command("hello")["secondary"], 60, "it has recovered")
+        database = Database(client, NAME)
+
+        def count_in_session() -> int:
+            with client.start_session() as session:
+                return database["empty"].count_documents({}, session=session)
+
+        assert database.read(count_in_session) == 0

@@ -98,6 +98,12 @@ def reload_certificate(client: Client, credentials: Credentials) -> None:
         context.load_cert_chain(str(credentials.node_pem))
 
 
+def discard_connections(client: Client) -> None:
+    """Close the idle connections now, and the others when their commands end."""
+    for server in list(client._topology._servers.values()):  # PyMongo has no public API for this
+        server.pool.reset_without_pause()
+
+
 def auth_options(key: str) -> dict[str, Any]:
     """Return options to authenticate as the members do among themselves, so no separate password is
     needed.

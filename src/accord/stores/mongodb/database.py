@@ -15,6 +15,7 @@ from pymongo.client_session import ClientSession
 from pymongo.collection import Collection
 from pymongo.errors import (
     BulkWriteError,
+    ConfigurationError,
     ConnectionFailure,
     ExecutionTimeout,
     OperationFailure,
@@ -27,7 +28,7 @@ from pymongo.write_concern import WriteConcern
 from accord.clock import SystemClock, SystemIds
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.failures import Backoff
-from accord.stores.mongodb.client import Client
+from accord.stores.mongodb.client import Client, discard_connections
 
 T = TypeVar("T")
 Document = dict[str, Any]
@@ -108,7 +109,7 @@ class Database:
 
     def read(self, operation: Callable[[], T], timeout: float = FAILOVER_TIMEOUT_SECONDS) -> T:
         """Return the result of ``operation``, retrying it if a failover or overload interrupts it."""
-        return _retry_and_translate(operation, _is_interruption, timeout)
+        return self._retry_and_translate(operation, _is_interruption, timeout)
 
     def read_snapshot(self, operation: Callable[[ClientSession], T]) -> T:
         """Like ``read``, but passes a snapshot session to ``operation``."""
@@ -117,7 +118,7 @@ class Database:
             with self.snapshot() as session:
                 return operation(session)
 
-        return _retry_and_translate(attempt, _is_interruption)
+        return self._retry_and_translate(attempt, _is_interruption)
 
     write = read
     """Same as ``read``. Only for single, idempotent writes."""
@@ -130,7 +131,7 @@ class Database:
             try:
                 session.start_transaction(_LOCAL_READ_CONCERN, _MAJORITY_WRITE_CONCERN)
                 result = work(session)
-                _retry(session.commit_transaction, _is_commit_unknown)
+                self._retry(session.commit_transaction, _is_commit_unknown)
             except ConnectionFailure:
                 # Ending the session contacts its server, which would block if that is frozen.
                 threading.Thread(target=session.end_session, daemon=True).start()
@@ -141,13 +142,48 @@ class Database:
             session.end_session()
             return result
 
-        return _retry_and_translate(
+        return self._retry_and_translate(
             attempt,
             _is_transient,
             conflict_timeout=GROUP_CONFLICT_TIMEOUT_SECONDS
             if fail_fast
             else FAILOVER_TIMEOUT_SECONDS,
         )
+
+    def _retry_and_translate(
+        self,
+        call: Callable[[], T],
+        is_retryable: Callable[[PyMongoError], bool],
+        timeout: float = FAILOVER_TIMEOUT_SECONDS,
+        conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
+    ) -> T:
+        try:
+            return self._retry(call, is_retryable, timeout, conflict_timeout)
+        except PyMongoError as error:
+            raise _translate_error(error) from error
+
+    def _retry(
+        self,
+        call: Callable[[], T],
+        is_retryable: Callable[[PyMongoError], bool],
+        timeout: float = FAILOVER_TIMEOUT_SECONDS,
+        conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
+    ) -> T:
+        """Retry ``call`` for ``timeout`` seconds, or ``conflict_timeout`` on write conflicts."""
+        started = _system_clock.monotonic()
+        backoff = Backoff(_random.jitter, initial=0.003, maximum=0.375)
+        while True:
+            try:
+                return call()
+            except PyMongoError as error:
+                limit = conflict_timeout if _is_conflict(error) else timeout
+                if _lacks_sessions(error):
+                    discard_connections(self._client)
+                elif not is_retryable(error):
+                    raise
+                if _system_clock.monotonic() >= started + limit:
+                    raise
+            threading.Event().wait(backoff.next())
 
 
 def insert_documents(
@@ -174,35 +210,13 @@ def bulk_write(
         )
 
 
-def _retry_and_translate(
-    call: Callable[[], T],
-    is_retryable: Callable[[PyMongoError], bool],
-    timeout: float = FAILOVER_TIMEOUT_SECONDS,
-    conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
-) -> T:
-    try:
-        return _retry(call, is_retryable, timeout, conflict_timeout)
-    except PyMongoError as error:
-        raise _translate_error(error) from error
+def _lacks_sessions(error: PyMongoError) -> bool:
+    """Return whether PyMongo refused to send a command on a connection without sessions.
 
-
-def _retry(
-    call: Callable[[], T],
-    is_retryable: Callable[[PyMongoError], bool],
-    timeout: float = FAILOVER_TIMEOUT_SECONDS,
-    conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS,
-) -> T:
-    """Retry ``call`` with backoff for ``timeout`` seconds, or ``conflict_timeout`` on write conflicts."""
-    started = _system_clock.monotonic()
-    backoff = Backoff(_random.jitter, initial=0.003, maximum=0.375)
-    while True:
-        try:
-            return call()
-        except PyMongoError as error:
-            limit = conflict_timeout if _is_conflict(error) else timeout
-            if not is_retryable(error) or _system_clock.monotonic() >= started + limit:
-                raise
-        threading.Event().wait(backoff.next())
+    It decides that once per connection. One that was opened while its member was starting or rolling
+    back stays in the pool, and would fail every transaction after that member becomes the primary.
+    """
+    return isinstance(error, ConfigurationError) and "Sessions are not supported" in str(error)
 
 
 def _is_conflict(error: PyMongoError) -> bool:
