@@ -121,7 +121,14 @@ class Engine:
         shutil.copyfile(Path(__file__).with_name("runc.py"), runtime)
         runtime.chmod(0o755)
         within = ["/usr/bin/nsenter", f"--net={self._space}"]
-        self._start(f"--add-runtime=less={runtime}", "--default-runtime=less", within=within)
+        self._start(
+            f"--add-runtime=less={runtime}",
+            "--default-runtime=less",
+            # Under a common parent, a whole cluster would get the CPU share of one service of another test.
+            "--exec-opt=native.cgroupdriver=cgroupfs",
+            "--cgroup-parent=/",
+            within=within,
+        )
 
     def _start(self, *options: str, within: Sequence[str] = ()) -> None:
         argv = [*within, "/usr/sbin/dockerd", f"--host=unix://{self.socket}", *options]

@@ -11,6 +11,9 @@ import resource
 import sys
 from pathlib import Path
 
+CONTAINER_CPU_SHARES = 4 * 1024
+"""What a node's four services get on the host, where the kernel gives each session 1024 (sched(7), autogroup)."""
+
 
 def find_process_spec(arguments: list[str]) -> Path | None:
     """The file that describes the process to start."""
@@ -22,8 +25,8 @@ def find_process_spec(arguments: list[str]) -> Path | None:
     return None
 
 
-def clamp_limits(path: Path) -> None:
-    """Ask for no more than this machine can give."""
+def adjust_spec(path: Path) -> None:
+    """Ask for no more than this machine can give, and for a node's share of its CPUs."""
     config = json.loads(path.read_text())
     process = config.get("process", config)
     if process.get("oomScoreAdj") is not None:
@@ -33,10 +36,13 @@ def clamp_limits(path: Path) -> None:
         hard = resource.getrlimit(getattr(resource, limit["type"]))[1]
         if hard != resource.RLIM_INFINITY:
             limit["hard"], limit["soft"] = min(limit["hard"], hard), min(limit["soft"], hard)
+    if "linux" in config:
+        resources = config["linux"].setdefault("resources", {})
+        resources.setdefault("cpu", {})["shares"] = CONTAINER_CPU_SHARES
     path.write_text(json.dumps(config))
 
 
 if __name__ == "__main__":
     if process_spec := find_process_spec(sys.argv[1:]):
-        clamp_limits(process_spec)
+        adjust_spec(process_spec)
     os.execv("/usr/sbin/runc", ["runc", *sys.argv[1:]])  # noqa: S606 - there is nothing for a shell to do
