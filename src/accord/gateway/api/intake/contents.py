@@ -58,7 +58,7 @@ class PendingBlobs:
     """The blobs of one request, uploaded only after the tasks that need them have been validated.
 
     A blob that several tasks share is sent once. ``user`` may refer to these blobs later; an ``admin`` may
-    refer to any blob.
+    refer to any blob. A ``sender`` who acts for ``user`` refers to their own blobs, never to the user's.
     """
 
     def __init__(
@@ -69,11 +69,13 @@ class PendingBlobs:
         sharing: ThreadSharing,
         *,
         admin: bool = False,
+        sender: UserName | None = None,
     ) -> None:
         self.sharing = sharing
         self._judicator = judicator
         self._ids = ids_
         self._user = user
+        self._sender = sender or user
         self._admin = admin
         self._unsent: dict[Digest, tuple[IO[bytes], int]] = {}
         """Seekable streams, each with its start offset."""
@@ -93,14 +95,15 @@ class PendingBlobs:
         return Content(digest=digest, size=size)
 
     def resolve_digest(self, sha256: object, path: str) -> Content:
-        """Return a stored blob that the user may refer to.
+        """Return a stored blob that the sender may refer to, and let the user do so too.
 
         Raises Invalid for a malformed digest, and the same NotFound for a missing blob as for another
         user's.
         """
         digest = ids.parse_digest(sha256 if isinstance(sha256, str) else "")
-        lookup_size = self._judicator.allow_blob if self._admin else self._judicator.blob_size_for
-        size = lookup_size(digest, self._user)
+        size = None if self._admin else self._judicator.blob_size_for(digest, self._sender)
+        if self._admin or (size is not None and self._sender != self._user):
+            size = self._judicator.allow_blob(digest, self._user)
         if size is None:
             raise NotFound(
                 f"You have no blob {digest}. Upload it first: PUT /api/v1/blobs/{digest}",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import hashlib
 from typing import Any
 
 import msgspec
@@ -177,6 +178,14 @@ def test_staff_submit_for_a_student_also_after_the_deadline(school: School) -> N
     finish_with_points(school.site, 80)
     assert school.scores_in() == {"sam": 80}
     school.submit(OLD, 403, school.tina, "?user=sam")  # it would not count
+
+
+def test_staff_submit_their_own_blobs_for_a_student_and_never_the_students(school: School) -> None:
+    for token, data, status in ((school.sam, b"private", 404), (school.tina, b"print(1)", 201)):
+        digest = hashlib.sha256(data).hexdigest()
+        school.site.call("PUT", f"/api/v1/blobs/{digest}", data=data, token=token)
+        source = {"files": {"main.py": {"sha256": digest}}}
+        school.call(f"POST {OLD}/submissions?user=sam", status, language="python", source=source)
 
 
 def test_assistant_grades_only_their_course_and_cannot_change_it(school: School) -> None:
