@@ -35,7 +35,15 @@ def _find_targets(reference: str) -> tuple[Target, ...]:
     who.require_role(Role.READER)
     if who.admin:
         return (problem_client().get_any_target(reference, who.user),)
-    return problem_client().find_targets(reference, who.user).items
+    now = current_services().clock.now()
+    targets = tuple(
+        target
+        for target in problem_client().find_targets(reference, who.user).items
+        if target.role != "teacher" or caller_teaches(target) or target.is_published(now)
+    )
+    if not targets:
+        raise NotFound(f"There is no assignment {reference[:200]}, or you may not see it.")
+    return targets
 
 
 def get_target(reference: str, *, any_assignment: bool = False) -> Target:
@@ -76,8 +84,10 @@ def list_visible_problems(query: ProblemQuery) -> ProblemPage:
 
 
 def caller_grades(target: Target) -> bool:
-    """Return whether the caller may see all submissions: as owner, teacher or assistant."""
-    return caller_owns(target) or caller_teaches(target) or target.role == "assistant"
+    """Return whether the caller may see all submissions: as the course's staff, or a problem's owner."""
+    if not target.course:
+        return caller_owns(target)
+    return caller_teaches(target) or target.role == "assistant"
 
 
 def caller_teaches(target: Target) -> bool:

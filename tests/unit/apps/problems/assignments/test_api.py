@@ -220,6 +220,14 @@ def test_assistant_grades_only_their_course_and_cannot_change_it(school: School)
     school.call(f"GET tasks/{tasks[0]}", 404, ali)
 
 
+def test_teacher_who_has_lost_the_role_sees_an_assignment_as_a_student(school: School) -> None:
+    demoted = school.site.token("tina", Role.SUBMITTER)
+    school.patch("adjustments/sam", 403, demoted, points=2)
+    assert school.site.get(f"/{OLD}", token=demoted, headers=ACCEPT_HTML).status_code == 200
+    school.patch("", hidden=True)
+    school.call(f"GET {OLD}/problem", 404, demoted)
+
+
 def test_students_have_names_and_sections(school: School) -> None:
     rows = [{"First name": "Ann", "Last name": "Lee", "Section": "A"}]
     school.call("POST courses/algo/students", 201, students=["ann"], rows=rows)
