@@ -59,7 +59,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def keys(self) -> tuple[ProblemName, ...]:
         """The keys under which its submissions are stored."""
-        return submission_keys(self.key, self.rules)
+        return (self.key, self.rules.problem) if self.rules.migrated else (self.key,)
 
     @property
     def combines_subtasks(self) -> bool:
@@ -109,8 +109,3 @@ def assignment_key(course: Course, assignment: Assignment) -> ProblemName:
     """Return the key. It is derived, so an assignment that was removed by mistake can be added again."""
     digest = hashlib.sha256(f"{course.created!r} {assignment.problem}".encode()).hexdigest()
     return ProblemName(f"{course.name}/{assignment.name}/{digest[:12]}")
-
-
-def submission_keys(key: ProblemName, assignment: Assignment) -> tuple[ProblemName, ...]:
-    """Return the keys under which the submissions to an assignment are stored."""
-    return (key, assignment.problem) if assignment.migrated else (key,)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from accord.apps.problems.assignments.target import assignment_key, submission_keys
+from accord.apps.problems.assignments.target import assignment_key
 from accord.apps.problems.client import problem_client
 from accord.core.model.task import Task
 from accord.core.model.user import Role
@@ -17,7 +17,8 @@ class SubmissionPolicy(TaskPolicy):
             return False
         may_teach = caller.role.includes(Role.TEACHER)
         return any(
-            pack.submitted_to in submission_keys(assignment_key(course, assignment), assignment)
+            pack.submitted_to == assignment_key(course, assignment)
+            or (assignment.migrated and not pack.assignment and task.user in course.members)
             for course in problem_client().list_courses(caller.user).items
             if caller.user in course.assistants or (may_teach and course.is_taught_by(caller.user))
             if course.is_taught_by(pack.owner)

@@ -26,6 +26,23 @@ def write_old(site: Site, key: str, **fields: Any) -> None:
     assert site.store.compare_and_swap(key, msgspec.msgpack.encode(document), stored)
 
 
+def test_assistant_sees_no_older_submissions_from_outside_the_course(auth_site: Site) -> None:
+    site, course = auth_site, "/api/v1/courses/algo"
+    tina = site.token("tina", Role.TEACHER)
+    sam, eve, ali = (site.token(name, Role.SUBMITTER) for name in ("sam", "eve", "ali"))
+    put_problem(site, tina)
+    tasks = [submit(site, token)["links"]["self"] for token in (sam, eve, tina)]
+    old = {"name": "algo", "owner": "tina", "created": 1.0, "students": ["sam", "ali"]}
+    write_old(site, "course/algo", problems=["sum"], **old)
+    migrate(site.store)
+    site.call("PATCH", f"{course}/members/ali", json={"role": "assistant"}, token=tina)
+
+    assert [site.get(task, token=ali).status_code for task in tasks] == [200, 404, 404]
+    for query, users in (("", ["sam"]), ("?user=eve", [])):
+        page = site.get(f"{course}/assignments/sum/submissions{query}", token=ali).json or {}
+        assert ([item["user"] for item in page["items"]], page["total"]) == (users, len(users))
+
+
 @pytest.mark.parametrize(
     "audience", [{"courses": ["algo"]}, {"users": ["sam"]}, {"everyone": True}]
 )
