@@ -31,7 +31,8 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         settings.judicator.max_users_per_teacher,
         kernel.context.storage.charge,
         migrate_when_upgraded,
-        has_single_sign_on=settings.has_single_sign_on,
+        verifies_addresses=bool(settings.oidc.issuer)
+        or any(platform.trust_email for platform in settings.lti.platforms),
     )
     assignments = AssignmentHandler(store, courses)
     scores = ScoreHandler(kernel.context, courses, assignments)

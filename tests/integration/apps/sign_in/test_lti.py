@@ -184,6 +184,9 @@ def test_address_from_the_lms_counts_only_if_the_administrator_trusts_it(tmp_pat
     browser = campus.cluster.browser()
     campus.launch("sam", browser)
     assert (browser.whoami() or ("",))[0] in campus.students()
+    listed = {"students": ["ada@uni.example"]}
+    added = campus.teacher.post("/api/v1/courses/algo/students", json=listed).json or {}
+    assert added["items"][0]["link"], "no sign-in could claim this entry"
 
 
 def test_only_a_teacher_of_both_courses_connects_them(campus, lms):

@@ -144,6 +144,25 @@ def test_only_a_verified_address_claims_a_place_in_class_lists(cluster, provider
     assert list_courses(**ADA) == ["tess", "theo"]
 
 
+def test_capitals_in_a_listed_address_do_not_matter(cluster, provider):
+    tess = signed_in(cluster, provider, groups=["faculty"])
+    people = {"students": ["Ada@uni.example"], "teachers": ["Theo@Uni.example"]}
+    assert tess.put("/api/v1/courses/algo", json=people).status_code == 200
+    ada = signed_in(cluster, provider, sub="a", **ADA)
+    assert ada.get("/api/v1/courses/algo").status_code == 200
+    claims = ADA | {"sub": "t", "email": "theo@uni.example", "groups": ["faculty"]}
+    assert signed_in(cluster, provider, **claims).post("/courses/algo/accept").status_code == 303
+
+
+def test_class_list_never_turns_an_address_into_another_persons(cluster, provider):
+    tess = signed_in(cluster, provider, groups=["faculty"])
+    tess.put("/api/v1/courses/algo", json={})
+    for name, status in (("o'brien", 422), ("ada+x", 422), ("Ada", 200)):
+        form = {"students": f"{name}@uni.example"}
+        assert tess.post("/courses/algo/students", data=form).status_code == status, name
+    assert (tess.get("/api/v1/courses/algo").json or {})["students"] == ["ada@uni.example"]
+
+
 def test_sign_in_revokes_the_token_that_a_teacher_got_for_the_address(cluster, provider):
     earlier = cluster.sites[0].token("ada@uni.example", Role.SUBMITTER, course="algo")
     assert cluster.is_valid(earlier)

@@ -29,6 +29,7 @@ from accord.apps.problems.courses.model import (
 from accord.apps.problems.courses.roster import (
     MAX_ROSTER_BYTES,
     Roster,
+    check_address_unchanged,
     merge_rosters,
     update_profile,
 )
@@ -91,15 +92,16 @@ class CourseHandler(CourseCalls):
         charge: Callable[[UserName, int], None],
         migrate: Callable[[], None],
         *,
-        has_single_sign_on: bool = False,
+        verifies_addresses: bool = False,
     ) -> None:
         """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it.
 
         ``migrate`` converts old documents. It runs when a course is first needed, and again if it fails:
         a judicator must start also while its store cannot be read or written.
+        ``verifies_addresses`` says whether single sign-on names accounts after email addresses.
         """
         self.migrate = functools.cache(migrate)
-        self._has_single_sign_on = has_single_sign_on
+        self._verifies_addresses = verifies_addresses
         self._charge = charge
         self._max_users_per_teacher = max_users_per_teacher
         self._store = store
@@ -145,7 +147,14 @@ class CourseHandler(CourseCalls):
 
     def _signs_in_elsewhere(self, user: UserName) -> bool:
         """Return whether single sign-on decides who this is. No course creates or renames such a user."""
-        return self._has_single_sign_on and ids.is_email_name(user)
+        return self._verifies_addresses and ids.is_email_name(user)
+
+    def _lower_addresses(self, names: Iterable[UserName]) -> dict[UserName, UserName]:
+        """Return each name as single sign-on would spell it, unless a user already has that name."""
+        users = {name: name for name in names}
+        if mixed := {name for name in users if name != name.lower()}:
+            mixed -= {user.name for user in self._store.users()}
+        return users | {n: UserName(n.lower()) for n in mixed if self._signs_in_elsewhere(n)}
 
     def resolve_names(
         self, owner: UserName, names: Iterable[UserName], field: str
@@ -154,7 +163,7 @@ class CourseHandler(CourseCalls):
 
         That is ``NAME@OWNER`` if another teacher created ``NAME``. Raises Invalid if that is unusable too.
         """
-        users = {name: name for name in names}
+        users = self._lower_addresses(names)
         foreign = [name for name in users if self._creator_of(name) not in (None, owner)]
         foreign = [name for name in foreign if not self._signs_in_elsewhere(name)]
         independent = {t.user for t in self._store.tokens() if not t.course} if foreign else set()
@@ -181,6 +190,9 @@ class CourseHandler(CourseCalls):
         return token if stored and token.user in _read_course(stored).members else None
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
+        if change.teachers:
+            teachers = tuple(self._lower_addresses(change.teachers).values())
+            change = msgspec.structs.replace(change, teachers=teachers)
 
         def apply(course: Course) -> Course:
             if change.accepts_invitation:
@@ -372,6 +384,9 @@ class CourseHandler(CourseCalls):
         creators = {member: self._creator_of(member) for member in members}
         new_users = [m for m in members if m not in existing and creators[m] is None]
         new_users = [member for member in new_users if not self._signs_in_elsewhere(member)]
+        for listed in filter(self._signs_in_elsewhere, names):
+            if creators[users[listed]] != owner:
+                check_address_unchanged(roster, listed)
         managed = {member for member in members if creators[member] == owner} - {
             token.user for token in self._store.tokens() if not token.course
         }

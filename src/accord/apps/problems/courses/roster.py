@@ -206,11 +206,25 @@ def _is_email(text: str) -> bool:
     return bool(local) and "." in domain and " " not in text
 
 
-def _normalize_user_name(text: str, number: int) -> UserName:
+def check_address_unchanged(roster: Roster, user: UserName) -> None:
+    """Raise Invalid if the user's name is a respelling of their address, and so may be another person's."""
+    listed = next(filter(None, _name_candidates(_cells_of(roster, user))), "")
+    if listed.lower() != user == _respell(listed):
+        raise Invalid(
+            f"{listed[:100]} cannot be a user name, and {user} may be somebody else. Remove this person "
+            "from the list, and add the user name that they see after signing in.",
+            field="students",
+        )
+
+
+def _respell(text: str) -> str:
     decomposed = unicodedata.normalize("NFKD", text.casefold().translate(_SPELLINGS))
-    normalized = ".".join("".join(c for c in decomposed if not unicodedata.combining(c)).split())
+    return ".".join("".join(c for c in decomposed if not unicodedata.combining(c)).split())
+
+
+def _normalize_user_name(text: str, number: int) -> UserName:
     try:
-        return UserName(validate_name(normalized))
+        return UserName(validate_name(_respell(text)))
     except Invalid as error:
         raise Invalid(
             f"Person {number} is listed as {text[:100]!r}, which makes no user name. Add a column 'user' "
