@@ -141,6 +141,7 @@ class Lms(LTI1P3PlatformConfAbstract):
         self.scores: dict[tuple[int, str], dict[str, Any]] = {}
         self.ungradable: set[str] = set()
         self.is_down = False
+        self.shares_members = True
         self.score_requests = 0
         self.app = self._make_app()
 
@@ -218,6 +219,8 @@ class Lms(LTI1P3PlatformConfAbstract):
         return Response(status=result.code)
 
     def _list_members(self) -> Any:
+        if not self.shares_members:
+            abort(403)
         following = int(request.args.get("page", 0)) + 1
         link = f'<{self.url}/members?page={following}>; rel="next"'
         result = _Members(_Request(request), self, f"{self.url}/members").handle_get_members()

@@ -241,7 +241,11 @@ class LtiHandler(LtiCalls):
         )
 
     def _describe(self, connection: Connection) -> ConnectionStatus:
+        active = {a.name for a in self._get_courses().list_assignments(connection.course)}
+        missing = {column.assignment[:100] for column in connection.columns.values()} - active
         errors = {
+            "These linked assignments are missing or inactive, so they get no grades. Restore them, "
+            "or remove their links in the LMS:": ", ".join(sorted(missing)),
             "Grades are not being sent, and will be retried.": connection.passback_error,
             "The class list or the grade columns could not be read.": connection.sync_error,
         }

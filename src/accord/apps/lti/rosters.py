@@ -68,10 +68,13 @@ class SyncRosters:
 
     def _sync(self, connection: Connection) -> None:
         with self._platforms.connect(connection, self._tokens) as services:
-            if connection.members_url:
-                self._sync_students(connection, services.list_members())
-            if (items := services.list_line_items()) is not None:
-                self._connections.update(connection.id, partial(merge_columns, connection, items))
+            try:
+                if connection.members_url:
+                    self._sync_students(connection, services.list_members())
+            finally:  # an LMS may allow one service and refuse the other
+                if (items := services.list_line_items()) is not None:
+                    merge = partial(merge_columns, connection, items)
+                    self._connections.update(connection.id, merge)
 
     def _sync_students(self, connection: Connection, members: Sequence[Member]) -> None:
         platform = self._platforms.get(connection.issuer, connection.client_id)

@@ -218,6 +218,20 @@ def test_class_list_follows_the_lms_but_not_its_outage(campus, lms):
     assert campus.students() == {"guest", "sue@uni.example", "zed@uni.example"}
 
 
+def test_new_column_is_found_although_the_class_list_is_refused(campus, lms):
+    lms.links[2], lms.shares_members = lms.links[1], False
+    campus.give_points("sam", 1)
+    campus.cluster.run_jobs(SYNC_INTERVAL_SECONDS)
+    assert lms.grade("sam", 2) == 1
+    assert "could not be read" in campus.teacher.get("/lms").text
+
+
+def test_teacher_is_warned_about_a_column_without_an_assignment(campus):
+    campus.teacher.delete(ASSIGNMENT)
+    assert "links in the LMS: hw1" in campus.teacher.get("/lms").text
+    assert "is not up to date" in campus.teacher.get("/courses/algo").text
+
+
 def test_grades_follow_adjustments_and_are_sent_once(campus, lms):
     for points, expected in [(3, 3), (0, 0), (5, 5), (-2, 0), (None, None)]:
         campus.give_points("sam", points)
