@@ -46,7 +46,7 @@ class AlreadyDone(AccordError):
 
 
 class NotDone(AccordError):
-    """The task or batch is not done yet. Wait for it, or cancel it first."""
+    """This is not possible yet. Wait for the task or batch to end, or resume the workspace."""
 
     code = "not_done"
 
