@@ -20,6 +20,7 @@ from accord.apps.problems.scoring.deadlines import Adjustments
 from accord.apps.problems.scoring.model import (
     UNCOUNTED_STATUSES,
     Combine,
+    find_free_tasks,
     group_submissions,
     score_submissions,
 )
@@ -78,7 +79,7 @@ def contest_minute(contest: Contest, time: float) -> int:
 def compute_cells(
     contest: Contest,
     target: Target,
-    attempts: Iterable[ProblemAttempt],
+    attempts: Sequence[ProblemAttempt],
     adjustments: Adjustments,
     *,
     jury: bool,
@@ -87,6 +88,7 @@ def compute_cells(
     """Return each user's result in one problem. Only the ``jury`` sees through the freeze."""
     hidden_from = math.inf if jury else contest.freezes
     submissions_by_user = group_submissions(attempts, target.entry.version)
+    free = find_free_tasks(attempts, target)
     cells = {}
     for user in submissions_by_user.keys() | adjustments.items.keys():
         end = max(contest.ends, adjustments.of(user).extension or 0)
@@ -102,7 +104,9 @@ def compute_cells(
         if contest.ranking == "icpc":
             cell = _icpc_cell(target.entry, submissions, judged)
         else:
-            score = score_submissions(user, judged, target, adjustments.of(user), combine)
+            score = score_submissions(
+                user, judged, target, adjustments.of(user), combine, free=free
+            )
             pending = len(submissions) - len(judged)
             cell = (
                 ContestCell(len(judged), pending, score.score, score.submitted, score.task)

@@ -7,7 +7,7 @@ of the first, and the result of the one that fits the active version.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 
 import msgspec
@@ -96,8 +96,34 @@ def _uses_attempt(submission: ProblemAttempt, target: Target) -> bool:
     return submission.status not in UNCOUNTED_STATUSES
 
 
+def find_free_tasks(attempts: Sequence[ProblemAttempt], target: Target) -> set[TaskId]:
+    """Return the tasks of submissions that began as a free compile error. Rejudging keeps them free."""
+    if target.rules.count_compile_errors:
+        return set()
+    free = {a.task for a in attempts if a.status == Status.COMPILE_FAILED and not a.retry_of}
+    for retry in sorted(attempt for attempt in attempts if attempt.retry_of):
+        if retry.retry_of in free:
+            free.add(retry.task)
+    return free
+
+
+def _select_eligible(
+    submissions: Sequence[ProblemAttempt],
+    target: Target,
+    adjustment: Adjustment,
+    free: Collection[TaskId],
+) -> tuple[Sequence[ProblemAttempt], int]:
+    """Return the submissions that may count, and the number of attempts used."""
+    valid = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
+    used = [attempt.task for attempt in valid if attempt.task not in free]
+    if limit := target.max_attempts(adjustment):
+        excess = {*used[limit:]}
+        valid = [attempt for attempt in valid if attempt.task not in excess]
+    return valid or submissions, len(used)
+
+
 def used_attempts(
-    attempts: Iterable[ProblemAttempt], target: Target
+    attempts: Sequence[ProblemAttempt], target: Target
 ) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
     """Return one user's submissions that use an attempt, by their first task, and the first task of each
     retry.
@@ -109,7 +135,8 @@ def used_attempts(
         root = _original_task(attempt, roots)
         if root not in counted or _rank(counted[root], version) < _rank(attempt, version):
             counted[root] = attempt
-    return {root for root, attempt in counted.items() if _uses_attempt(attempt, target)}, roots
+    used = {root for root, attempt in counted.items() if _uses_attempt(attempt, target)}
+    return used - find_free_tasks(attempts, target), roots
 
 
 def compute_scores(
@@ -123,8 +150,11 @@ def compute_scores(
     """Return the score of each user who has a submission or manual points."""
     by_user = group_submissions(attempts, target.entry.version)
     by_version = _scores_by_version(attempts, target, adjustments) if versions else {}
+    free = find_free_tasks(attempts, target)
     scores = (
-        score_submissions(user, by_user.get(user, ()), target, adjustments.of(user), combine)
+        score_submissions(
+            user, by_user.get(user, ()), target, adjustments.of(user), combine, free=free
+        )
         for user in by_user.keys() | adjustments.items.keys()
     )
     return [
@@ -142,11 +172,13 @@ def score_submissions(
     target: Target,
     adjustment: Adjustment,
     combine: Combine | None,
+    *,
+    free: Collection[TaskId],
 ) -> Score | None:
     """Return a user's score from their submissions, oldest first. None if there is nothing to score.
 
     The best submission is the one that is worth most after its late penalty. With ``combine``, the score
-    may exceed that one's.
+    may exceed that one's. ``free`` comes from ``find_free_tasks``.
     """
     manual = adjustment.points
     if not submissions:
@@ -160,8 +192,7 @@ def score_submissions(
         days = count_days_late(time, due, zone)
         return apply_late_penalty(points, days, target.rules.late_penalty)
 
-    used = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
-    eligible = used[: target.max_attempts(adjustment)] or submissions
+    eligible, used = _select_eligible(submissions, target, adjustment, free)
     candidates = [
         attempt._replace(points=penalize(attempt.points, attempt.add_time))
         if attempt.points and attempt.add_time > due
@@ -181,7 +212,7 @@ def score_submissions(
         submitted=counted.add_time,
         days_late=count_days_late(counted.add_time, due, zone),
         manual_points=manual,
-        attempts=len(used),
+        attempts=used,
     )
 
 
@@ -260,17 +291,17 @@ def _counted_submission(submissions: Sequence[ProblemAttempt], target: Target) -
 
 
 def _scores_by_version(
-    attempts: Iterable[ProblemAttempt], target: Target, adjustments: Adjustments
+    attempts: Sequence[ProblemAttempt], target: Target, adjustments: Adjustments
 ) -> dict[UserName, dict[int, float]]:
     attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
     for attempt in _ordered_attempts(attempts):
         if attempt.points is not None:
             attempts_by_version[attempt.version].append(attempt)
     scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
+    free = find_free_tasks(attempts, target)
     for version, judged in sorted(attempts_by_version.items()):
         for user, submissions in group_submissions(judged, version).items():
-            used = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
-            eligible = used[: target.max_attempts(adjustments.of(user))] or submissions
+            eligible, _ = _select_eligible(submissions, target, adjustments.of(user), free)
             scores[user][version] = _counted_submission(eligible, target).points or 0.0
     return scores
 

@@ -167,6 +167,21 @@ def test_compile_error_is_free_by_default_and_staff_grant_extra_attempts(school:
     assert school.call(f"GET {OLD}", 200, school.sam)["max_attempts"] == 2
 
 
+def test_compile_error_stays_free_if_it_compiles_after_rejudging(school: School) -> None:
+    school.patch("", max_attempts=1)
+    school.submit()
+    failed = Result(verdict=Verdict.COMPILE_ERROR, compile=StepResult(exit_code=1), points=0)
+    school.site.executor.finish(school.site.executor.take(), failed)
+    school.push()
+    school.submit()
+    finish_with_points(school.site, 100)
+    school.call(f"POST {OLD}/rejudge", 201)
+    finish_with_points(school.site, 30)
+    assert school.scores_in() == {"sam": 100}
+    school.patch("adjustments/sam", extra_attempts=1)
+    school.submit()
+
+
 def test_staff_submit_for_a_student_also_after_the_deadline(school: School) -> None:
     ali = school.add_assistant()
     school.patch("", closes=school.now - 60, max_attempts=1)
