@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import zoneinfo
 from collections.abc import Callable
 
 import msgspec
@@ -38,6 +37,7 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.apps.problems.forms import format_local, read_integer
+from accord.apps.problems.scoring.deadlines import list_timezones
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.ids import validate_name as checked_name
@@ -51,7 +51,7 @@ blueprint = Blueprint("courses", __name__, url_prefix="/courses")
 
 @functools.cache
 def _list_zones() -> list[str]:
-    return ["UTC", *sorted(zone for zone in zoneinfo.available_timezones() if "/" in zone)]
+    return ["UTC", *sorted(zone for zone in list_timezones() if "/" in zone)]
 
 
 @blueprint.get("")

@@ -69,15 +69,19 @@ class Deadline(NamedTuple):
     """Later submissions are refused."""
 
 
+@functools.cache
+def list_timezones() -> frozenset[str]:
+    """Return the names of the IANA database. Some systems add their own zone to it."""
+    return frozenset(zoneinfo.available_timezones() - {"localtime"})
+
+
 def check_timezone(name: str) -> None:
     """Raise Invalid unless this is the name of a zone in the IANA database."""
-    try:
-        zoneinfo.ZoneInfo(name)
-    except (KeyError, ValueError, OSError) as error:
+    if name not in list_timezones():
         raise Invalid(
             f"There is no time zone {name[:100]!r}. Use a name such as Europe/Berlin or UTC.",
             field="timezone",
-        ) from error
+        )
 
 
 def to_local(time: float, zone: str) -> datetime.datetime:

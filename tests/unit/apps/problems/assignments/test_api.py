@@ -126,7 +126,8 @@ def test_removed_assignment_comes_back_but_not_in_a_new_course_of_that_name(scho
 
 
 def test_times_are_in_the_zone_of_the_course_and_keep_their_time_of_day(school: School) -> None:
-    school.call("PUT courses/algo", 422, timezone="Berlin")
+    for zone in ("Berlin", "localtime", "right/UTC"):
+        school.call("PUT courses/algo", 422, timezone=zone)
     school.call("PUT courses/algo", timezone="Europe/Berlin")
     saved = school.patch("", closes="2036-03-29 18:00", late_days=1)
     assert (saved["closes"][5:16], saved["late_until"][5:16]) == ("03-29T17:00", "03-30T16:00")
