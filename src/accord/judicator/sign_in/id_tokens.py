@@ -46,7 +46,8 @@ def limit_concurrency() -> Iterator[None]:
 
 
 def refusal(reason: str) -> Forbidden:
-    """Return the error for an ID token that is not accepted."""
+    """Return the error for an ID token that is not accepted. ``reason`` may quote the token."""
+    reason = reason.encode(errors="backslashreplace").decode()
     return Forbidden(
         f"The ID token was refused: {reason}. Start again. If that fails too, tell an administrator."
     )

@@ -125,6 +125,7 @@ BAD_TOKENS: dict[str, Callable[[dict[str, Any], RSAKey, str], str]] = {
     "unknown key": lambda claims, *_: sign(claims, rsa_key("attacker")),
     "alg none": lambda claims, _, kid: _unsigned("none", claims, kid) + ".",
     "public key as HMAC secret": _sign_with_public_key,
+    "key id is no Unicode": lambda claims, *_: _unsigned("RS256", claims, "\ud800") + ".c2ln",
     "no JWT": lambda *_: "x.y",
     "expired": _with(lambda c: {"exp": c["iat"] - 100}),
     "no expiry": _with(lambda _: {"exp": None}),
