@@ -25,6 +25,7 @@ from accord.apps.problems.courses.model import (
     accept_invitation,
     add_members,
     apply_course_change,
+    keep_migrated,
 )
 from accord.apps.problems.courses.roster import (
     MAX_ROSTER_BYTES,
@@ -239,7 +240,7 @@ class CourseHandler(CourseCalls):
 
         def apply(stored: bytes | None) -> tuple[bytes, Course]:
             current = _read_course(stored) if stored else None
-            course = change(current)
+            course = keep_migrated(current, change(current)) if current else change(None)
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))

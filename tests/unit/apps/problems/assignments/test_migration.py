@@ -77,3 +77,8 @@ def test_scores_and_rules_survive(auth_site: Site, audience: dict[str, Any]) -> 
     for _ in range(2):
         finish_with_points(site, 100)
     assert scores(sam) == [82]
+    if "courses" in audience:
+        path = "/api/v1/courses/algo/assignments/sum"
+        assert site.call("DELETE", path, token=tina).status_code == 204
+        site.call("PUT", path, json=rules, token=tina)
+        assert scores(sam) == [82], "removing the assignment can be undone"
