@@ -130,7 +130,7 @@ def fill_store(data: str, problem_count: int) -> None:
 
 def print_latency(name: str, call: Callable[[], object]) -> None:
     """Print the latency of the first call and of later calls, and the server's CPU time per call, in ms."""
-    start = time.perf_counter()
+    cpu_at_start, start = read_cpu_seconds(), time.perf_counter()
     call()
     first, times = (time.perf_counter() - start) * 1000, []
     cpu_before = read_cpu_seconds()
@@ -140,7 +140,8 @@ def print_latency(name: str, call: Callable[[], object]) -> None:
         times.append((time.perf_counter() - start) * 1000)
     cpu = (read_cpu_seconds() - cpu_before) * 1000 / ROUNDS
     summary = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
-    print(f"{name}: {summary}, the first time {first:.0f} ms; CPU {cpu:.0f} ms", flush=True)
+    cpu_summary = f"CPU {cpu:.0f} ms, the first time {(cpu_before - cpu_at_start) * 1000:.0f} ms"
+    print(f"{name}: {summary}, the first time {first:.0f} ms; {cpu_summary}", flush=True)
 
 
 def main(problem_count: int) -> None:
