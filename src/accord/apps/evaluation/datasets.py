@@ -94,7 +94,8 @@ _result = _unittest.TestResult()
 for _case in [{classes}]:
     _unittest.defaultTestLoader.loadTestsFromTestCase(_case).run(_result)
 for _test, _trace in _result.errors + _result.failures:
-    _lines = [_line for _line in _trace.splitlines()[1:] if _line[:1].strip()]
+    _last = _trace.rpartition("Traceback (most recent call last):")[2]
+    _lines = [_line for _line in _last.splitlines() if _line[:1].strip()]
     raise SystemExit(f"{{_test.id().rpartition('.')[2]}}: {{(_lines or ['failed'])[0]}}")
 """
 

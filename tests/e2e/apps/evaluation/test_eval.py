@@ -140,6 +140,13 @@ def test_sample_supplies_only_what_is_under_test(server, tmp_path, problem, righ
     assert [(line["passed"], line["isolated"]) for line in lines] == [(True, True), (False, True)]
 
 
+def test_unittest_result_names_the_last_of_chained_exceptions(server, tmp_path):
+    sample = "    try: 1 / 0\n    finally: raise KeyError('last')"
+    files = write_files(tmp_path, [BIGCODEBENCH], [(BIGCODEBENCH["task_id"], sample)])
+    _, (line,) = evaluate(server, files, "--timeout", "30", "--memory", "256M")
+    assert line["result"] == "failed: test_roll: KeyError: 'last'"
+
+
 def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
     problem = {
         "task_id": "Own/0",
