@@ -69,18 +69,20 @@ class TieredBlobStore(BlobStore):
         if remote := self._find_remote():
             for digest in self._local.digests():
                 try:
-                    _, size = remote.put(self._local.read(digest), None, digest)
+                    remote.put(self._local.read(digest), None, digest)
                 except NotFound:  # swept meanwhile
                     continue
                 except Corrupt:
-                    if (size_of_repair := remote.size(digest)) is None:
+                    if not _is_intact(remote, digest):  # an upload may have repaired it
                         yield digest, None
                         continue
-                    size = size_of_repair
+                else:
+                    if not _is_intact(remote, digest):
+                        raise Unavailable(f"The bucket does not return {digest} as it was written.")
                 for user in self._local.users(digest):
                     remote.allow(digest, user)
                 self._local.remove(digest, math.inf)
-                yield digest, size
+                yield digest, remote.size(digest) or 0
 
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
@@ -151,6 +153,14 @@ class TieredBlobStore(BlobStore):
         tiers = list(self._tiers())
         marks = itertools.tee(marked, len(tiers))
         return sum(tier.sweep(m, now, grace) for tier, m in zip(tiers, marks, strict=True))
+
+
+def _is_intact(blobs: BlobStore, digest: Digest) -> bool:
+    try:
+        blobs.verify(digest)
+    except (NotFound, Corrupt):
+        return False
+    return True
 
 
 def _first_size(sizes: Iterable[int | None]) -> int | None:

@@ -393,6 +393,16 @@ class TestBucketBlobs(DamageSuite):
         assert list(self.blobs.move_to_bucket()) == [(digest, 5)]
         assert self.blobs.users(digest) == [ANN]
 
+    def test_a_file_stays_until_the_bucket_returns_it_intact(self, monkeypatch):
+        digest, _ = self.files.put([b"hello"], ANN)
+        upload = s3.Bucket.upload
+        with monkeypatch.context() as patch:
+            patch.setattr(s3.Bucket, "upload", lambda b, n, _: upload(b, n, io.BytesIO(b"jello")))
+            with pytest.raises(Unavailable, match="as it was written"):
+                list(self.blobs.move_to_bucket())
+        assert list(self.blobs.move_to_bucket()) == [(digest, 5)]
+        assert b"".join(self.blobs.read(digest)) == b"hello"
+
     def test_a_second_bucket_is_refused(self):
         with pytest.raises(Invalid, match="already stores"):
             self.blobs.use_bucket(s3.BucketLocation.parse("s3://accord/other", self.server.url))
