@@ -127,7 +127,8 @@ class Build:
                 stack.callback(self._renewals.stop)
                 self._renewals.start()
                 setup = self._build()
-            self._store(setup=setup, expires_at=None)
+                self._renewals.stop()
+                self._store(setup=setup, expires_at=None)  # while the workspace keeps the layer
         except Exception as error:  # noqa: BLE001 - nothing else would report it
             if not isinstance(error, (AccordError, AccordClientError)):
                 _log.exception("A build failed unexpectedly", extra={"action": "build_failed"})

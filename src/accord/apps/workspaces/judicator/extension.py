@@ -44,7 +44,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     handler = WorkspaceHandler(context, relay)
     return JudicatorExtension(
         handlers=[handler, relay],
-        leader_jobs=[DeleteExpired(store)],
+        leader_jobs=[DeleteExpired(context)],
         blob_roots=functools.partial(workspace_blobs, store),
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,

@@ -144,7 +144,9 @@ class WorkspaceHandler(WorkspaceCalls):
         self._delete(WORKSPACE_PREFIX + workspace_id)
 
     def _delete(self, key: str) -> None:
-        update_value(self._store, key, lambda _: (None, None), subject="workspace")
+        if stored := update_value(self._store, key, lambda old: (None, old), subject="workspace"):
+            decode = _decode_workspace if key.startswith(WORKSPACE_PREFIX) else _decode_snapshot
+            _release_blobs(self._context, decode(stored))
 
     # -- placement ---------------------------------------------------------------------------
 
@@ -302,6 +304,15 @@ class WorkspaceHandler(WorkspaceCalls):
         self._delete(_snapshot_key(user, name, snapshot_id))
 
 
+def _release_blobs(context: JudicatorContext, document: Workspace | Snapshot) -> None:
+    """End the grace period of a deleted document's blobs. Those that are still referenced stay."""
+    now, setup = context.store.now(), document.setup
+    if isinstance(document, Workspace):  # its image is its template's
+        setup = replace(setup, environment=None)
+    written_at = context.storage.backdated_release_time(now)
+    context.blobs.release(dict.fromkeys(setup.blobs, now), document.user, written_at)
+
+
 def _snapshot_key(user: UserName, *parts: str) -> str:
     return f"{SNAPSHOT_PREFIX}{user}/{'/'.join(parts)}"
 
@@ -340,8 +351,8 @@ class DeleteExpired:
     name = "delete_expired_workspaces"
     interval_seconds = 60.0
 
-    def __init__(self, store: KeyValueStore) -> None:
-        self._store = store
+    def __init__(self, context: JudicatorContext) -> None:
+        self._context, self._store = context, context.store
 
     def run(self, now: float) -> int:
         """Returns 0, because nothing is left over."""
@@ -349,6 +360,7 @@ class DeleteExpired:
             ends_at = (
                 document.deleted_at if isinstance(document, Workspace) else document.expires_at
             )
-            if ends_at is not None and ends_at <= now:
-                self._store.compare_and_swap(key, None, stored)
+            is_over = ends_at is not None and ends_at <= now
+            if is_over and self._store.compare_and_swap(key, None, stored):
+                _release_blobs(self._context, document)
         return 0

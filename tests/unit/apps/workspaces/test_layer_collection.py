@@ -1,0 +1,49 @@
+"""When the layers of workspaces and snapshots are deleted."""
+
+import pytest
+
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import Setup, Snapshot, Workspace
+from accord.core.model.ids import UserName
+from accord.core.model.result import Content
+from tests.support.judicator_harness import JudicatorHarness
+
+ANN = UserName("ann")
+
+
+def put_layer(world, data):
+    digest, size = world.blobs.put([data], ANN)
+    return Content(digest=digest, size=size)
+
+
+def create_workspace(world):
+    setup = Setup(layers=(put_layer(world, b"first"),))
+    workspace = Workspace(id="w", user=ANN, secret="", template="", setup=setup, executor="e")
+    world.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
+    return setup
+
+
+def count_lasting_blobs(world):
+    world.pass_time(30)
+    return len(list(world.blobs.digests()))
+
+
+@pytest.mark.parametrize("end", ["deleted", "expired"])
+def test_a_workspace_frees_its_storage_when_it_ends(tmp_path, end):
+    create_workspace(world := JudicatorHarness(tmp_path))
+    if end == "deleted":
+        world.judicator.channel.call(WorkspaceCalls.delete_workspace, "w")
+    else:
+        world.clock.advance(3601)
+    assert count_lasting_blobs(world) == 0
+
+
+def test_a_snapshot_keeps_its_layers_until_it_is_deleted(tmp_path):
+    setup = create_workspace(world := JudicatorHarness(tmp_path))
+    call = world.judicator.channel.call
+    call(WorkspaceCalls.put_snapshot, Snapshot(user=ANN, name="s", id="1", setup=setup))
+    call(WorkspaceCalls.delete_workspace, "w")
+    assert count_lasting_blobs(world) == 1
+    world.blobs.allow(setup.layers[0].digest, ANN)  # as a new workspace would renew it
+    call(WorkspaceCalls.delete_snapshot, ANN, "s", "1")
+    assert count_lasting_blobs(world) == 0
