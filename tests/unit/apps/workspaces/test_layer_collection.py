@@ -4,6 +4,7 @@ import pytest
 
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace
+from accord.apps.workspaces.protocol import Update, Updates
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
 from tests.support.judicator_harness import JudicatorHarness
@@ -47,3 +48,12 @@ def test_a_snapshot_keeps_its_layers_until_it_is_deleted(tmp_path):
     world.blobs.allow(setup.layers[0].digest, ANN)  # as a new workspace would renew it
     call(WorkspaceCalls.delete_snapshot, ANN, "s", "1")
     assert count_lasting_blobs(world) == 0
+
+
+def test_old_layers_outlast_their_merge_so_that_a_running_backup_finds_them(tmp_path):
+    create_workspace(world := JudicatorHarness(tmp_path, blob_grace=100.0))
+    world.clock.advance(200)
+    layers = (put_layer(world, b"merged"),)
+    update = Update(workspace="w", generation=0, commit_count=1, layers=layers)
+    world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
+    assert count_lasting_blobs(world) == 2

@@ -267,6 +267,9 @@ class WorkspaceHandler(WorkspaceCalls):
             return workspace
         if update.commit_count > workspace.commit_count:
             self._charge_layer(workspace.user, update.layers[-1].digest, update.layers[-1].size)
+            for layer in {*workspace.setup.layers} - {*update.layers}:
+                # Restart its grace period: a running backup may have the document that names it.
+                self._context.blobs.size_for(layer.digest, workspace.user)
             setup = replace(workspace.setup, layers=update.layers)
             workspace = replace(workspace, setup=setup, commit_count=update.commit_count)
         commands = {command.id: command for command in (*workspace.commands, *update.commands)}
