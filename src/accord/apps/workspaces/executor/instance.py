@@ -67,7 +67,8 @@ class Instance:
         self._lock, self._commit_lock = threading.Lock(), threading.Lock()
         self._processes: dict[str, Process] = {}
         self._commands: list[CommandRecord] = []
-        self._disk_bytes = self._process_count = 0
+        self._disk_bytes = sum(layer.size for layer in self._layers)  # until it is measured
+        self._process_count = 0
         self._cpu_sample, self._cpu_load = (clock.monotonic(), 0.0), 0.0
         self._measure_at = 0.0
         self.is_frozen = False

@@ -1,0 +1,43 @@
+"""What an executor concludes from the responses of a workspace's agent."""
+
+from typing import Any
+
+from accord.apps.workspaces.executor.instance import Instance
+from accord.apps.workspaces.executor.sandbox import SandboxLimits
+from accord.apps.workspaces.model import Setup, Workspace
+from accord.core.model.ids import Digest, UserName
+from accord.core.model.limits import MIB
+from accord.core.model.result import Content
+from tests.support.clock import FakeClock
+
+
+class FakeSandbox:
+    """Has one background process until it gets a signal, and no changed files."""
+
+    limits = SandboxLimits(memory=MIB, disk=1000 * MIB)
+
+    def __init__(self):
+        self.requests, self.process_count = [], 1
+
+    def request(self, verb, *fields, **_):
+        self.requests.append((verb, *fields))
+        if verb == "signal":
+            self.kill()
+        return [100 * MIB, self.process_count], []
+
+    def kill(self):
+        self.process_count = 0
+
+
+def make_instance(sandbox, directory):
+    setup = Setup(layers=(Content(digest=Digest("a" * 64), size=100 * MIB),))
+    workspace = Workspace(id="w", user=UserName("ann"), secret="", template="", setup=setup)
+    unused: Any = None
+    return Instance(
+        workspace, sandbox, unused, FakeClock(), variables={}, temp_dir=str(directory), fail=unused
+    )
+
+
+def test_the_first_commit_of_a_resumed_workspace_replaces_no_layer(tmp_path):
+    make_instance(sandbox := FakeSandbox(), tmp_path).commit()
+    assert sandbox.requests == [("save", 1, 1)]
