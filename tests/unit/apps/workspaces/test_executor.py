@@ -1,10 +1,13 @@
 """What an executor concludes from the responses of a workspace's agent."""
 
+from types import SimpleNamespace
 from typing import Any
 
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
+from accord.apps.workspaces.executor.tenant import Tenant
 from accord.apps.workspaces.model import Setup, Workspace
+from accord.apps.workspaces.protocol import Update
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
@@ -41,3 +44,16 @@ def make_instance(sandbox, directory):
 def test_the_first_commit_of_a_resumed_workspace_replaces_no_layer(tmp_path):
     make_instance(sandbox := FakeSandbox(), tmp_path).commit()
     assert sandbox.requests == [("save", 1, 1)]
+
+
+def test_killing_a_process_that_was_not_yet_counted_is_a_restart(tmp_path):
+    updates: list[Update] = []
+    parts: Any = SimpleNamespace(
+        clock=FakeClock(),
+        judicators=SimpleNamespace(update=updates.append),
+        kernel=SimpleNamespace(gate=SimpleNamespace(leave=lambda _: None)),
+    )
+    tenant = Tenant("w", 1, parts)
+    tenant.instance = make_instance(FakeSandbox(), tmp_path)
+    tenant.save_and_end("Its executor was stopped.")
+    assert [update.restart_reason for update in updates] == ["Its executor was stopped."]

@@ -183,7 +183,9 @@ class Tenant:
         if (instance := self.instance) is None or self.is_ending:
             return
         instance.is_stopping = True
-        had_processes = instance.has_processes
+        if not (had_processes := instance.has_processes):
+            instance.measure_disk()  # it counts them, and a command may just have left some
+            had_processes = instance.has_processes
         instance.signal(-1, signal.SIGKILL)
         self._parts.kernel.gate.leave(self.gate_pass)
         if instance.commit():
