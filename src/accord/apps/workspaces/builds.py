@@ -21,11 +21,11 @@ from msgspec.structs import replace
 from accord import logs
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Deadline, Setup, Snapshot
-from accord.apps.workspaces.services import create_workspace, find_setup
+from accord.apps.workspaces.services import create_workspace, find_setup, list_snapshots
 from accord.apps.workspaces.session import Session
 from accord.client import AccordClientError, images
 from accord.clock import BackgroundLoop
-from accord.core.model.errors import AccordError, Invalid
+from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.images import MAX_LAYERS, parse_image
 from accord.core.model.result import Content
 from accord.core.model.spec import Environment
@@ -108,7 +108,12 @@ class Build:
         self._renewals.wake()
 
     def _store(self, **fields: object) -> None:
+        """Raises NotFound if its user has deleted it, which also kills the running step."""
         snapshot = replace(self._snapshot, log=(*self._lines,), **fields)
+        stored = list_snapshots(self._services, snapshot.user, snapshot.name)
+        if all(other.id != snapshot.id for other in stored):
+            self._delete_workspace()
+            raise NotFound("The build has been deleted.")
         self._channel.call(WorkspaceCalls.put_snapshot, snapshot)
 
     def _renew(self) -> float:
