@@ -121,7 +121,7 @@ def create_workspace(
         setup=setup,
         **fields,
     )
-    _check_workspace(workspace)
+    _check_workspace(workspace, services.settings.caps.memory)
     created = services.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
     session = Session(services, created)
     with contextlib.ExitStack() as on_failure:
@@ -133,8 +133,13 @@ def create_workspace(
     return session
 
 
-def _check_workspace(workspace: Workspace) -> None:
+def _check_workspace(workspace: Workspace, max_memory: int) -> None:
     check_timeout(workspace.timeout)
+    if workspace.setup.memory > max_memory:
+        raise Invalid(
+            f"A workspace can have {max_memory >> 20} MiB of memory (caps.memory). Ask for less.",
+            field="memory",
+        )
     if workspace.setup.memory < MIN_MEMORY_BYTES:
         raise Invalid(
             f"A workspace needs at least {MIN_MEMORY_BYTES >> 20} MiB of memory.", field="memory"

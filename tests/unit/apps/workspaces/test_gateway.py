@@ -18,3 +18,8 @@ def test_a_build_does_not_bring_back_its_deleted_template(site):
     with pytest.raises(NotFound):
         Build(services, deleted, recipe).start()
     assert not list_snapshots(services, LOCAL_USER)
+
+
+def test_a_workspace_gets_no_more_memory_than_a_task(site):
+    response = site.post("/api/v1/workspaces", json={"memory": site.settings.caps.memory + 1})
+    assert "caps.memory" in response.text
