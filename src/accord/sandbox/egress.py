@@ -29,6 +29,8 @@ PROXY_VARIABLES = {
     for spelling in (name, name.upper())
 }
 _DEFAULT_PORTS = (80, 443)
+_NAT64_NETWORK = ipaddress.ip_network("64:ff9b::/96")
+"""A router translates these to the IPv4 address in their last four bytes."""
 _MAX_CONNECTIONS = 64
 """Per sandbox. Further ones wait."""
 _SETUP_TIMEOUT_SECONDS, _IDLE_TIMEOUT_SECONDS = 30.0, 600.0
@@ -50,6 +52,8 @@ class HostRules:
     [True, False, True]
     >>> [rules.allows_address(a) for a in ("10.1.2.3", "10.2.0.1", "::ffff:127.0.0.1", "93.184.215.14")]
     [True, False, False, True]
+    >>> [rules.allows_address(f"64:ff9b::{a}") for a in ("10.2.0.1", "93.184.215.14")]
+    [False, True]
     """
 
     def __init__(self, entries: Sequence[str]) -> None:
@@ -71,6 +75,8 @@ class HostRules:
         """Return whether an allowed name may lead there: a public address, or one that is listed."""
         address = ipaddress.ip_address(text)
         address = getattr(address, "ipv4_mapped", None) or address
+        if address in _NAT64_NETWORK:
+            address = ipaddress.ip_address(address.packed[-4:])
         is_public = address.is_global and not address.is_multicast
         return is_public or any(address in network for network in self._networks)
 
