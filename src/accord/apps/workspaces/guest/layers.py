@@ -200,10 +200,19 @@ def _copy_content(fd: int, file: IO[bytes], size: int) -> None:
 
 def _read_xattrs(path: str) -> dict[str, str]:
     return {
-        _XATTR_PREFIX + name: os.fsdecode(os.getxattr(path, name, follow_symlinks=False))
+        _encode_xattr_name(name): os.fsdecode(os.getxattr(path, name, follow_symlinks=False))
         for name in os.listxattr(path, follow_symlinks=False)
         if name.startswith("user.") and not name.startswith("user.overlay.")
     }
+
+
+def _encode_xattr_name(name: str) -> str:
+    """A header's key ends at "=". GNU tar escapes it in the same way."""
+    return _XATTR_PREFIX + name.replace("%", "%25").replace("=", "%3D")
+
+
+def _decode_xattr_name(key: str) -> str:
+    return key[len(_XATTR_PREFIX) :].replace("%3D", "=").replace("%25", "%")
 
 
 def apply_layer(file: IO[bytes]) -> None:
@@ -263,7 +272,7 @@ def _set_attributes(path: str, info: tarfile.TarInfo) -> None:
         return  # a mount covers it
     for key, value in info.pax_headers.items():
         if key.startswith(_XATTR_PREFIX):
-            os.setxattr(path, key[len(_XATTR_PREFIX) :], os.fsencode(value))
+            os.setxattr(path, _decode_xattr_name(key), os.fsencode(value))
     if not info.issym():
         os.chmod(path, info.mode)
     mtime_ns = int(info.pax_headers.get(_MTIME_HEADER, 1e9 * info.mtime))
