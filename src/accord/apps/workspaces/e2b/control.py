@@ -65,6 +65,10 @@ class _Network(Body):
     deny_out: tuple[str, ...] = ()
 
 
+class _AutoResume(Body):
+    enabled: bool = False
+
+
 class _NewSandbox(Body):
     template_id: str = msgspec.field(name="templateID")
     timeout: float = DEFAULT_TIMEOUT_SECONDS
@@ -72,7 +76,7 @@ class _NewSandbox(Body):
     memory_mb: _Size | None = _memory_field
     auto_pause: bool = False
     auto_pause_memory: bool = True
-    auto_resume: dict[str, bool] | None = None
+    auto_resume: _AutoResume | None = None
     secure: bool = True
     """Sandboxes always are."""
     allow_internet_access: bool = msgspec.field(default=True, name="allow_internet_access")
@@ -137,6 +141,8 @@ def create() -> Response:
         raise NotSupported(
             "A sandbox cannot have its own network rules. An administrator sets sandbox.allowed_hosts."
         )
+    if RESTARTS_KEY in body.metadata:
+        raise Invalid(f"Accord sets {RESTARTS_KEY} after a restart. Leave it out of the metadata.")
     setup = services.find_setup(context, user, body.template_id)
     on_pause = Expiry.FREEZE if body.auto_pause_memory else Expiry.STOP
     with services.hold_stream(user):
@@ -150,7 +156,7 @@ def create() -> Response:
             network=body.allow_internet_access and not network.deny_out,
             has_private_ports=not network.allow_public_traffic,
             on_timeout=on_pause if body.auto_pause else Expiry.KILL,
-            resumes_on_request=(body.auto_resume or {}).get("enabled", False),
+            resumes_on_request=(body.auto_resume or _AutoResume()).enabled,
         )
     return plain_json_response(_describe(session.workspace), 201)
 
