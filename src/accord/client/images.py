@@ -119,7 +119,7 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
     if source.startswith(_FILE_TRANSPORTS) and not Path(file := source.split(":")[1]).exists():
         raise AccordClientError(f"There is no file {file}.")
     argv = [skopeo, "--override-os", "linux", "--override-arch", architecture]
-    if not any(Path(file).expanduser().exists() for file in _POLICY_FILES):
+    if not any(os.access(Path(file).expanduser(), os.F_OK) for file in _POLICY_FILES):
         argv.append("--insecure-policy")  # accepts unsigned images, as the default policy does
     argv += ["copy", "--remove-signatures", "--retry-times", "3"]
     if _LOOPBACK_PATTERN.match(source):
@@ -128,7 +128,10 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
     for partial_blob in layout.glob("oci-put-blob*"):
         partial_blob.unlink()
     argv += [source, f"oci:{layout}:{_TAG}"]
-    if subprocess.run(argv, stdout=_STDERR_FD, check=False).returncode:
+    env = dict(os.environ)
+    if not os.access(Path.home(), os.X_OK):  # a gateway that has given up root
+        env |= dict.fromkeys(("HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"), str(layout))
+    if subprocess.run(argv, stdout=_STDERR_FD, env=env, check=False).returncode:
         is_file = source != reference and Path(reference).is_file()
         hint = f" For a file, write oci-archive:{reference} or docker-archive:{reference}."
         raise AccordClientError(
