@@ -23,6 +23,8 @@ MAX_HISTORY_ENTRIES = 50
 """Of the commands and of the restarts that a workspace remembers."""
 _OWNER_KEY_CHARS = 8
 _MAX_LAYERS, _MAX_LOADED_LAYERS = 32, 16
+_MAX_SMALL_LAYERS, _SMALL_MERGE_BYTES = 4, 64 << 10
+"""Rewriting this much costs less than a restart's requests for the separate layers."""
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
@@ -197,11 +199,16 @@ def choose_merge(sizes: Sequence[int], loaded_count: int, used_bytes: int) -> in
     (2, 1)
     >>> choose_merge([900 * MIB] * 3, 0, 900 * MIB), choose_merge([10] * 32, 20, 320)
     (0, 0)
+    >>> choose_merge([10] * 4, 2, 40), choose_merge([MIB, *[10] * 4], 1, MIB)
+    (0, 1)
     """
     is_mostly_garbage = sum(sizes) > 2 * used_bytes + 16 * MIB
     if is_mostly_garbage or (len(sizes) >= _MAX_LAYERS and loaded_count >= _MAX_LOADED_LAYERS):
         return 0
+    candidates = range(loaded_count, len(sizes))
+    for first in (0, *candidates):
+        if len(sizes) - first >= _MAX_SMALL_LAYERS and sum(sizes[first:]) <= _SMALL_MERGE_BYTES:
+            return first
     if len(sizes) < _MAX_LAYERS:
         return len(sizes)
-    candidates = range(loaded_count, len(sizes))
     return next((n for n in candidates if sizes[n] <= sum(sizes[n + 1 :]) + MIB), loaded_count)

@@ -21,7 +21,8 @@ from accord.rpc.discovery import connect
 from accord.sandbox.linux import LinuxSandboxProvider
 
 load_service(SERVICE)  # at import, before there are other threads
-_RESPONSE_TIMEOUT_SECONDS = 3.0
+_RELAY_TIMEOUT_SECONDS = 3.0
+"""Short, so that the executor leaves a judicator that hangs before it counts as absent."""
 
 
 @contextlib.contextmanager
@@ -52,11 +53,17 @@ def serve(
         return launcher
 
     clock = SystemClock()
-    stub = connect(settings, response_timeout=_RESPONSE_TIMEOUT_SECONDS, max_idle=16)
-    judicators = Judicators(stub, kernel.info.name, clock, SystemIds())
+    relay = connect(settings, response_timeout=_RELAY_TIMEOUT_SECONDS, max_idle=16)
+    store = connect(settings)
+
+    def abort_calls() -> None:
+        relay.reset()
+        store.reset()
+
+    judicators = Judicators(relay.channel, store, kernel.info.name, clock, SystemIds())
     host = WorkspaceHost(settings, kernel, judicators, clock, directory, create_launcher)
     host.start()
     try:
         yield
     finally:
-        host.stop(stub.reset)
+        host.stop(abort_calls)

@@ -41,6 +41,7 @@ from accord.ports.clock import Clock
 _WATCH_INTERVAL_SECONDS, _IDLE_WATCH_INTERVAL_SECONDS = 0.2, 3600.0
 _LEASE_INTERVAL_SECONDS = 10.0
 _MAX_UPDATES_PER_CALL = 20
+_MAX_CONCURRENT_DOWNLOADS = 4
 _RETRY_SECONDS, _REFUSED_RETRY_SECONDS = 0.2, 600.0
 _REPLY_TTL_SECONDS = 300.0
 """Far longer than a gateway repeats a call that has been performed."""
@@ -75,6 +76,7 @@ class WorkspaceHost:
             get_launcher=self._get_launcher,
             reserve_memory=self._reserve_memory,
             choose_cpus=self._choose_cpus,
+            download_permits=threading.Semaphore(_MAX_CONCURRENT_DOWNLOADS),
         )
         self._max_memory = int(self._settings.memory_share * kernel.info.memory)
         self._lock = threading.Lock()

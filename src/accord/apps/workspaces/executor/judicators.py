@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Sequence
 from typing import IO, TypeVar
@@ -12,6 +13,7 @@ from accord.apps.workspaces.protocol import Call, Host, Leases, Reply, Update, U
 from accord.core.model.errors import NotFound, StorageFull, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
+from accord.ports.calls import Channel
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.stub import JudicatorStub
 
@@ -19,46 +21,60 @@ T = TypeVar("T")
 _OUTAGE_TIMEOUT_SECONDS = 60.0
 _UPLOAD_CHUNK_BYTES = 1 << 20
 _POLL_SECONDS = 3.0
+_MAX_CONCURRENT_STORE_CALLS = 4
+"""More wait here. At a busy judicator they would time out, and their retries would add to its load."""
 
 
 class Judicators:
-    """Implements ``instance.LayerStore``. All methods raise AccordError. Thread-safe."""
+    """Implements ``instance.LayerStore``. All methods raise AccordError. Thread-safe.
 
-    def __init__(self, stub: JudicatorStub, name: str, clock: Clock, ids: IdGenerator) -> None:
-        self._stub, self._channel, self._name = stub, stub.channel, name
+    ``relay`` and ``store`` must fail over separately: a reply is lost unless it goes to the judicator that
+    was polled, so a slow store must not move the relay.
+    """
+
+    def __init__(
+        self, relay: Channel, store: JudicatorStub, name: str, clock: Clock, ids: IdGenerator
+    ) -> None:
+        self._relay, self._store, self._name = relay, store, name
+        self._store_permits = threading.Semaphore(_MAX_CONCURRENT_STORE_CALLS)
+        self._upload_permits = threading.Semaphore(_MAX_CONCURRENT_STORE_CALLS)
+        """For large layers, which would hold up every other call."""
         self._clock, self._ids = clock, ids
         self.stop = threading.Event()
         """Ends the retries."""
 
-    def _outlast_outage(self, call: Callable[[], T]) -> T:
+    def _outlast_outage(self, call: Callable[[], T], permits: threading.Semaphore) -> T:
         deadline, backoff = (
             self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS,
             Backoff(self._ids.jitter),
         )
         while True:
             try:
-                return call()
+                with permits:
+                    return call()
             except Unavailable as error:
                 is_over = isinstance(error, StorageFull) or self._clock.monotonic() > deadline
                 if is_over or self._clock.wait_event(self.stop, backoff.next() / 4):
                     raise
 
     def poll(self, host: Host) -> Sequence[Call]:
-        return self._channel.call(RelayCalls.poll_calls, self._name, host, _POLL_SECONDS).items
+        return self._relay.call(RelayCalls.poll_calls, self._name, host, _POLL_SECONDS).items
 
     def reply(self, reply: Reply) -> None:
-        self._channel.call(RelayCalls.send_reply, self._name, reply)
+        self._relay.call(RelayCalls.send_reply, self._name, reply)
 
     def open(self, workspace_id: str, generation: int) -> Workspace:
         arguments = self._name, workspace_id, generation
         return self._outlast_outage(
-            lambda: self._channel.call(WorkspaceCalls.open_workspace, *arguments)
+            lambda: self._store.channel.call(WorkspaceCalls.open_workspace, *arguments),
+            self._store_permits,
         )
 
     def update(self, *updates: Update) -> Leases:
         arguments = self._name, Updates(updates)
         return self._outlast_outage(
-            lambda: self._channel.call(WorkspaceCalls.update_workspaces, *arguments)
+            lambda: self._store.channel.call(WorkspaceCalls.update_workspaces, *arguments),
+            self._store_permits,
         )
 
     def commit(self, update: Update) -> None:
@@ -69,9 +85,10 @@ class Judicators:
         def send() -> Content:
             upload, offset = self._ids.random_string(), file.seek(0)
             while chunk := file.read(_UPLOAD_CHUNK_BYTES):
-                self._stub.write_blob(upload, offset, chunk)
+                self._store.write_blob(upload, offset, chunk)
                 offset += len(chunk)
-            digest, size = self._stub.commit_blob(upload)
+            digest, size = self._store.commit_blob(upload)
             return Content(digest=digest, size=size)
 
-        return self._outlast_outage(send)
+        is_large = file.seek(0, os.SEEK_END) > _UPLOAD_CHUNK_BYTES
+        return self._outlast_outage(send, self._upload_permits if is_large else self._store_permits)

@@ -48,6 +48,8 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     reserve_memory: Callable[[Workspace], contextlib.AbstractContextManager[None]]
     """Its context raises Unavailable if there is too little."""
     choose_cpus: Callable[[int], Sequence[int]]
+    download_permits: threading.Semaphore
+    """One for each layer that is being fetched. A lost executor's workspaces all arrive at once."""
 
 
 class Tenant:
@@ -133,7 +135,8 @@ class Tenant:
     def _load_layers(self, sandbox: Sandbox, workspace: Workspace) -> None:
         for layer in workspace.setup.layers:
             with tempfile.TemporaryFile(dir=self._parts.directory) as file:
-                file.writelines(self._parts.kernel.inputs.chunks(layer, self._cancel))
+                with self._parts.download_permits:
+                    file.writelines(self._parts.kernel.inputs.chunks(layer, self._cancel))
                 file.seek(0)
                 sandbox.request("load", fds=[file.fileno()])
         sandbox.request("ready", len(workspace.setup.layers))
