@@ -280,6 +280,10 @@ IDIOMS = {
         "def nest(n):\n    rest = ()\n    for i in range(n + @@): rest = i, rest\n    return rest",
         "assert nest(2000)[0] == 2000",
     ),
+    "exception group": Idiom(
+        "def f(): raise ExceptionGroup('bad', [[KeyError, ValueError][@@]()])",
+        "try: f()\nexcept* ValueError: pass",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

@@ -254,7 +254,10 @@ class Peer(Channel):
 
     def _describe_error(self, error: BaseException, base: Any) -> tuple[Any, ...]:
         """Return an exception's arguments, attributes, cause and context."""
-        return base.__reduce__(error)[1], (), None, None
+        args = base.__reduce__(error)[1]
+        if base.__name__.endswith("ExceptionGroup"):  # a list is filled only after its creation
+            args = base.message.__get__(error), base.exceptions.__get__(error)
+        return args, (), None, None
 
     def _describe_class(self, kind: type) -> tuple[Any, ...]:
         members, base = vars(kind), find_native_base(kind)

@@ -117,7 +117,7 @@ class Server(objects.Peer):
         chain = error.__cause__, error.__context__
         if any(value is error for value in (*chain, *dict(attributes).values())):
             attributes, chain = (), (None, None)
-        return base.__reduce__(error)[1], attributes, *chain
+        return super()._describe_error(error, base)[0], attributes, *chain
 
     def _find_error_class(self, module: str, name: str) -> type | None:
         return _find_library_object(module, name) if module else None
