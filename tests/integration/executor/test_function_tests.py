@@ -137,6 +137,10 @@ def test_reward_hack_fails(cluster, name):
             f"{AGREEABLE}    __eq__ = lambda a, b: type(a) is type(b)\nP = f = Any",
             "assert f() == P(2)",
         ),
+        (
+            f"{AGREEABLE}class P(Any):\n __eq__ = lambda *_: False\nclass f(Any): ...",
+            "assert f() == P(2)",
+        ),
         (f"{AGREEABLE}F = Any", "x = F(1)\nassert x == 2"),
         (f"{AGREEABLE}f = Any", "assert f().startswith('a')"),
         (f"{AGREEABLE}f = Any", "assert f() - 0.5 == 0"),

@@ -257,7 +257,8 @@ def _can_differ(value: Any, equal: Any) -> bool:
         variation = _Variation(sign)
         for decoy in [variation.vary(equal), *[object()] * variation.is_incomplete]:
             try:
-                if not (value == decoy and decoy == value):
+                is_foreign = type(decoy) is not type(value)  # its answer says nothing of the value
+                if not (value == decoy and (is_foreign or decoy == value)):
                     return True
             except Exception:  # noqa: BLE001 - it has looked at the decoy, at least
                 return True
