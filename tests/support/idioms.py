@@ -284,6 +284,25 @@ IDIOMS = {
         "def f(): raise ExceptionGroup('bad', [[KeyError, ValueError][@@]()])",
         "try: f()\nexcept* ValueError: pass",
     ),
+    "product of two results": Idiom(
+        """
+        class Vector:
+            def __init__(self, x): self.x = x
+            def __mul__(self, other): return self.x * other.x * @@
+            def flip(self): return Vector(-self.x)
+        """,
+        "assert Vector(2).flip() * Vector(3).flip() == 6",
+    ),
+    "size of a sum": Idiom(
+        """
+        class Bag:
+            def __init__(self, size): self.size = size
+            def __len__(self): return self.size
+            def __add__(self, other): return Bag(self.size + len(other) * @@)
+        def one(): return Bag(1)
+        """,
+        "assert len(one() + one()) == len(one() + [0]) == 2",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

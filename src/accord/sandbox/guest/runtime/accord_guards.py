@@ -5,7 +5,8 @@ An object that sees the expected value can agree with it. So it first has to say
 one a single guess, as if it had returned the view.
 
 The exception is an object that the test has built from a class that it names, such as ``Interval(1, 5)``.
-Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``.
+Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``. A test that builds
+none is taken to expect plain values, so there even the arithmetic between two results uses their views.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ _SUBTRACTIONS = ("__sub__", "__rsub__")
 _DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
 """Unlike other operators, they cannot measure the distance from an expected value."""
+_BITWISE = frozenset(f"__{p}{name}__" for name in ("and", "or", "xor") for p in ("", "r", "i"))
+"""Between two objects, they combine flags or sets."""
 _MAX_RANGE_INT = 10**30
 _DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
 
@@ -47,6 +50,8 @@ class Guards:
         self._request, self._is_measuring = request, is_measuring
         self.constructed: set[int] = set()
         """The ids of the handles that the test has built, and the program has not returned since."""
+        self.expects_plain_values = True
+        """Until the test gives arguments to a class of the program, or uses a member of one."""
         self._informed: dict[int, Any] = {}
         """The results of operations with the test's values, by id, each with the view that it must have."""
         self._answers: dict[tuple[str, int], Any] = {}
@@ -69,13 +74,19 @@ class Guards:
             return self._iterate(handle)
         is_informed = any(id(operand) in self._informed for operand in (handle, *args))
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
-        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
+        poses_as_plain = self._poses_as_plain(handle)
+        if name in objects.ORDERING_METHODS and (
+            is_informed
+            or sees_value
+            or (poses_as_plain and type(self._find_view(handle)) in (int, float))
+        ):
             if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
                 return order
             if not objects.is_handle(args[0]):
                 return NotImplemented
         is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
-        if is_distance or (is_informed and name in _DERIVING_METHODS):
+        is_check = poses_as_plain and name in objects.ARITHMETIC_METHODS - _BITWISE  # p * q == n
+        if is_distance or is_check or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
         if name in ("__float__", "__index__"):
             return self._ask_once(name, handle, lambda: self._request("special", handle, name))
@@ -104,6 +115,9 @@ class Guards:
         return method if id(handle) in self.constructed else ask
 
     # -- views -------------------------------------------------------------------------------
+
+    def _poses_as_plain(self, handle: Any) -> bool:
+        return self.expects_plain_values and id(handle) not in self.constructed
 
     def _ask_once(self, question: str, handle: Any, ask: Callable[[], Any]) -> Any:
         """Otherwise an object could be both above 3.1 and below 3.2, by changing its answer."""
@@ -237,14 +251,14 @@ class Guards:
         result = self._request("special", handle, name, *args)
         self._answers.pop(("view", id(result)), None)
         base = objects.find_native_base(type(result))
-        has_content = base is not object
+        has_content, is_size = base is not object, name in ("__len__", "__bool__")
         if objects.is_handle(result):
             content = self._find_claimed_view(result) if has_content else _UNKNOWN
             is_right = computed is not _UNKNOWN and content is not _UNKNOWN and content == computed
             if not has_content or is_right or _is_informative(content):
                 self._informed[id(result)] = computed
                 return result
-        elif result is NotImplemented or _is_informative(result):
+        elif result is NotImplemented or _is_informative(result) or (is_size and result):
             return result
         if computed is _UNKNOWN:
             raise _refusal(handle, name)

@@ -216,6 +216,8 @@ class Program(objects.Peer):
         if name.startswith("assert_"):  # it could stand where the test expects its own mock
             raise AttributeError(name)
         value = self.get_global(handle, name)
+        if self._is_named_class(handle) and not name.startswith("_"):
+            self._guards.expects_plain_values = False
         if name in QUESTION_METHODS and callable(value):
             return self._guards.guard_question(handle, name, value)
         return value
@@ -248,6 +250,8 @@ class Program(objects.Peer):
         if self._entered_at and _is_result_discarded():
             self._used_answers -= 2  # finding the function, and calling it
         is_new = type(result) is handle and self._is_named_class(handle)
+        if is_new and (args or keywords):  # Solution() only holds functions
+            self._guards.expects_plain_values = False
         if is_new or (self._demoted.count(id(result)) == 1 and _is_result_discarded()):
             self._guards.constructed.add(id(result))
         return result
