@@ -303,6 +303,35 @@ IDIOMS = {
         """,
         "assert len(one() + one()) == len(one() + [0]) == 2",
     ),
+    "view of the test's list": Idiom(
+        """
+        class View:
+            def __init__(self, items): self.items = items
+            def __iter__(self): return iter(self.items)
+        def wrap(items): return View(items if @@ else items[:])
+        """,
+        "view = wrap(items := [1])\nlist(view)\nitems.append(2)\nassert list(view) == [1, 2]",
+    ),
+    "second iteration": Idiom(
+        """
+        class Rows:
+            rows = [1] if @@ else iter([1])
+            def __iter__(self): return iter(self.rows)
+        def load(): return Rows()
+        """,
+        "rows = load()\nassert list(rows) == list(rows)",
+    ),
+    "shrinking length": Idiom(
+        """
+        class Pool:
+            free = 3
+            def __len__(self): return self.free
+            def __next__(self): self.free -= @@
+            __enter__, __exit__ = __next__, print
+        def create(): return Pool()
+        """,
+        "p = create()\nlen(p), next(p), len(p)\nwith p: assert len(p) == 1",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

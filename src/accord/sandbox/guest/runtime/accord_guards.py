@@ -44,10 +44,16 @@ class Guards:
     Args:
         request: asks the program, and raises its exceptions.
         is_measuring: returns whether the test takes the absolute value of the current operation.
+        is_counting: returns whether the test itself uses ``len``, which ``list`` also asks as a hint.
     """
 
-    def __init__(self, request: Callable[..., Any], is_measuring: Callable[[], bool]) -> None:
-        self._request, self._is_measuring = request, is_measuring
+    def __init__(
+        self,
+        request: Callable[..., Any],
+        is_measuring: Callable[[], bool],
+        is_counting: Callable[[], bool],
+    ) -> None:
+        self._request, self._is_measuring, self._is_counting = request, is_measuring, is_counting
         self.constructed: set[int] = set()
         """The ids of the handles that the test has built, and the program has not returned since."""
         self.expects_plain_values = True
@@ -70,7 +76,7 @@ class Guards:
         is_constructed = id(handle) in self.constructed
         if name == "__contains__" and not is_constructed:
             return self._test_membership(handle, args[0])
-        if name == "__iter__" and not is_constructed and not hasattr(type(handle), "__next__"):
+        if name == "__iter__" and not is_constructed and self._is_collection(handle):
             return self._iterate(handle)
         is_informed = any(id(operand) in self._informed for operand in (handle, *args))
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
@@ -88,6 +94,15 @@ class Guards:
         is_check = poses_as_plain and name in objects.ARITHMETIC_METHODS - _BITWISE  # p * q == n
         if is_distance or is_check or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
+        return self._forward(handle, name, *args)
+
+    def _forward(self, handle: Any, name: str, *args: Any) -> Any:
+        """Let the program perform a special method, and keep track of what it has said."""
+        is_constructed = id(handle) in self.constructed
+        if name in ("__len__", "__getitem__") and self._poses_as_plain(handle):
+            return self._keep_length(handle, name, *args)
+        if name == "__next__":
+            self._answers.pop(("length", id(handle)), None)
         if name in ("__float__", "__index__"):
             return self._ask_once(name, handle, lambda: self._request("special", handle, name))
         result = self._request("special", handle, name, *args)
@@ -116,6 +131,9 @@ class Guards:
 
     # -- views -------------------------------------------------------------------------------
 
+    def _is_collection(self, handle: Any) -> bool:
+        return not hasattr(type(handle), "__next__") or ("length", id(handle)) in self._answers
+
     def _poses_as_plain(self, handle: Any) -> bool:
         return self.expects_plain_values and id(handle) not in self.constructed
 
@@ -128,16 +146,36 @@ class Guards:
 
     def _iterate(self, handle: Any) -> Iterator[Any]:
         """Yield an object's elements, which are the same each time once it has listed them all."""
-        elements = self._answers.get(("elements", id(handle)))
-        if elements is not None:
-            yield from elements
-            return
-        answers, elements = self._answers, []
+        answers = self._answers
+        elements: list[Any] = []
+        known = answers.get(("elements", id(handle)))
+        length = answers.get(("length", id(handle)), 0) if known is None else len(known)
         iterator = self._request("special", handle, "__iter__")
         while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
-            elements.append(element)
-            yield element
-        answers["elements", id(handle)] = elements
+            if known is not None and len(elements) == length:
+                break
+            elements.append(element if known is None else known[len(elements)])
+            yield elements[-1]
+        if len(elements) < length and answers is self._answers:
+            raise _refusal(handle, "__iter__")
+        if not hasattr(type(handle), "__next__"):
+            answers["elements", id(handle)] = elements
+
+    def _keep_length(self, handle: Any, name: str, *args: Any) -> Any:
+        """Hold an object to its length. Otherwise it could end the loop that checks its elements."""
+        length = self._answers.get(("length", id(handle)), 0)
+        try:
+            result = self._request("special", handle, name, *args)
+        except IndexError:
+            is_in_range = args and type(args[0]) is int and 0 <= args[0] < length
+            if is_in_range and not hasattr(type(handle), "__iter__"):
+                raise _refusal(handle, name) from None
+            raise
+        if name == "__len__" and self._is_counting():
+            if (result := int(result)) < length:
+                raise _refusal(handle, name)
+            self._answers["length", id(handle)] = result
+        return result
 
     def _list_elements(self, handle: Any) -> list[Any]:
         elements: list[Any] = self._ask_once("elements", handle, lambda: list(handle))

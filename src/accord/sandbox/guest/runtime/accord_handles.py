@@ -55,6 +55,7 @@ _PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types"
 _RECORD_MEMBERS = frozenset(
     f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
 )
+_COMPARING_METHODS = {"__eq__", "__ne__", "__hash__", *objects.NUMERIC_METHODS} - {"__bool__"}
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
@@ -122,7 +123,7 @@ class Program(objects.Peer):
     def __init__(self) -> None:
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
-        self._guards = Guards(self.request, _is_measuring_distance)
+        self._guards = Guards(self.request, _is_measuring_distance, _is_counting)
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
         self._queued_changes: list[tuple[Any, ...]] = []
@@ -194,7 +195,7 @@ class Program(objects.Peer):
             self._guards.forget_views()
         change_count = len(self.codec.overwritten)
         has_returned, value = self.exchange(operation, *args)
-        if operation == "view" or (operation == "special" and args[1] in ("__eq__", "__hash__")):
+        if operation == "view" or (operation == "special" and args[1] in _COMPARING_METHODS):
             self.codec.check_keys(change_count)
         if has_returned:
             return value
@@ -264,8 +265,12 @@ class Program(objects.Peer):
                 if base is object
                 else getattr(base, name)(handle)
             )
+        if name in ("__enter__", "__exit__"):
+            self._guards.forget_views()
         if name == "__exit__":
             return self._exit_context(handle, *args)
+        if name in ("__iter__", "__len__", "__contains__") and self.codec.has_changes():
+            self._guards.forget_views()  # the object may wrap that container
         result = self._guards.apply(handle, name, *args)
         if name == "__enter__" and (result is None or result is handle):
             self._entered_at[id(handle)] = self._used_answers, _find_calling_frame().f_lasti
@@ -590,6 +595,10 @@ def _is_measuring_distance() -> bool:
     frame = _find_calling_frame()
     is_argument = "CALL" in "".join(_list_instructions(frame, frame.f_lasti, 1))
     return is_argument and not {"abs", "fabs"}.isdisjoint(frame.f_code.co_names)
+
+
+def _is_counting() -> bool:
+    return "len" in _find_calling_frame().f_code.co_names
 
 
 def _is_named_by_test(name: str) -> bool:

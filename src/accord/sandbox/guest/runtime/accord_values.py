@@ -303,6 +303,11 @@ class Codec:
     def _release(self, number: int) -> None:
         del self._numbers[id(self._shared.pop(number).container)]
 
+    def has_changes(self) -> bool:
+        """Return whether this side has changed a shared container since the last message."""
+        shared = self._shared.values()
+        return not all(_are_same(s.items, _list_items(s.container, s.kind)) for s in shared)
+
     def undo_changes(self) -> None:
         """Restore what is listed in ``overwritten``."""
         while self.overwritten:
@@ -311,11 +316,15 @@ class Codec:
     def check_keys(self, start: int) -> None:
         """Raise AssertionError if a change from ``overwritten[start]`` on has removed or moved a key.
 
-        ``==`` skips the rest of a dictionary or a set that is emptied while it is compared.
+        ``==`` skips the rest of a dictionary or a set that is emptied while it is compared. A loop
+        skips the rest of a list, so that must not shrink either.
         """
         for container, kind, items in self.overwritten[start:]:
             old = items if kind is set else items[::2] if issubclass(kind, dict) else ()
-            if old and not _are_same(old, list(kind.__iter__(container))[: len(old)]):
+            has_shrunk = kind is list and list.__len__(container) < len(items)
+            if has_shrunk or (
+                old and not _are_same(old, list(kind.__iter__(container))[: len(old)])
+            ):
                 raise AssertionError(f"A {kind.__name__} has changed during a comparison.")
 
     # -- encoding ----------------------------------------------------------------------------
