@@ -118,6 +118,7 @@ class Guards:
         def ask(*args: Any, **kwargs: Any) -> Any:
             values = (*args, *kwargs.values())
             is_lookup = name == "find" and not any(isinstance(v, (str, bytes)) for v in values)
+            is_lookup |= name == "intersection" and {set, frozenset}.isdisjoint(map(type, values))
             if is_lookup or all(map(objects.is_handle, values)):
                 return method(*args, **kwargs)
             view = self._find_view(handle)

@@ -34,7 +34,14 @@ _MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
 """So many immutable values of up to this length keep their identity, for ``is``."""
 _MAX_CACHED_INT = 256
 _MIN_PACKED_INTS = 50
-SET_QUESTIONS = ("difference", "symmetric_difference", "issubset", "issuperset", "isdisjoint")
+SET_QUESTIONS = (
+    "intersection",
+    "difference",
+    "symmetric_difference",
+    "issubset",
+    "issuperset",
+    "isdisjoint",
+)
 QUESTION_METHODS = (
     *SET_QUESTIONS,
     *["startswith", "endswith", "count", "find", "rfind", "index", "rindex"],
