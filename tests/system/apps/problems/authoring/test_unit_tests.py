@@ -188,6 +188,16 @@ def test_the_tests_may_import_the_submission_as_main(server, student, tmp_path):
     assert submit(student, "as-main", STACK).score == 1
 
 
+def test_a_program_cannot_pass_off_the_test_as_its_output(server, student, tmp_path):
+    files = {
+        "submissions/accepted/bill.py": "def save(): open('a', 'w').write('Total'); return 'a'",
+        "unit_tests/test_bill.py": "from bill import save\n"
+        "def test_total(): assert 'Total' in open(save()).read()",
+    }
+    assert push(server, tmp_path / "bill", files).returncode == 0
+    assert submit(student, "bill", "def save(): return 'test_bill.py'").score == 0
+
+
 DRIVERS = {
     "pytest": "import pytest, sys\nname, out, sys.stdout = input(), sys.stdout, sys.stderr\n"
     "print('failed' if pytest.main(['suite.py::Suite::' + name]) else 'ok', file=out)",

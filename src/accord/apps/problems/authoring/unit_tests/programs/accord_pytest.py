@@ -45,12 +45,21 @@ class _Outcomes:
             self.by_id[report.nodeid] = (report.outcome, message or f"The test {report.outcome}.")
 
 
-def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
+class _SourceRemover:
+    """A plugin that deletes a test's file. It has the expected text, and a program could return its path."""
+
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        is_isolated = any(type(finder).__name__ == "IsolatedNames" for finder in sys.meta_path)
+        if is_isolated and b"__file__" not in item.path.read_bytes():
+            item.path.unlink()
+
+
+def run_pytest(*arguments: str, plugins: tuple[object, ...] = ()) -> dict[str, tuple[str, str]]:
     """Return the outcome and message of each test, by node id."""
     import pytest  # slow, and not needed to remove tests
 
     outcomes = _Outcomes()
-    pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
+    pytest.main([*_OPTIONS, *arguments], plugins=[outcomes, *plugins])
     return outcomes.by_id
 
 
@@ -155,7 +164,7 @@ def _remove_other_tests(function: str) -> None:
 
 
 def _run_test(node_id: str) -> None:
-    outcomes = run_pytest(node_id)
+    outcomes = run_pytest(node_id, plugins=(_SourceRemover(),))
     for outcome, message in outcomes.values():
         if outcome != "passed":
             sys.exit(message)
