@@ -289,9 +289,9 @@ IDIOMS = {
         class Vector:
             def __init__(self, x): self.x = x
             def __mul__(self, other): return self.x * other.x * @@
-            def flip(self): return Vector(-self.x)
+        def vector(x): return Vector(x)
         """,
-        "assert Vector(2).flip() * Vector(3).flip() == 6",
+        "assert vector(2) * vector(3) == 6",
     ),
     "size of a sum": Idiom(
         """

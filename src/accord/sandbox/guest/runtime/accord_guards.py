@@ -5,8 +5,7 @@ An object that sees the expected value can agree with it. So it first has to say
 one a single guess, as if it had returned the view.
 
 The exception is an object that the test has built from a class that it names, such as ``Interval(1, 5)``.
-Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``. A test that builds
-none is taken to expect plain values, so there even the arithmetic between two results uses their views.
+Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``.
 """
 
 from __future__ import annotations
@@ -32,8 +31,6 @@ _SUBTRACTIONS = ("__sub__", "__rsub__")
 _DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
 """Unlike other operators, they cannot measure the distance from an expected value."""
-_BITWISE = frozenset(f"__{p}{name}__" for name in ("and", "or", "xor") for p in ("", "r", "i"))
-"""Between two objects, they combine flags or sets."""
 _MAX_RANGE_INT = 10**30
 _DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
 
@@ -80,19 +77,13 @@ class Guards:
             return self._iterate(handle)
         is_informed = any(id(operand) in self._informed for operand in (handle, *args))
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
-        poses_as_plain = self._poses_as_plain(handle)
-        if name in objects.ORDERING_METHODS and (
-            is_informed
-            or sees_value
-            or (poses_as_plain and type(self._find_view(handle)) in (int, float))
-        ):
+        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
             if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
                 return order
             if not objects.is_handle(args[0]):
                 return NotImplemented
         is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
-        is_check = poses_as_plain and name in objects.ARITHMETIC_METHODS - _BITWISE  # p * q == n
-        if is_distance or is_check or (is_informed and name in _DERIVING_METHODS):
+        if is_distance or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
         return self._forward(handle, name, *args)
 
