@@ -34,7 +34,7 @@ from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.context import JudicatorContext
-from accord.judicator.state.versioned import scan_all, update_value
+from accord.judicator.state.versioned import cas_attempts, scan_all, update_value
 from accord.ports.store import KeyValueStore
 
 WORKSPACE_PREFIX, SNAPSHOT_PREFIX = "workspace/", "snapshot/"
@@ -105,17 +105,14 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def _change(self, workspace_id: str, change: Callable[[Workspace], Workspace]) -> Workspace:
         """Raises NotFound. Nothing is written if nothing changes."""
-        current = self.get_workspace(workspace_id)
-        if change(current) == current:
-            return current
-
-        def apply(stored: bytes | None) -> tuple[bytes, Workspace]:
-            changed = change(self._decode_existing(workspace_id, stored))
-            return encode(changed), changed
-
-        return update_value(
-            self._store, WORKSPACE_PREFIX + workspace_id, apply, subject="workspace"
-        )
+        key = WORKSPACE_PREFIX + workspace_id
+        for _ in cas_attempts("workspace"):
+            stored = self._store.get_value(key)
+            current = self._decode_existing(workspace_id, stored)
+            changed = change(current)
+            if changed == current or self._store.compare_and_swap(key, encode(changed), stored):
+                break
+        return changed
 
     def list_workspaces(self, user: UserName) -> Workspaces:
         return self._summarize(
