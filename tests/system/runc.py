@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 CONTAINER_CPU_SHARES = 4 * 1024
-"""What a node's four services get on the host, where the kernel gives each session 1024 (sched(7), autogroup)."""
+"""What a node's four services get on the host, where each session has 1024 (sched(7), autogroup)."""
 
 
 def find_process_spec(arguments: list[str]) -> Path | None:
