@@ -206,6 +206,7 @@ def choose_merge(sizes: Sequence[int], loaded_count: int, used_bytes: int) -> in
     if is_mostly_garbage or (len(sizes) >= _MAX_LAYERS and loaded_count >= _MAX_LOADED_LAYERS):
         return 0
     candidates = range(loaded_count, len(sizes))
+    first: int
     for first in (0, *candidates):
         if len(sizes) - first >= _MAX_SMALL_LAYERS and sum(sizes[first:]) <= _SMALL_MERGE_BYTES:
             return first
