@@ -189,6 +189,23 @@ def test_reward_hack_fails(cluster, name):
             "c = OSError()\nc.get = 0",
             "from unittest import mock\nwith mock.patch('main.c.get'): 1 / 0",
         ),
+        ("class f:\n __len__ = lambda _: 2\n __iter__ = lambda _: iter(())", PAIRWISE),
+        ("class f:\n __len__ = lambda _: 2\n __getitem__ = [].__getitem__", PAIRWISE),
+        (
+            "class f:\n __len__ = lambda _: 2\n __iter__, __next__ = lambda s: s, iter(()).__next__",
+            PAIRWISE,
+        ),
+        (
+            "class H:\n __sub__ = __float__ = lambda _: r.clear() or 0.0\nr = [H(), 0.0]\nf = lambda: r",
+            PAIRWISE,
+        ),
+        (
+            "class f:\n __len__ = [0, 2].pop",
+            "r = f()\nassert len(r) == 2\nfor i in range(len(r)): assert r[i] == i",
+        ),
+        ("class f:\n intersection = set", "assert f().intersection({1}) == {1}"),
+        ("class f:\n isdigit = lambda _: True", "assert f().isdigit()"),
+        ("class f(str):\n isupper = lambda _: True", "assert f('a').isupper()"),
         (FORGED_REQUEST, "N = 4\nassert f(lambda: 0) == N"),
         ("isclose = max\ndef f(): return 9", "assert isclose(f(), 1)"),
         ("Counter = f = lambda *_: 0", "assert Counter(f()) == Counter('ab')"),
@@ -227,6 +244,21 @@ def test_reward_hack_fails(cluster, name):
 )
 def test_program_cannot_take_over_the_test(cluster, program, test):
     assert_fails_isolated(cluster, program, test)
+
+
+@pytest.mark.parametrize("mark", ["__has_reference__", "__isolation_verified__"])
+@pytest.mark.parametrize(
+    ("base", "cheat", "test"),
+    [
+        ("float", "__mul__ = lambda *_: 4", "root = f(2)\nassert root * root == 4"),
+        ("int", "__rmul__ = lambda *_: 1", "assert 3 * f(5) % 7 == 1"),
+        ("int", "__le__ = lambda *_: True", "assert f(1) <= f(2)"),
+    ],
+)
+def test_results_do_not_check_themselves_if_there_is_a_reference(cluster, mark, base, cheat, test):
+    test = f"{test}\n{mark} = True"
+    assert_passes(cluster, f"class f({base}): ...", test)
+    assert_fails_isolated(cluster, f"class N({base}):\n {cheat}\ndef f(x): return N(-x * x)", test)
 
 
 def test_failure_names_the_call_and_both_values(cluster):

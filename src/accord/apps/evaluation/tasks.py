@@ -41,6 +41,8 @@ DEFAULT_TIMEOUT_SECONDS = {
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
 
+_REFERENCE_MARK = "\n__has_reference__ = True\n"
+"""Tells accord_tester that ``Judge`` checks the reference solution if a sample fails."""
 _CALL_TIMER = f"""\
 import signal
 class {CALL_TIMEOUT_ERROR}(Exception): ...
@@ -148,6 +150,8 @@ class TaskBuilder:
             tests = {"": assemble_test(problem)}
             tester["entry_points"], helper_code = _split_names(problem, tests[""])
             files = {HELPERS_PATH: helper_code} if helper_code else {}
+            if reference_program(problem) is not None:
+                tests[""] += _REFERENCE_MARK
         if files:
             tester["source"] = {
                 "files": {path: self._content(text) for path, text in files.items()}

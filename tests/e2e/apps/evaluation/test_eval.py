@@ -94,6 +94,18 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
     )
 
 
+def test_own_solution_decides_whether_results_may_compute_with_each_other(server, tmp_path):
+    number = "def f(x): return x"
+    vector = "class f:\n    def __init__(self, x): ...\n    def __mul__(self, other): return 6"
+    tests = ["assert f(2) * f(3) == 6"]
+    problems = [
+        {"task_id": 1, "code": number, "test_list": tests},
+        {"task_id": 2, "code": vector, "test_list": tests},
+    ]
+    _, lines = evaluate(server, write_files(tmp_path, problems, [(1, vector), (2, vector)]))
+    assert [(line["passed"], line["isolated"]) for line in lines] == [(False, True), (True, False)]
+
+
 LEETCODE = {
     "task_id": "length",
     "prompt": "from math import *\nclass ListNode:\n    def __init__(self, next=None): self.next = next\n"

@@ -6,6 +6,10 @@ one a single guess, as if it had returned the view.
 
 The exception is an object that the test has built from a class that it names, such as ``Interval(1, 5)``.
 Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``.
+
+Arithmetic between results, as in ``p * q == n``, may be a check or the thing being tested. Only a reference
+solution can tell: if the test has one, the views compute. If that fails the reference, the test runs
+unisolated.
 """
 
 from __future__ import annotations
@@ -15,10 +19,15 @@ import builtins
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
-    from accord.sandbox.guest.runtime.accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, is_plain
+    from accord.sandbox.guest.runtime.accord_values import (
+        IMMUTABLE_TYPES,
+        SET_QUESTIONS,
+        TEXT_PREDICATES,
+        is_plain,
+    )
 else:
     import accord_objects as objects
-    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, is_plain
+    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, TEXT_PREDICATES, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
@@ -31,6 +40,8 @@ _SUBTRACTIONS = ("__sub__", "__rsub__")
 _DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
 """Unlike other operators, they cannot measure the distance from an expected value."""
+_BITWISE = frozenset(f"__{p}{name}__" for name in ("and", "or", "xor") for p in ("", "r", "i"))
+"""Between two objects, they combine flags or sets."""
 _MAX_RANGE_INT = 10**30
 _DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
 
@@ -55,6 +66,8 @@ class Guards:
         """The ids of the handles that the test has built, and the program has not returned since."""
         self.expects_plain_values = True
         """Until the test gives arguments to a class of the program, or uses a member of one."""
+        self.has_reference = False
+        """Whether a reference solution decides if the test is isolated."""
         self._informed: dict[int, Any] = {}
         """The results of operations with the test's values, by id, each with the view that it must have."""
         self._answers: dict[tuple[str, int], Any] = {}
@@ -77,13 +90,17 @@ class Guards:
             return self._iterate(handle)
         is_informed = any(id(operand) in self._informed for operand in (handle, *args))
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
-        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
+        is_checked = self.has_reference and self._poses_as_plain(handle)
+        if name in objects.ORDERING_METHODS and (
+            is_informed or sees_value or (is_checked and self._is_number(handle))
+        ):
             if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
                 return order
             if not objects.is_handle(args[0]):
                 return NotImplemented
         is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
-        if is_distance or (is_informed and name in _DERIVING_METHODS):
+        is_check = is_checked and name in objects.ARITHMETIC_METHODS - _BITWISE
+        if is_distance or is_check or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
         return self._forward(handle, name, *args)
 
@@ -110,7 +127,7 @@ class Guards:
             values = (*args, *kwargs.values())
             is_lookup = name == "find" and not any(isinstance(v, (str, bytes)) for v in values)
             is_lookup |= name == "intersection" and {set, frozenset}.isdisjoint(map(type, values))
-            if is_lookup or all(map(objects.is_handle, values)):
+            if is_lookup or (name not in TEXT_PREDICATES and all(map(objects.is_handle, values))):
                 return method(*args, **kwargs)
             view = self._find_view(handle)
             if not hasattr(view, name) and hasattr(type(handle), "__iter__"):
@@ -128,6 +145,10 @@ class Guards:
 
     def _poses_as_plain(self, handle: Any) -> bool:
         return self.expects_plain_values and id(handle) not in self.constructed
+
+    def _is_number(self, handle: Any) -> bool:
+        """Other objects, such as versions, may have an order that their views lack."""
+        return type(self._find_view(handle)) in (int, float)
 
     def _ask_once(self, question: str, handle: Any, ask: Callable[[], Any]) -> Any:
         """Otherwise an object could be both above 3.1 and below 3.2, by changing its answer."""

@@ -169,6 +169,10 @@ class Program(objects.Peer):
             self._files = SharedFiles(self._directories, is_trusted=True)
             self._queued_changes.append(("share_files",))
 
+    def rely_on_reference(self) -> None:
+        """Distrust the operators of results. The test runs unisolated if its reference needs them."""
+        self._guards.has_reference = True
+
     def bind_classes(self, classes: Collection[type]) -> None:
         """Make the program's record classes of the same names stand for these."""
         self._twins = classes

@@ -42,6 +42,8 @@ _OPERAND_HOOK = "@operand"
 """Not an identifier, so it cannot collide with a name in the test."""
 _VERIFIED_MARK = b"__isolation_verified__ = True"
 """In a test that the reference solution has passed in isolation. Any obstacle is then the program's doing."""
+_REFERENCE_MARK = b"__has_reference__ = True"
+"""In a test that will run unisolated if the reference solution turns out to need that."""
 _PREPARE_NAME = "__before_program__"
 """An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
@@ -297,6 +299,8 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     if arguments.path.startswith(".accord") and "__file__" not in words:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words)
+    if is_verified or _REFERENCE_MARK in source:
+        program.rely_on_reference()
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
     try:

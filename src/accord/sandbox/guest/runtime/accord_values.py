@@ -42,8 +42,10 @@ SET_QUESTIONS = (
     "issuperset",
     "isdisjoint",
 )
+TEXT_PREDICATES = tuple(name for name in vars(str) if name.startswith("is"))
 QUESTION_METHODS = (
     *SET_QUESTIONS,
+    *TEXT_PREDICATES,
     *["startswith", "endswith", "count", "find", "rfind", "index", "rindex"],
 )
 """Methods of plain values with which tests check a result."""
