@@ -173,6 +173,23 @@ IDIOMS = {
         assert not os.path.exists("in.txt")
         """,
     ),
+    "temporary files": Idiom(
+        """
+        import os
+        def move(source, target): os.rmdir(source), os.mkdir(target)
+        def save(path):
+            with open(path, "w") as file: file.write("a" * @@)
+        """,
+        """
+        import os, tempfile
+        move(directory := tempfile.mkdtemp(), f"{directory}.new")
+        assert os.path.isdir(f"{directory}.new") and not os.path.exists(directory)
+        os.rmdir(f"{directory}.new")
+        with tempfile.NamedTemporaryFile() as file:
+            save(file.name)
+            assert file.read() == b"a"
+        """,
+    ),
     "patches": Idiom(
         """
         import os, time

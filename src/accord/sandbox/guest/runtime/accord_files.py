@@ -132,12 +132,14 @@ class SharedFiles:
         is_importable = root == self._roots[0] and path.endswith(_CODE_SUFFIXES)
         if root is None or path in self._hidden or is_importable or S_ISLNK(mode):
             return False
+        place = root  # the root itself may be a link, as /tmp is
         for name in path[len(root) + 1 :].split("/"):
-            root = f"{root}/{name}"
+            place = f"{place}/{name}"
             is_special = name in ("", ".", "..") or name.startswith(_PRIVATE_PREFIXES)
-            if is_special or (mode and S_ISLNK(_mode_of(root))) or root in self._hidden:
+            is_deleted = place == path and not mode
+            if is_special or place in self._hidden or (S_ISLNK(_mode_of(place)) and not is_deleted):
                 return False
-        return not S_ISLNK(_mode_of(path.rpartition("/")[0]))
+        return True
 
 
 def _mode_of(path: str) -> int:
