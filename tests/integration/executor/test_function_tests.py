@@ -452,6 +452,8 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
             "random generator",
         ),
         ("assert list(set('abcdef'))[:: f(0)] == list(set('abcdef'))", "the order of a set"),
+        ("import sys\nassert f(0) == 1 not in sys.path", "uses sys.path"),
+        ("import enum\nclass E(enum.Enum): A = 1\nassert f(E.A) == 1", "defines an enum"),
     ],
 )
 def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):

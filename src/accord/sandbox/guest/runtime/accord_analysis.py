@@ -44,7 +44,7 @@ _PROCESS_FEATURES = _words(
 
 A name with a leading dot is any attribute, parameter or keyword argument.
 """
-_PROCESS_STATE = ("os.environ", "os.getcwd", "os.getenv", "pathlib.Path.cwd")
+_PROCESS_STATE = ("os.environ", "os.getcwd", "os.getenv", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
 _VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
@@ -261,6 +261,8 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
         return f"uses {module}, which works only in the program's process"
     if name in _PROCESS_FEATURES or (tag == "asserts" and name in _PROCESS_STATE):
         return f"uses {name.strip('.=')}, which works only in the program's process"
+    if tag == "extends" and module == "enum":
+        return "defines an enum, which is one only in the process that defines it"
     if module and name.endswith("=") and name[:-1] not in _MIRRORED_ATTRIBUTES:
         return f"assigns to {name[:-1]}. Use mock.patch or monkeypatch to keep it isolated"
     is_class = name.rpartition(".")[2][:1].isupper() and not name.endswith(("Error", "Exception"))
