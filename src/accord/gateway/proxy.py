@@ -28,6 +28,7 @@ from http import HTTPStatus
 from weakref import WeakValueDictionary
 
 import gevent
+from cachetools import LRUCache
 from gevent import socket, ssl
 from gevent.lock import BoundedSemaphore
 from gevent.pool import Pool
@@ -184,10 +185,10 @@ class Proxy:
         )
         self._buffered_bytes: Counter[str] = Counter()
         self._buffered_requests: Counter[str] = Counter()
-        self._users: dict[bytes, str] = {}
+        self._users: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
         """The authenticated user, by the SHA-256 of a request's headers."""
         self._probe_locks: WeakValueDictionary[bytes, BoundedSemaphore] = WeakValueDictionary()
-        self._unanswered: dict[bytes, str] = {}
+        self._unanswered: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
         """The idempotency key of each request whose client left without a response, by its SHA-256."""
 
     def serve(self, hosts: Sequence[str]) -> None:
@@ -335,8 +336,6 @@ class Proxy:
         lock = self._probe_locks.setdefault(digest, BoundedSemaphore())
         with lock:  # a burst from one client needs one probe
             user = self._users.get(digest) or _probe_user(self._add_load_header(probe), host)
-            if len(self._users) >= _MAX_TRACKED_REQUESTS:
-                self._users.clear()
             if user:
                 self._users[digest] = user
         return user
@@ -364,8 +363,6 @@ class Proxy:
                 raise ConnectionError("The client has disconnected.")  # as sendall would
             return _finish_late_response(retrier.value) if is_late else retrier.value
         except OSError:
-            if len(self._unanswered) >= _MAX_TRACKED_REQUESTS:
-                self._unanswered.clear()
             self._unanswered[digest] = key
             raise
         finally:
