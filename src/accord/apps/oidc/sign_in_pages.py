@@ -15,7 +15,8 @@ from accord.gateway.http.auth import current_services
 from accord.gateway.web.site import enter_site, safe_redirect_target
 
 _SIGN_IN_TTL_SECONDS = 1800
-_MAX_NEXT_CHARS = 1000
+_MAX_NEXT_CHARS = 3000
+"""Percent-encoded. Browsers drop a cookie of over 4,096 bytes, and the sign-in would fail."""
 
 blueprint = Blueprint("oidc", __name__, url_prefix="/oidc", template_folder="templates")
 
@@ -31,7 +32,9 @@ def _show_error(error: AccordError) -> tuple[str, int]:
 def start() -> Response:
     """Send the browser to the provider. A cookie binds the sign-in to this browser."""
     _, secret = current_services().ids.new_token()
-    next_url = quote(safe_redirect_target(request.args.get("next"))[:_MAX_NEXT_CHARS])
+    next_url = quote(safe_redirect_target(request.args.get("next")))
+    if len(next_url) > _MAX_NEXT_CHARS:
+        next_url = ""
     response = redirect(oidc_client().begin_sign_in(secret, _redirect_uri()), 303)
     response.set_cookie(
         _cookie_name(derive("state", secret)),

@@ -110,6 +110,11 @@ def test_sign_in_leads_only_to_this_site(cluster, provider):
     assert 'url=/tasks?a=%20"' in provider.sign_in(cluster.browser(), next_url="/tasks?a=%20").text
 
 
+def test_target_that_fits_in_no_cookie_leads_to_the_home_page(cluster, provider):
+    target = "/tasks?search=" + "é" * 900
+    assert 'url=/"' in provider.sign_in(cluster.browser(), next_url=target).text
+
+
 def test_new_key_of_the_provider_works_at_once_and_its_old_one_no_longer(cluster, provider):
     signed_in(cluster, provider)
     old, provider.key = provider.key, rsa_key("next")
