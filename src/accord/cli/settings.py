@@ -13,6 +13,7 @@ import typer
 
 from accord import config
 from accord.cli.flags import PlainFlagsCommand
+from accord.cli.short_help import with_short_help
 
 ALLOW_EXTRA_OPTIONS: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
 """Click context settings for a command that accepts every setting as an option."""
@@ -80,11 +81,13 @@ def run_with_setting_options(
     group_names: Sequence[str],
     command: Callable[..., Any],
     prog_name: str,
+    common: Sequence[str] = (),
 ) -> Any:
     """Parse ``arguments`` and call ``command``, with one extra option per setting of the given groups.
 
     ``command`` receives those as ``setting_values``, such as ``{"gateway": {"port": "7100"}}``. Its help
     has one section per group. The options are built on demand, so that other commands start faster.
+    If ``common`` names options, ``--help`` describes only those.
     """
     exposed = [
         setting
@@ -117,7 +120,8 @@ def run_with_setting_options(
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
-    app.command(cls=PlainFlagsCommand)(run)
+    command_class = with_short_help(PlainFlagsCommand, common) if common else PlainFlagsCommand
+    app.command(cls=command_class)(run)
     return app(list(arguments), prog_name=prog_name, standalone_mode=False)
 
 

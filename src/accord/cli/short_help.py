@@ -61,14 +61,14 @@ def _write_command_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None
     command: PlainFlagsCommand = ctx.command
     arguments: list[Any] = [p for p in command.params if p.param_type_name == "argument"]
     options: dict[str, Any] = {option.opts[0]: option for option in command.params}
-    names = [p.name.upper() if p.required else f"[{p.name.upper()}]" for p in arguments]
+    names = [_argument_name(p) if p.required else f"[{_argument_name(p)}]" for p in arguments]
     formatter.write_usage(ctx.command_path, " ".join(["[OPTIONS]", *names]))
     description, *rest = re.split(r"\n\s*Examples?:", command.help or "")
     _write_paragraph(formatter, _first_sentence(description))
     formatter.write_paragraph()
     with formatter.indentation():
         formatter.write_dl(
-            [(p.name.upper(), _first_sentence(p.help)) for p in arguments]
+            [(_argument_name(p), _first_sentence(p.help)) for p in arguments]
             + [(_signature(options[name]), _first_sentence(options[name].help)) for name in common]
         )
     examples = [text.strip() for text in "".join(rest).split("\n\n") if "\\\n" not in text]
@@ -81,6 +81,11 @@ def _write_command_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None
 def _write_paragraph(formatter: Any, text: str) -> None:
     formatter.write_paragraph()
     formatter.write_text(text)
+
+
+def _argument_name(argument: Any) -> str:
+    """Return an argument's name, such as ``COURSE/NAME``, without the brackets of an optional one."""
+    return re.sub(r"[\[\]]", "", argument.metavar or argument.name.upper())
 
 
 def _signature(option: Any) -> str:

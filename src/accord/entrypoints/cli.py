@@ -113,6 +113,11 @@ _SHORT_HELP = {
     "up": "--host --port --tls --slots --join --compat --data --config",
     "eval": "--k --timeout --memory --environment --isolated --output",
     "problem push": "--name --course --everyone --force",
+    "list": "--status --label --batch --user --since --search --limit --json",
+    "retry": "--source --file --arg --stdin --wall --memory --wait",
+    "env create": "--requirements --python --image",
+    "course add": "--from --title --timezone --assistants --problem --teacher --output",
+    "assignment set": "--problem --opens --closes --late-days --late-penalty --max-attempts",
 }
 """What ``--help`` describes, for the commands whose full help would not fit on a screen."""
 

@@ -112,7 +112,11 @@ def test_commands_that_start_tasks_share_one_option_set():
 
 
 @pytest.mark.parametrize(
-    "command", ["", "run", "submit", "map", "batch submit", "up", "eval", "problem push"]
+    "command",
+    [
+        *("", "run", "submit", "map", "list", "retry", "batch submit", "up", "join", "eval"),
+        *("env create", "problem push", "course add", "assignment set"),
+    ],
 )
 def test_help_of_a_common_command_fits_on_a_screen(accord, monkeypatch, command):
     monkeypatch.setenv("COLUMNS", "80")
@@ -122,7 +126,8 @@ def test_help_of_a_common_command_fits_on_a_screen(accord, monkeypatch, command)
     assert "--help-all" in lines[-1]
     everything = accord(*command.split(), "--help-all")[1]
     for parameter in all_commands()[tuple(command.split())].params:
-        assert parameter.opts[0][:15] in everything  # a narrow column cuts long names
+        name = (parameter.param_type_name == "argument" and parameter.metavar) or parameter.opts[0]
+        assert name[:15] in everything  # a narrow column cuts long names
 
 
 def test_no_help_shows_a_type_after_a_flag(accord):

@@ -176,7 +176,11 @@ def join(context: Context) -> None:
 
     run_executor.__doc__ = join.__doc__
     code = run_with_setting_options(
-        context.args, _SETTING_GROUPS_BY_ROLE[EXECUTOR], run_executor, context.command_path
+        context.args,
+        _SETTING_GROUPS_BY_ROLE[EXECUTOR],
+        run_executor,
+        context.command_path,
+        common=("--executor-slots", "--executor-tags", "--node-name", "--data", "--config"),
     )
     raise Exit(code if isinstance(code, int) else 0)
 

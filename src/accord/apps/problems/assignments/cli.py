@@ -74,7 +74,7 @@ def set_assignment(
 ) -> None:
     """Create an assignment, or change its rules. Scores follow at once.
 
-    Example: accord assignment set algorithms/two-sum --closes '2026-12-24 18:00' --late-days 3
+    Example: accord assignment set algo/hw1 --closes '2026-12-24 18:00' --late-days 3
     """
     fields = without_none(problem=problem, title=title) | _given_fields(
         opens=opens,

@@ -37,7 +37,11 @@ def add(
     ] = None,
     from_: Annotated[
         Path | None,
-        Option("--from", help="A class list as CSV, from Moodle, Canvas or a spreadsheet."),
+        Option(
+            "--from",
+            metavar="FILE",
+            help="A class list as CSV, from Moodle, Canvas or a spreadsheet.",
+        ),
     ] = None,
     title: Annotated[str | None, Option(help="The title of the course.")] = None,
     timezone: Annotated[
