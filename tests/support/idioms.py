@@ -190,6 +190,10 @@ IDIOMS = {
             assert file.read() == b"a"
         """,
     ),
+    "compressed file": Idiom(
+        "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
+        "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",
+    ),
     "patches": Idiom(
         """
         import os, time

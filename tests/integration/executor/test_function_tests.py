@@ -453,6 +453,11 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ),
         ("assert list(set('abcdef'))[:: f(0)] == list(set('abcdef'))", "the order of a set"),
         ("import sys\nassert f(0) == 1 not in sys.path", "uses sys.path"),
+        ("from os import environ\nassert f('A' in environ) == 1", "uses os.environ"),
+        ("import os\nvalue = os.getenv('A')\nassert f(value) == 1", "uses os.getenv"),
+        ("import os\nassert f(os.path.samefile('.', '.')) == 1", "uses samefile"),
+        ("assert f(open('main.py', encoding='ascii').read()) == 1", "reads a Python file"),
+        ("assert f(Path('main.py').read_text()) == 1", "reads a Python file"),
         ("import enum\nclass E(enum.Enum): A = 1\nassert f(E.A) == 1", "defines an enum"),
     ],
 )

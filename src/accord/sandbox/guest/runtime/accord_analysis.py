@@ -38,13 +38,14 @@ _PROCESS_FEATURES = _words(
     "typing.get_type_hints eval exec globals memoryview .assertLogs .assertNoLogs .assertWarns "
     ".assertWarnsRegex .capfd .capfdbinary .caplog .extractall .filterwarnings .is_symlink .islink .recwarn "
     ".spy .wraps= .__bases__ .__closure__ .__code__ .__defaults__ .__globals__ .__mro__ .__subclasses__ "
-    ".__wrapped__"
+    ".__wrapped__ os.environ.get os.getenv os.link os.mkfifo os.open .getctime .hardlink_to .is_fifo "
+    ".readlink .samefile .st_ctime .st_ino .st_nlink"
 )
 """They would find a handle or the test's own process, or would let the program run code in that.
 
 A name with a leading dot is any attribute, parameter or keyword argument.
 """
-_PROCESS_STATE = ("os.environ", "os.getcwd", "os.getenv", "pathlib.Path.cwd", "sys.path")
+_PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
 _VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
@@ -261,6 +262,8 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
         return f"uses {module}, which works only in the program's process"
     if name in _PROCESS_FEATURES or (tag == "asserts" and name in _PROCESS_STATE):
         return f"uses {name.strip('.=')}, which works only in the program's process"
+    if tag == "reads":
+        return "reads a Python file, which the program cannot give to an isolated test"
     if tag == "extends" and module == "enum":
         return "defines an enum, which is one only in the process that defines it"
     if module and name.endswith("=") and name[:-1] not in _MIRRORED_ATTRIBUTES:
@@ -276,15 +279,30 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
 
 def _tag_names(tag: str, root: Any) -> list[str]:
     nodes = (node for node in _walk(root) if type(node) in (_ast.Name, _ast.Attribute))
+    names = map(_dotted_name, nodes)
     return [
-        f"{tag} {_dotted_name(node)}" for node in nodes if tag != "asserts" or hasattr(node, "attr")
+        f"{tag} {n}" for n in names if tag != "asserts" or "." in n or n in ("environ", "getcwd")
     ]
+
+
+def _reads_code(call: Any) -> bool:
+    """Return whether a call is like ``open("a.py")`` or ``Path("a.py").read_text()``."""
+    if _dotted_name(call.func).endswith((".read_text", ".read_bytes")):
+        call = call.func.value
+    elif _dotted_name(call.func) != "open":
+        return False
+    modes = [k.value for k in getattr(call, "keywords", ()) if k.arg == "mode"]
+    arguments = [*getattr(call, "args", ())[:2], *modes]
+    path, *options = [str(getattr(node, "value", "")) for node in arguments] or [""]
+    return path.endswith(".py") and not any(mode[:1] in ("w", "a", "x") for mode in options)
 
 
 def _list_call_uses(call: Any) -> list[str]:
     callee, first = _dotted_name(call.func), call.args[0] if call.args else None
     if type(first) is _ast.Constant and first.value == "sys.modules":  # as in patch.dict
         return ["sys.modules"]
+    if _reads_code(call):
+        return ["reads "]
     if callee.endswith(_TYPE_CHECKS):
         return _tag_names("checks", call.args[1:])
     return _tag_names("asserts", call.args) if callee.startswith("self.assert") else []

@@ -47,7 +47,7 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _FILE_WORDS = frozenset(
     "open os Path pathlib tempfile tmp_path tmp_path_factory tmpdir shutil glob subprocess filecmp "
-    "zipfile tarfile load save loadtxt savetxt savez genfromtxt fromfile tofile".split()
+    "gzip FileIO runpy zipfile tarfile load save loadtxt savetxt savez genfromtxt fromfile tofile".split()
 )
 """A test without these words uses no files."""
 _PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types")
