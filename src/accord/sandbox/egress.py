@@ -7,6 +7,7 @@ this needs no root, tap device or firewall.
 from __future__ import annotations
 
 import contextlib
+import errno
 import ipaddress
 import select
 import socket
@@ -17,6 +18,7 @@ from urllib.parse import urlsplit
 import h11
 
 from accord import logs
+from accord.clock import SystemClock
 
 PROXY_PORT = 3128
 PROXY_VARIABLES = {
@@ -33,6 +35,8 @@ _NAT64_NETWORK = ipaddress.ip_network("64:ff9b::/96")
 """A router translates these to the IPv4 address in their last four bytes."""
 _MAX_CONNECTIONS = 64
 """Per sandbox. Further ones wait."""
+_SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_ACCEPT_RETRY_SECONDS = 0.1
 _SETUP_TIMEOUT_SECONDS, _IDLE_TIMEOUT_SECONDS = 30.0, 600.0
 _CHUNK_BYTES = 256 << 10
 _REPLACED_HEADERS = (b"host", b"connection", b"proxy-connection", b"proxy-authorization")
@@ -87,20 +91,32 @@ class EgressProxy:
     def __init__(self, listener_fd: int, rules: HostRules) -> None:
         self._listener, self._rules = socket.socket(fileno=listener_fd), rules
         self._free_connections = threading.Semaphore(_MAX_CONNECTIONS)
+        self._closed = threading.Event()
         threading.Thread(target=self._accept, name="egress", daemon=True).start()
 
     def close(self) -> None:
         """Stop accepting. The open connections end with the sandbox's processes."""
+        self._closed.set()
         with contextlib.suppress(OSError):  # the sandbox has sent something else
             self._listener.shutdown(socket.SHUT_RDWR)
 
     def _accept(self) -> None:
         with self._listener, contextlib.suppress(OSError):  # it was shut down
             while self._free_connections.acquire():
-                client, _ = self._listener.accept()
+                client = self._next_client()
                 threading.Thread(
                     target=self._serve, args=(client,), name="egress", daemon=True
                 ).start()
+
+    def _next_client(self) -> socket.socket:
+        """Wait for a connection, also while descriptors or memory are short. Raises OSError."""
+        while True:
+            try:
+                return self._listener.accept()[0]
+            except OSError as error:
+                if error.errno not in _SHORTAGE_ERRNOS or self._closed.is_set():
+                    raise
+                SystemClock().wait_event(self._closed, _ACCEPT_RETRY_SECONDS)
 
     def _serve(self, client: socket.socket) -> None:
         try:
