@@ -1,8 +1,10 @@
 """What an executor concludes from the responses of a workspace's agent."""
 
+import threading
 from types import SimpleNamespace
 from typing import Any
 
+from accord.apps.workspaces.executor.host import _start_thread
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
 from accord.apps.workspaces.executor.tenant import Tenant
@@ -57,3 +59,12 @@ def test_killing_a_process_that_was_not_yet_counted_is_a_restart(tmp_path):
     tenant.instance = make_instance(FakeSandbox(), tmp_path)
     tenant.save_and_end("Its executor was stopped.")
     assert [update.restart_reason for update in updates] == ["Its executor was stopped."]
+
+
+def test_work_is_not_dropped_when_no_thread_can_start(monkeypatch):
+    def refuse(_):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    _start_thread((done := threading.Event()).set)
+    assert done.is_set()

@@ -327,4 +327,7 @@ def _start_thread(target: Callable[[], None]) -> None:
         except Exception:  # noqa: BLE001 - one workspace must not end the executor
             _log.exception("A workspace's thread failed", extra={"action": "thread_failed"})
 
-    threading.Thread(target=run, name="workspace", daemon=True).start()
+    try:
+        threading.Thread(target=run, name="workspace", daemon=True).start()
+    except RuntimeError:  # no thread can start, but the caller has marked the work as begun
+        run()
