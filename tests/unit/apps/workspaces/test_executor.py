@@ -4,12 +4,15 @@ import threading
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from accord.apps.workspaces.executor.host import _start_thread
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
 from accord.apps.workspaces.executor.tenant import Tenant
 from accord.apps.workspaces.model import Setup, Workspace
 from accord.apps.workspaces.protocol import Update
+from accord.core.model.errors import Corrupt, DamagedInput, NotFound
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
@@ -68,3 +71,21 @@ def test_work_is_not_dropped_when_no_thread_can_start(monkeypatch):
     monkeypatch.setattr(threading.Thread, "start", refuse)
     _start_thread((done := threading.Event()).set)
     assert done.is_set()
+
+
+@pytest.mark.parametrize("error", [DamagedInput, NotFound])
+def test_a_damaged_or_missing_layer_is_named_as_the_workspaces(tmp_path, error):
+    def read_chunks(*_):
+        yield b"the intact part"
+        raise error
+
+    parts: Any = SimpleNamespace(
+        clock=FakeClock(),
+        directory=tmp_path,
+        download_permits=threading.Semaphore(),
+        kernel=SimpleNamespace(inputs=SimpleNamespace(chunks=read_chunks)),
+    )
+    instance = make_instance(sandbox := FakeSandbox(), tmp_path)
+    with pytest.raises(Corrupt, match=r"workspace's stored file a{64} is damaged or missing"):
+        Tenant("w", 1, parts)._load_layers(instance.sandbox, instance.workspace)
+    assert sandbox.requests == []

@@ -10,10 +10,11 @@ import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import IO
 
 import msgspec
 
-from accord import logs
+from accord import disk, logs
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.sandbox import AgentLauncher, Sandbox, SandboxLimits
@@ -22,7 +23,8 @@ from accord.apps.workspaces.model import Expiry, Workspace
 from accord.apps.workspaces.protocol import Lease, Update
 from accord.config import Settings
 from accord.core.grading.exposure import Exposure
-from accord.core.model.errors import AccordError, NoSpace, Unavailable
+from accord.core.model.errors import AccordError, Corrupt, NoSpace, NotFound, Unavailable
+from accord.core.model.result import Content
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.exposure_gate import GatePass
@@ -135,11 +137,22 @@ class Tenant:
     def _load_layers(self, sandbox: Sandbox, workspace: Workspace) -> None:
         for layer in workspace.setup.layers:
             with tempfile.TemporaryFile(dir=self._parts.directory) as file:
-                with self._parts.download_permits:
-                    file.writelines(self._parts.kernel.inputs.chunks(layer, self._cancel))
+                self._download_layer(layer, file)
                 file.seek(0)
                 sandbox.request("load", fds=[file.fileno()])
         sandbox.request("ready", len(workspace.setup.layers))
+
+    def _download_layer(self, layer: Content, file: IO[bytes]) -> None:
+        """Raises Corrupt, Stopped, or OSError if the disk has no room for it."""
+        chunks = self._parts.kernel.inputs.chunks(layer, self._cancel)
+        try:
+            with self._parts.download_permits:
+                file.writelines(disk.while_room(file.fileno(), chunks))
+        except (Corrupt, NotFound) as error:
+            raise Corrupt(
+                f"The workspace's stored file {layer.digest} is damaged or missing on the server. "
+                "Create a new workspace, or ask the administrator to run: accord verify-store"
+            ) from error
 
     # -- the lease ---------------------------------------------------------------------------
 
