@@ -79,3 +79,7 @@ class BlobStore(Protocol):
     def has_outage(self) -> bool:
         """Return whether a storage service apart from the database has just failed. Does no I/O."""
         return False
+
+    def check_service(self) -> None:
+        """Raise Unavailable if such a storage service fails now. It may take as long as a read."""
+        return  # most stores have none

@@ -13,8 +13,9 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property
+from io import BytesIO
 from typing import IO, TYPE_CHECKING, Literal
 
 import msgspec
@@ -39,6 +40,7 @@ KEY_PREFIX = "blobs/"
 """Of the key-value pairs that describe the bucket. They belong to a server, and are not in its backups."""
 LOCATION_KEY = KEY_PREFIX + "location"
 _ENTRY_PREFIX = KEY_PREFIX + "entry/"
+_PROBE_NAME = "probe"
 _BLOCKS_PER_REQUEST = 16
 _CONNECT_TIMEOUT_SECONDS, _READ_TIMEOUT_SECONDS, _MAX_ATTEMPTS = 2, 10, 2
 """Short, because callers retry, and a waiting call holds a thread."""
@@ -115,6 +117,11 @@ class Bucket:
                 f"The object storage cannot be used ({type(error).__name__}). Try again later. The "
                 "log has the details."
             ) from error
+
+    def load_client(self) -> None:
+        """Do the slow part of the first request in advance. If that fails, the request repeats it."""
+        with suppress(Unavailable), self._address(""):
+            _ = self._client
 
     def upload(self, name: str, file: IO[bytes]) -> None:
         """Create or replace an object atomically. A large file is sent in parts. It may be closed."""
@@ -240,6 +247,12 @@ class S3BlobStore(CheckedBlobStore):
 
     def has_outage(self) -> bool:
         return SystemClock().monotonic() - self._bucket.failed_at < _OUTAGE_MEMORY_SECONDS
+
+    def check_service(self) -> None:
+        self._bucket.read(_PROBE_NAME, 0, 1)
+        if self.has_outage():  # a bucket that is full, or that refuses writes, can still be read
+            self._bucket.upload(_PROBE_NAME, BytesIO(b"probe"))
+            self._bucket.delete(_PROBE_NAME)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         entry = self._update_stored(digest, lambda entry: entry.renew(self._now(), user))

@@ -36,6 +36,7 @@ class TieredBlobStore(BlobStore):
     def _find_remote(self) -> S3BlobStore | None:
         if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
             bucket = Bucket(_read_location(document))
+            bucket.load_client()  # or the first status check would take the delay for an outage
             self._remote = S3BlobStore(bucket, self._store, self._store.now)
         return self._remote
 
@@ -91,6 +92,10 @@ class TieredBlobStore(BlobStore):
 
     def has_outage(self) -> bool:
         return self._remote is not None and self._remote.has_outage()
+
+    def check_service(self) -> None:
+        if self._remote is not None:  # a lookup would blame the bucket for the database's faults
+            self._remote.check_service()
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         sizes = [tier.allow(digest, user) for tier in self._tiers()]

@@ -361,13 +361,17 @@ class TestBucketBlobs(DamageSuite):
         kept, garbage = self.blobs.put([b"kept"], ANN)[0], self.put(b"garbage")
         self.clock.advance(GRACE_SECONDS + 1)
         sweep = partial(self.blobs.sweep, [kept], self.clock.now(), GRACE_SECONDS)
+        self.blobs.check_service()
         assert not self.blobs.has_outage()
         with self.server.outage():
+            with pytest.raises(Unavailable):
+                self.blobs.check_service()
             for call in (partial(self.blobs.verify, kept), partial(self.put, b"new"), sweep):
                 with pytest.raises(Unavailable):
                     call()
             assert self.blobs.has_outage()
             assert self.blobs.size_for(kept, ANN) == 4  # so tasks are still accepted
+        self.blobs.check_service()
         assert not self.exists(garbage)
         self.blobs.sweep([kept], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert len(self.objects()) == len(self.store.scan_prefix("blobs/entry/")) == 1

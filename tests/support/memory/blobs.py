@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
 from accord.core.model import ids
-from accord.core.model.errors import Corrupt, NotFound
+from accord.core.model.errors import Corrupt, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import BlobStore
@@ -47,6 +47,10 @@ class MemoryBlobs(BlobStore):
 
     def has_outage(self) -> bool:
         return self.is_failing
+
+    def check_service(self) -> None:
+        if self.is_failing:
+            raise Unavailable
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         """Let a user reference the blob."""

@@ -12,6 +12,7 @@ PROBLEM_SUMMARIES = {
     "store_down": "The database does not respond.",
     "store_failing": "The database cannot be written.",
     "store_damaged": "The database is damaged.",
+    "bucket_failing": "The object storage fails, so large files cannot be stored or read.",
     "no_leader": "No judicator leads, so no task is retried and no batch advances.",
     "disk_full": "The disk of the server is full, so new tasks are rejected.",
     "no_executor": "No executor takes tasks.",

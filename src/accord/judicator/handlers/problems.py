@@ -29,7 +29,7 @@ FailingJobs = Callable[[], Mapping[str, tuple[type[Exception], str]]]
 
 
 class ProblemFinder:
-    """Probes the store, the registry and the executors' records. Thread-safe."""
+    """Probes the store, the bucket, the registry and the executors' records. Thread-safe."""
 
     def __init__(
         self,
@@ -45,15 +45,17 @@ class ProblemFinder:
         # It changes nothing, but waits for the write lock, or for a majority.
         self._write = Probe(lambda: context.store.touch({ExecutorName(""): 0.0}), context.clock)
         self._leader = Probe(elector.registry.leader, context.clock)
+        self._bucket = Probe(context.blobs.check_service, context.clock)
 
     def find(self) -> list[Problem]:
         """Return the problems within ``PROBE_TIMEOUT_SECONDS``."""
         read, write, leader = self._read.start(), self._write.start(), self._leader.start()
+        bucket = self._bucket.start()
         probes: list[Future[Any]] = [read, write, leader]
         wait(probes, _SUSPICION_SECONDS)
         servers = self._servers.start() if any(map(_describe_failure, probes)) else None
         deadline = self._context.clock.monotonic() + PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS
-        wait(probes, PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS)
+        wait([*probes, bucket], PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS)
         read_failure, write_failure, leader_failure = map(_describe_failure, probes)
         members: Sequence[ServerStatus] = ()
         if servers and (read_failure or write_failure or leader_failure):
@@ -68,6 +70,8 @@ class ProblemFinder:
                 Problem(code=code, detail=f"{read_failure} {_describe_members(members)}".strip())
             ]
         problems = list(self._find_store_problems(write_failure))
+        if bucket_failure := _describe_failure(bucket):
+            problems.append(Problem(code="bucket_failing", detail=bucket_failure))
         if leader_failure:
             detail = _describe_lost_majority(members) or f"etcd: {leader_failure}"
             problems.append(Problem(code="no_leader", detail=detail))

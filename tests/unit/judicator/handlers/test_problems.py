@@ -74,6 +74,13 @@ def test_a_disk_without_bytes_or_inodes_is_a_problem(world, free, inodes) -> Non
     assert codes(world) == ["disk_full"]
 
 
+def test_a_failing_bucket_is_a_problem_until_it_works_again(world: JudicatorHarness) -> None:
+    world.blobs.is_failing = True
+    assert codes(world) == ["bucket_failing"]
+    world.blobs.is_failing = False
+    assert codes(world) == []
+
+
 @pytest.mark.parametrize(("down", "code"), [("c", "store_down"), ("bc", "no_majority")])
 def test_an_outage_names_the_members_that_are_down(world, monkeypatch, down, code) -> None:
     def fail() -> None:
