@@ -24,8 +24,10 @@ from accord.ports.clock import Clock
 from accord.ports.reports import ParkedPoll, ReportResponse
 from accord.ports.store import Store
 
-_UNTIMED_STORE_METHODS = frozenset({"now", "subscribe", "referenced_blob_digests", "close"})
-"""They only read a clock, or do their work after they return."""
+_UNTIMED_STORE_METHODS = frozenset(
+    {"now", "known_damage", "subscribe", "referenced_blob_digests", "close"}
+)
+"""They only read a clock or a field, or do their work after they return."""
 
 S = TypeVar("S", bound=Store)
 

@@ -419,6 +419,9 @@ class Store(
     def disk_space(self) -> DiskSpace:
         """Return the size and free space of the disk that holds the documents."""
 
+    def known_damage(self) -> str:
+        """Describe damage to the database's files that a read has met, or return "". Does no I/O."""
+
     def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
         """Announce every later write of any judicator to ``listener``, once it is durable and readable.
 

@@ -616,6 +616,24 @@ def test_pruned_queue_number_is_not_reused(path):
     store.close()
 
 
+def test_a_damaged_page_is_remembered_once_a_read_has_met_it(store, path):
+    store.compare_and_swap("name", b"value", None)
+    store.close()
+    with closing(sqlite3.connect(path)) as db:
+        (page,) = db.execute(
+            "SELECT rootpage FROM sqlite_schema WHERE name = 'key_values'"
+        ).fetchone()
+        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+    with path.open("r+b") as file:
+        file.seek((page - 1) * page_bytes)
+        file.write(b"\xff" * page_bytes)
+    with closing(SqliteStore(path, FakeClock())) as damaged:
+        assert not damaged.known_damage()
+        with pytest.raises(Corrupt):
+            damaged.get_value("name")
+        assert "malformed" in damaged.known_damage()
+
+
 def test_undecodable_document_raises_corrupt(store):
     store.add([task(1, replicas=(running(),))])
     store._writer.execute(lambda db: db.execute("UPDATE tasks SET document = x'00'").rowcount)

@@ -331,6 +331,9 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 usage[batch.user] += len(encode(batch))
             return {user: size for user, size in usage.items() if size}
 
+    def known_damage(self) -> str:
+        return ""
+
     def disk_space(self) -> DiskSpace:
         """Return the disk space that the test has set."""
         return self.disk

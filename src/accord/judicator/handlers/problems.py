@@ -88,7 +88,8 @@ class ProblemFinder:
         elif _STORE_JOB in failing and issubclass(failing[_STORE_JOB][0], Unavailable):
             kind, message = failing[_STORE_JOB]
             yield Problem(code="disk_full" if kind is DiskFull else "store_failing", detail=message)
-        if damage := next((text for kind, text in failing.values() if kind is Corrupt), ""):
+        job_errors = (text for kind, text in failing.values() if kind is Corrupt)
+        if damage := self._context.store.known_damage() or next(job_errors, ""):
             yield Problem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
 
     def _check_executors(self) -> list[Problem]:

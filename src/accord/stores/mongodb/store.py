@@ -115,6 +115,9 @@ class MongoStore(
     def usage_by_user(self) -> dict[UserName, int]:
         return self._database.read(lambda: commits.read_stored_bytes(self._database))
 
+    def known_damage(self) -> str:
+        return ""  # a member that meets a damaged page exits
+
     def disk_space(self) -> DiskSpace:
         """Return the size and free space of the primary's disk, counting reusable space in MongoDB's
         files.

@@ -176,6 +176,14 @@ class ReaderPool:
         self._lock = threading.Lock()
         self._idle: list[sqlite3.Connection] = []
         self._closed = False
+        self.damage = ""
+        """The last error that showed a damaged page. Only a restore repairs that."""
+
+    def _note_error(self, error: sqlite3.Error) -> AccordError:
+        translated = translate_error(error)
+        if getattr(error, "sqlite_errorname", "").startswith("SQLITE_CORRUPT"):
+            self.damage = translated.message
+        return translated
 
     @contextmanager
     def snapshot(self) -> Iterator[sqlite3.Connection]:
@@ -190,7 +198,7 @@ class ReaderPool:
                     db.execute("ROLLBACK")  # a commit would fail after reading a damaged page
                 self._release(db)
         except sqlite3.Error as error:
-            raise translate_error(error) from error
+            raise self._note_error(error) from error
 
     def fetch_all(self, query: str, *values: object) -> list[Any]:
         """Return the rows of one statement, which is consistent without an explicit transaction."""
@@ -201,7 +209,7 @@ class ReaderPool:
             finally:
                 self._release(db)
         except sqlite3.Error as error:
-            raise translate_error(error) from error
+            raise self._note_error(error) from error
 
     def _acquire(self) -> sqlite3.Connection:
         with self._lock:

@@ -168,6 +168,9 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def usage_by_user(self) -> dict[UserName, int]:
         return dict(self._readers.fetch_all(STORED_BYTES_SQL))
 
+    def known_damage(self) -> str:
+        return self._readers.damage
+
     def disk_space(self) -> DiskSpace:
         """Return the disk's size and free space, counting free database pages. Also recreates the ballast."""
         self._ballast.reserve()

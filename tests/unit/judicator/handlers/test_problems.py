@@ -74,6 +74,11 @@ def test_a_disk_without_bytes_or_inodes_is_a_problem(world, free, inodes) -> Non
     assert codes(world) == ["disk_full"]
 
 
+def test_damage_that_a_request_has_met_is_a_problem(world, monkeypatch) -> None:
+    monkeypatch.setattr(world.store, "known_damage", lambda: "A page is malformed.")
+    assert codes(world) == ["store_damaged"]
+
+
 def test_a_failing_bucket_is_a_problem_until_it_works_again(world: JudicatorHarness) -> None:
     world.blobs.is_failing = True
     assert codes(world) == ["bucket_failing"]
