@@ -2,6 +2,7 @@
 
 import io
 import os
+import stat
 
 from accord.apps.workspaces.guest.layers import ChangeTracker, apply_layer
 
@@ -18,3 +19,15 @@ def test_extended_attributes_keep_any_name(tmp_path, monkeypatch):
     file.unlink()
     apply_layer(io.BytesIO(layer.getvalue()))
     assert {name: os.getxattr(file, name) for name in attributes} == attributes
+
+
+def test_a_file_that_a_socket_has_replaced_does_not_come_back(tmp_path, monkeypatch):
+    os.mknod(file := tmp_path / "file", stat.S_IFSOCK)
+    monkeypatch.chdir("/")
+    tracker, layer = ChangeTracker(), io.BytesIO()
+    tracker.record({str(file)[1:]: file.stat()}, 0, set())
+    tracker.write_layer(layer, 0)
+    file.unlink()
+    file.write_text("the image's")
+    apply_layer(io.BytesIO(layer.getvalue()))
+    assert not file.exists()

@@ -135,9 +135,9 @@ def _list_parents(path: str) -> Iterator[str]:
 
 
 def _hides_lower(path: str, status: os.stat_result) -> bool:
-    """Return whether an entry is an overlayfs whiteout, or an opaque directory."""
+    """Return whether an entry is a whiteout, an opaque directory, or a socket, which is not saved."""
     if not stat.S_ISDIR(status.st_mode):
-        return stat.S_ISCHR(status.st_mode)
+        return stat.S_ISCHR(status.st_mode) or stat.S_ISSOCK(status.st_mode)
     try:
         return os.getxattr(path, _OPAQUE_XATTR, follow_symlinks=False) == b"y"
     except OSError:  # it has none
