@@ -148,6 +148,11 @@ def test_hard_links_exact_times_and_the_removal_of_a_deep_tree_survive_a_pause(c
     assert workspace.run(describe) == before
 
 
+def test_the_calls_of_package_managers_and_su_seem_to_succeed(create):
+    calls = "os.chown('.', 5, 5); os.setpriority(0, 0, 5); os.setuid(5); print(os.getuid())"
+    assert create().run(f'python3 -c "import os; {calls}"') == "0\n"
+
+
 def test_a_command_that_cannot_exist_is_refused_instead_of_given_an_exit_code(create):
     workspace = create()
     with pytest.raises(AccordClientError, match="NUL"):

@@ -43,9 +43,10 @@ _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _RANDOM_UUID_PATH = Path("/proc/sys/kernel/random/uuid")
 _SYSCALLS: dict[str, dict[str, tuple[int, ...]]] = {
     # With one uid, package managers work only if changing owners and users seems to succeed.
+    # su also needs that of setpriority, which comes last.
     "skip": {
-        "x86_64": (92, 93, 94, 260, 105, 106, 113, 114, 116, 117, 119, 122, 123),
-        "aarch64": (54, 55, 143, 144, 145, 146, 147, 149, 151, 152, 159),
+        "x86_64": (92, 93, 94, 260, 105, 106, 113, 114, 116, 117, 119, 122, 123, 141),
+        "aarch64": (54, 55, 143, 144, 145, 146, 147, 149, 151, 152, 159, 140),
     },
     # ptrace, for debuggers.
     "allow": {"x86_64": (101,), "aarch64": (117,)},
