@@ -43,23 +43,32 @@ _REFERENCE_PATTERN = re.compile(
 )
 _COPY_SCRIPT = r"""
 set -e
-files=$(mktemp -d)
-trap 'rm -rf "$files" "$1"' EXIT
+copy_directory() (
+    for entry in "$1"/*; do  # cp does not follow a link such as /bin
+        if [ -d "$entry" ] && [ ! -L "$entry" ] && [ -d "$2/${entry##*/}" ]; then
+            copy_directory "$entry" "$2/${entry##*/}"; rm -rf -- "$entry"
+        fi
+    done
+    cp -a -- "$1/." "$2/"
+)
+archive=$1 files=$(mktemp -d)
+trap 'rm -rf "$files" "$archive"' EXIT
 tar -xzf "$1" -C "$files" --no-same-owner 2>/dev/null || tar -xf "$1" -C "$files" --no-same-owner
 [ -z "$4" ] || chmod -R "$4" "$files"/* "$files"/.[!.]* 2>/dev/null || true
 target=$3
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 cd "$files"
+shopt -s dotglob 2>/dev/null || true
 [ -e "$2" ] || [ -L "$2" ] && set -- "$2" || { IFS='
 '; set -- $2; }
 for source; do
-    if [ -d "$source" ] && [ ! -L "$source" ]; then mkdir -p "$target"; cp -a "$source/." "$target/"
+    if [ -d "$source" ] && [ ! -L "$source" ]; then mkdir -p "$target"; copy_directory "$source" "$target"
     else
         case $target in
             */ | */.) mkdir -p "$target" ;;
             *) [ $# = 1 ] && mkdir -p "${target%/*}/" || mkdir -p "$target" ;;
         esac
-        cp -a "$source" "$target"
+        cp -a -- "$source" "$target"
     fi
 done
 """
@@ -178,7 +187,8 @@ class Build:
             self._run_command(session, replace(setup, cwd="/"), 'mkdir -p "$HOME"', name)
             return replace(setup, user=name)
         if step.kind == "WORKDIR":
-            script = f"mkdir -p -- {shlex.quote(first)} && cd -- {shlex.quote(first)} && pwd"
+            directory = shlex.quote(self._expand(session, setup, first))
+            script = f"mkdir -p -- {directory} && cd -- {directory} && pwd"
             return replace(setup, cwd=self._run_command(session, setup, script).strip())
         if step.kind == "ENV":
             pairs = zip(step.args[::2], step.args[1::2], strict=False)
@@ -186,7 +196,8 @@ class Build:
             return replace(setup, env={**setup.env, **added})
         if step.kind == "COPY" and step.archive is not None:
             session.run_helper("write", "/tmp/.accord-copy", stdin=self._read_blob(step.archive))  # noqa: S108 - the workspace's
-            arguments = shlex.join(["/tmp/.accord-copy", first, second, mode])  # noqa: S108
+            target = self._expand(session, setup, second)
+            arguments = shlex.join(["/tmp/.accord-copy", first, target, mode])  # noqa: S108
             self._say(self._run_command(session, setup, f"set -- {arguments}\n{_COPY_SCRIPT}"))
         else:
             self._say(self._run_command(session, setup, first, second))

@@ -149,6 +149,21 @@ def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
         e2b.Template.build(e2b.Template().from_image("example.org/box"), "refused")
 
 
+def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
+    (tmp_path / "link").mkdir()
+    for name in (".a.txt", "-b.txt", "link/c"):
+        (tmp_path / name).touch()
+    template = e2b.Template(file_context_path=tmp_path).from_template("base")
+    steps = template.set_envs({"APP": "/app"}).set_workdir("$APP")
+    steps.run_cmd("mkdir real; ln -s real link").copy(".", ".").copy("*.txt", "${APP}/texts/")
+    e2b.Template.build(steps, "copied")
+    with Sandbox.create("copied") as box:
+        assert sorted(box.commands.run("find /app /tmp -type f").stdout.split()) == [
+            f"/app/{name}"
+            for name in ("-b.txt", ".a.txt", "real/c", "texts/-b.txt", "texts/.a.txt")
+        ]
+
+
 def test_others_cannot_use_a_sandbox(server):
     with Sandbox.create() as box:
         with pytest.raises(e2b.NotFoundException):
