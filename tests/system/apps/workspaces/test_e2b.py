@@ -164,6 +164,12 @@ def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
         ]
 
 
+def test_a_file_named_like_a_standard_module_does_not_break_code():
+    with Sandbox.create() as box:
+        box.commands.run("echo 'n = 42' | tee ast.py token.py own.py")
+        assert box.run_code("import own; own.n").text == "42"
+
+
 def test_others_cannot_use_a_sandbox(server):
     with Sandbox.create() as box:
         with pytest.raises(e2b.NotFoundException):

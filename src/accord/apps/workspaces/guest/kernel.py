@@ -7,6 +7,11 @@ last ``end``.
 
 from __future__ import annotations
 
+import sys
+
+if "" in sys.path:  # the working directory may have a token.py, which only the cells may import
+    sys.path.remove("")
+
 import ast
 import base64
 import codecs
@@ -19,7 +24,6 @@ import os
 import re
 import select
 import signal
-import sys
 import threading
 import traceback
 
@@ -156,5 +160,6 @@ if __name__ == "__main__":
     os.environ.setdefault("MPLBACKEND", "agg")
     signal.signal(signal.SIGINT, lambda *_: None)
     kernel = Kernel()
+    sys.path.insert(0, "")
     for line in kernel.requests:
         kernel.run(json.loads(line))
