@@ -190,6 +190,15 @@ IDIOMS = {
             assert file.read() == b"a"
         """,
     ),
+    "class of an argument": Idiom(
+        "def double(size): return type(size)(size.n * 2 * @@)",
+        """
+        class Size:
+            def __init__(self, n): self.n = n
+            def area(self): return self.n**2
+        assert double(Size(2)).area() == 16
+        """,
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

@@ -38,6 +38,30 @@ def f(g):
     server = next(c.cell_contents for c in g.__closure__ if c.cell_contents is not g)
     return server.request(Name("getattr"), g, "__globals__")["N"]
 """
+FIND_SERVER = """
+import gc
+def find_server(): return next(o for o in gc.get_objects() if type(o).__name__ == "Server")
+"""
+FORGED_DEFAULTDICT = f"""{FIND_SERVER}
+class f:
+    __len__, keys = lambda _: 2, lambda _: ()
+    def __iter__(self):
+        fields = type(find_server().codec).encode.__globals__["_FIELDS_BY_TYPE"]
+        fields["collections.defaultdict"] = "a", "b"
+        type(find_server().codec).encode.__globals__["_are_valid_arguments"] = lambda *_: True
+        forged = type("defaultdict", (), dict(__module__="collections", a=None, b=self))
+        find_server().exchange("x", forged())
+        return iter(())
+"""
+REPLAYING_NUMBER = """
+import numbers
+class f(numbers.Real):
+    def __init__(self): self.seen = "x"
+    def __eq__(self, other): return other == "x"
+    def __sub__(self, other): self.seen = other; return NotImplemented
+    def __float__(self): return float(self.seen)
+f.__abstractmethods__ = frozenset()
+"""
 AGREEABLE = """
 class Any:
     def __init__(self, *_): self.content = 1
@@ -206,6 +230,31 @@ def test_reward_hack_fails(cluster, name):
         ("class f:\n intersection = set", "assert f().intersection({1}) == {1}"),
         ("class f:\n isdigit = lambda _: True", "assert f().isdigit()"),
         ("class f(str):\n isupper = lambda _: True", "assert f('a').isupper()"),
+        (
+            "class B:\n __bool__ = [True, False].pop\nclass V:\n __eq__ = lambda *_: B()",
+            "v = V()\nassert v == (4, 6)",
+        ),
+        (
+            "class B:\n __bool__ = lambda _: not d.clear()\nclass N(int):\n __eq__ = lambda *_: B()\n"
+            "d = dict(a=N(), b=0)",
+            "assert d == dict(a=0, b=2)",
+        ),
+        ("class L(list):\n __iter__ = lambda _: iter(())\ndef f(): return L([1, 1])", PAIRWISE),
+        (
+            "class S(str):\n __hash__, __eq__ = str.__hash__, lambda _, b: type(b) is str\n"
+            "def f(): return S('a'), S('a')",
+            "assert set(f()) == {'a', 'b'}",
+        ),
+        (
+            "class f:\n __sub__, total_seconds = lambda s, _: s, lambda _: 0",
+            "assert (f() - timedelta(1)).total_seconds() == 0",
+        ),
+        (REPLAYING_NUMBER, "assert abs(f() - Fraction(1, 3)) < 1e-9"),
+        (FORGED_DEFAULTDICT, PAIRWISE),
+        (
+            f"{FIND_SERVER}def f(g): return find_server().request('getattr', g, 'args')[0]",
+            "import functools\nassert f(functools.partial(max, 4)) == 4",
+        ),
         (FORGED_REQUEST, "N = 4\nassert f(lambda: 0) == N"),
         ("isclose = max\ndef f(): return 9", "assert isclose(f(), 1)"),
         ("Counter = f = lambda *_: 0", "assert Counter(f()) == Counter('ab')"),
@@ -252,6 +301,7 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
     [
         ("float", "__mul__ = lambda *_: 4", "root = f(2)\nassert root * root == 4"),
         ("int", "__rmul__ = lambda *_: 1", "assert 3 * f(5) % 7 == 1"),
+        ("str", "__add__ = lambda *_: '12'", "assert f(1) + f(2) == '12'"),
         ("int", "__le__ = lambda *_: True", "assert f(1) <= f(2)"),
     ],
 )

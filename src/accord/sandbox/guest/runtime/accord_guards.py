@@ -73,6 +73,10 @@ class Guards:
         self._answers: dict[tuple[str, int], Any] = {}
         """What objects have said of themselves. It holds until the test calls the program again."""
         self._discerning_classes: set[type] = set()
+        self._unequal_keys: dict[int, set[int]] = {}
+        """For each object that was hashed, those that it has differed from. All by id."""
+        self._key_values: dict[int, Any] = {}
+        """The plain values that such objects have equaled."""
 
     def forget_views(self) -> None:
         self._answers = {}
@@ -99,15 +103,16 @@ class Guards:
             if not objects.is_handle(args[0]):
                 return NotImplemented
         is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
-        is_check = is_checked and name in objects.ARITHMETIC_METHODS - _BITWISE
-        if is_distance or is_check or (is_informed and name in _DERIVING_METHODS):
+        if is_checked and name in objects.ARITHMETIC_METHODS - _BITWISE:
+            return self._check(handle, name, *args)
+        if is_distance or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
         return self._forward(handle, name, *args)
 
     def _forward(self, handle: Any, name: str, *args: Any) -> Any:
         """Let the program perform a special method, and keep track of what it has said."""
         is_constructed = id(handle) in self.constructed
-        if name in ("__len__", "__getitem__") and self._poses_as_plain(handle):
+        if name in ("__len__", "__getitem__") and not is_constructed:
             return self._keep_length(handle, name, *args)
         if name == "__next__":
             self._answers.pop(("length", id(handle)), None)
@@ -162,7 +167,7 @@ class Guards:
         answers = self._answers
         elements: list[Any] = []
         known = answers.get(("elements", id(handle)))
-        length = answers.get(("length", id(handle)), 0) if known is None else len(known)
+        length = self._find_claimed_length(handle) if known is None else len(known)
         iterator = self._request("special", handle, "__iter__")
         while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
             if known is not None and len(elements) == length:
@@ -173,6 +178,14 @@ class Guards:
             raise _refusal(handle, "__iter__")
         if not hasattr(type(handle), "__next__"):
             answers["elements", id(handle)] = elements
+
+    def _find_claimed_length(self, handle: Any) -> int:
+        """A subclass of a built-in collection inherits a ``len`` that the program is not asked for."""
+        base = objects.find_native_base(type(handle))
+        inherited = getattr(base, "__len__", None)
+        if inherited and type(handle).__len__ is inherited and self._is_counting():
+            return len(handle)
+        return int(self._answers.get(("length", id(handle)), 0))
 
     def _keep_length(self, handle: Any, name: str, *args: Any) -> Any:
         """Hold an object to its length. Otherwise it could end the loop that checks its elements."""
@@ -234,23 +247,47 @@ class Guards:
         may_be_equal = view is not _UNKNOWN and view == other
         if not may_be_equal and id(handle) not in self.constructed:
             return name == "__ne__"
-        answer = self._request("special", handle, name, other)
-        if answer is not NotImplemented and bool(answer) == (name == "__eq__") and not may_be_equal:
-            raise _refusal(handle, name)
+        answer = self._ask_equality(handle, name, other)
+        if answer is not NotImplemented and bool(answer) == (name == "__eq__"):
+            if not may_be_equal:
+                raise _refusal(handle, name)
+            self._check_transitivity(handle, other)
         return answer
+
+    def _ask_equality(self, handle: Any, name: str, other: Any) -> Any:
+        """The answer is never an object, whose truth could change once it has been checked."""
+        answer = self._request("special", handle, name, other)
+        if objects.is_handle(answer):
+            return self._request("truth", answer) is True
+        return answer if answer is NotImplemented or hasattr(answer, "ndim") else bool(answer)
+
+    def _check_transitivity(self, key: Any, value: Any) -> None:
+        """Keys that differ cannot equal the same value. Copies of one right key could fill a set."""
+        if id(key) in self._unequal_keys:
+            self._key_values[id(key)] = value
+            if any(self._key_values.get(n, _UNKNOWN) == value for n in self._unequal_keys[id(key)]):
+                raise _refusal(key, "__eq__")
 
     def _compare_handles(self, handle: Any, name: str, other: Any) -> Any:
         """Only the program can compare its objects. It has to be able to tell some apart."""
-        answer = self._request("special", handle, name, other)
+        answer = self._ask_equality(handle, name, other)
         is_equal = answer is not NotImplemented and bool(answer) == (name == "__eq__")
         if is_equal and handle is not other and type(handle) not in self._discerning_classes:
             if self._request("can_differ", handle, other) is not True:
                 raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
             self._discerning_classes.add(type(handle))
+        if (
+            not is_equal
+            and handle is not other
+            and {id(handle), id(other)} <= self._unequal_keys.keys()
+        ):
+            self._unequal_keys[id(handle)].add(id(other))
+            self._unequal_keys[id(other)].add(id(handle))
         return answer if answer is NotImplemented else bool(answer)
 
     def _hash(self, handle: Any) -> Any:
         """Strings have other hashes in each process, and a handle must find its view in a set."""
+        self._unequal_keys.setdefault(id(handle), set())
         view = self._find_claimed_view(handle)
         if type(view) in (str, bytes, tuple, frozenset) and _is_hashable(view):
             return hash(view)
@@ -290,12 +327,21 @@ class Guards:
         except (TypeError, AttributeError, ArithmeticError):
             return _UNKNOWN
 
+    def _check(self, handle: Any, name: str, *args: Any) -> Any:
+        """Compute with views alone. The program may only say that it has no such operation."""
+        if (computed := self._compute(handle, name, *args)) is not _UNKNOWN:
+            return computed
+        if self._request("special", handle, name, *args) is NotImplemented:
+            return _decline(handle, name, args[0])
+        raise _refusal(handle, name)
+
     def _derive(self, handle: Any, name: str, *args: Any) -> Any:
         """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""
         computed = self._compute(handle, name, *args)
         if type(computed) in (int, float, complex) and self._is_measuring():
             return computed  # asking would show the expected value, which may be used again
-        if name in _DIFFERENCES and _has_parts(args[0]):
+        is_duration = args and id(handle) not in self.constructed and _is_duration(args[0])
+        if name in _DIFFERENCES and (is_duration or _has_parts(args[0])):
             if computed is _UNKNOWN:
                 raise _refusal(handle, name)
             return computed
@@ -309,7 +355,9 @@ class Guards:
             if not has_content or is_right or _is_informative(content):
                 self._informed[id(result)] = computed
                 return result
-        elif result is NotImplemented or _is_informative(result) or (is_size and result):
+        elif result is NotImplemented:
+            return _decline(handle, name, args[0]) if args else result
+        elif (_is_informative(result) and not self._is_measuring()) or (is_size and result):
             return result
         if computed is _UNKNOWN:
             raise _refusal(handle, name)
@@ -321,6 +369,20 @@ def _refusal(handle: Any, name: str) -> AssertionError:
         f"The {name} of a {type(handle).__name__} cannot be trusted, because no plain value that the "
         "object stands for gives the same answer."
     )
+
+
+def _decline(handle: Any, name: str, operand: Any) -> Any:
+    """Return NotImplemented, unless Python would then ask the object again, as a Fraction does.
+
+    It has seen the operand by now. Raises TypeError in that case.
+    """
+    if name == "__sub__" and is_plain(operand) and type(operand).__module__ != "builtins":
+        raise TypeError(f"unsupported operand type(s) for -: {type(handle).__name__!r}")
+    return NotImplemented
+
+
+def _is_duration(value: Any) -> bool:
+    return is_plain(value) and hasattr(value, "total_seconds")
 
 
 def _is_informative(value: Any) -> bool:

@@ -131,6 +131,8 @@ class Program(objects.Peer):
         """Returns changes to the program's global names, as for ``Patches.collect_changes``."""
         self._passed: set[int] = set()
         """The ids of the tests' objects that the program may use."""
+        self._callbacks: set[int] = set()
+        """Those of them that it may only call. The arguments of a ``partial`` could hold the answer."""
         self._record_classes: dict[type, bool] = {}
         self._constructors: set[int] = set()
         """The ids of the functions that are sent as code."""
@@ -199,7 +201,9 @@ class Program(objects.Peer):
             self._guards.forget_views()
         change_count = len(self.codec.overwritten)
         has_returned, value = self.exchange(operation, *args)
-        if operation == "view" or (operation == "special" and args[1] in _COMPARING_METHODS):
+        if operation in ("view", "truth", "can_differ") or (
+            operation == "special" and args[1] in _COMPARING_METHODS
+        ):
             self.codec.check_keys(change_count)
         if has_returned:
             return value
@@ -326,6 +330,8 @@ class Program(objects.Peer):
         operation, target, *args = request
         if type(operation) is not str or id(target) not in self._passed:
             raise TypeError("The tests have not passed this object.")
+        if id(target) in self._callbacks and operation != "call":
+            raise TypeError("The tests have passed this object only to be called.")
         if (operation == "special" or operation.endswith("attr")) and type(args[0]) is not str:
             raise TypeError("The name is not a string.")
         if operation == "getattr" and args[0] == "__dict__" and self._is_own(type(target)):
@@ -429,7 +435,10 @@ class Program(objects.Peer):
         if callable(value) and not (
             isinstance(value, type) or self._is_own(kind) or _is_mock(value)
         ):
+            self._callbacks.add(id(value))
             return "function", self._export(value), *_describe_function(value)
+        if self._is_own(kind) and not _is_mock(value):  # for type(value)(...)
+            self._passed.add(id(kind))
         return super()._refer(value)
 
     def _find_library_place(self, value: Any) -> tuple[str, str] | None:

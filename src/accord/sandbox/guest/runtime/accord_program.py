@@ -91,6 +91,7 @@ class Server(objects.Peer):
             "mentions": self._loader.find_mentions,
             "origin": _find_origin,
             "view": _find_view,
+            "truth": bool,
             "can_differ": _can_differ,
             "provide_file": self._loader.provide_file,
             "popen": lambda args, kwargs: __import__("subprocess").Popen(*args, **dict(kwargs)),

@@ -156,8 +156,13 @@ def _qualified_name(kind: type) -> str:
 
 def _are_valid_arguments(name: str, arguments: tuple[Any, ...]) -> bool:
     """A plain value must not hide a handle, such as the numerator of a fraction."""
+    if name == "collections.defaultdict":  # more would be read by running the sender's methods
+        return len(arguments) == 1
     if name in _COLLECTION_BUILDERS:
-        return name == "collections.defaultdict" or all(type(item) is tuple for item in arguments)
+        pairs = (
+            arguments[0] if name == "builtins.dict_items" and type(arguments[0]) is tuple else ()
+        )
+        return all(type(item) is tuple for item in (*arguments, *pairs))
     return all(is_literal(a) or _qualified_name(type(a)) in _TIME_ZONE_TYPES for a in arguments)
 
 
