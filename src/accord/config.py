@@ -57,6 +57,7 @@ DEFAULT_POLICY = Policy(retry_jitter=0.2)
 INTERNAL_FIELDS = {
     "judicator": ("name", "reconnect", "blob_grace"),
     "executor": ("poll", "lease", "benchmark"),
+    "sandbox": ("max_archive_entries", "max_output_files"),
     "trust": ("daily_quota", "quarantine_after", "suspension"),
     "policy": (
         "initial_retry_delay",

@@ -168,7 +168,6 @@ Language = Annotated[
 ]
 UserFilter = Annotated[str | None, Option(help="Filter by user.")]
 Since = Annotated[str | None, Option(help="Only those submitted at this time or later (ISO 8601).")]
-Until = Annotated[str | None, Option(help="Only those submitted before this time (ISO 8601).")]
 SearchText = Annotated[
     str | None, Option("--search", help="Filter by name substring or id prefix.")
 ]

@@ -24,7 +24,6 @@ from accord.cli.options import (
     SearchText,
     Since,
     Token,
-    Until,
     Url,
     UserFilter,
     Wait,
@@ -353,7 +352,6 @@ def list_batches(
     label: Labels = None,
     user: UserFilter = None,
     since: Since = None,
-    until: Until = None,
     text: SearchText = None,
     limit: Limit = 20,
     json: Json = False,
@@ -369,7 +367,6 @@ def list_batches(
         "label": label,
         "user": user,
         "since": since,
-        "until": until,
         "search": text,
     }
     with connect(url, token) as client:

@@ -16,7 +16,6 @@ from accord.cli.options import (
     Since,
     TaskId,
     Token,
-    Until,
     Url,
     UserFilter,
     Wait,
@@ -100,7 +99,6 @@ def list_tasks(
     batch: Annotated[str | None, Option(help="Only tasks of this batch.")] = None,
     user: UserFilter = None,
     since: Since = None,
-    until: Until = None,
     text: SearchText = None,
     dead: Annotated[
         str | None,
@@ -111,7 +109,6 @@ def list_tasks(
         ),
     ] = None,
     limit: Limit = 20,
-    oldest: Annotated[bool, Option("--oldest", help="Oldest first.")] = False,
     json: Json = False,
     url: Url = None,
     token: Token = None,
@@ -126,10 +123,8 @@ def list_tasks(
         "batch": batch,
         "user": user,
         "since": since,
-        "until": until,
         "search": text,
         "dead_letter_group": dead,
-        "order": "oldest" if oldest else None,
     }
     with connect(url, token) as client:
         tasks = client.list(limit=limit, **filters)
