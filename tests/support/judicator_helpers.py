@@ -65,7 +65,7 @@ class FakeExecutor:
         }
         self.info = ExecutorInfo(**fields | info_fields)
         self.held: dict[tuple[TaskId, int], HeldReplica] = {}
-        self._judicator = judicator
+        self.judicator = judicator
         self._sequence = 0
 
     def report(self, **fields: Any) -> ReportResponse:
@@ -73,7 +73,7 @@ class FakeExecutor:
         self._sequence += 1
         fields = {"sequence": self._sequence, **fields}
         report = Report(executor=self.info.name, registration=self.info.registration, **fields)
-        response = self._judicator.report(report)
+        response = self.judicator.report(report)
         assert response.sequence == report.sequence
         return response
 

@@ -51,10 +51,12 @@ class Executor:
         self.registration = RegistrationId(f"registration-of-{name}")
         self.languages = {"python": "Python 3.11.2", "cpp": "g++ 12.2.0"}
         self.isolation = "bwrap+cgv2"
+        self.slots = 2
         self._sequence = 0
         self._held: dict[tuple[TaskId, int], HeldReplica] = {}
 
-    def _report(self, **fields: Any) -> Any:
+    def report(self, **fields: Any) -> Any:
+        """Send a report with the next sequence number."""
         hello = self._info() if self._sequence == 0 else None
         self._sequence += 1
         return self._judicator.report(
@@ -75,16 +77,16 @@ class Executor:
             languages=self.languages,
             cores=2,
             memory=8 << 30,
-            slots=2,
+            slots=self.slots,
             isolation=Isolation(level=self.isolation, checks={"read_shadow": "blocked"}),
         )
 
     def register(self) -> None:
-        self._report(poll=True)
+        self.report(poll=True)
 
     def take(self, wait: float = 20.0) -> Assignment:
         """The next replica to run."""
-        response = self._report(
+        response = self.report(
             poll=True, vacant=1, wait=wait, held_replicas=tuple(self._held.values())
         )
         assignment: Assignment = response.assign[0]
@@ -96,7 +98,7 @@ class Executor:
 
     def cancelled(self) -> list[tuple[TaskId, int]]:
         """Poll and return the replicas that the judicator wants killed."""
-        response = self._report(poll=True, wait=20.0, held_replicas=tuple(self._held.values()))
+        response = self.report(poll=True, wait=20.0, held_replicas=tuple(self._held.values()))
         return list(response.cancel)
 
     def report_phase(self, job: Assignment, phase: Phase) -> None:
@@ -104,12 +106,12 @@ class Executor:
             task=job.task.id, number=job.number, registration=job.registration, phase=phase
         )
         self._held[(job.task.id, job.number)] = held
-        self._report(poll=False, progress=(held,))
+        self.report(poll=False, progress=(held,))
 
     def print(self, job: Assignment, offset: int, data: bytes, stream: str = "stdout") -> None:
         """Report live output."""
         chunk = Chunk(task=job.task.id, number=job.number, stream=stream, offset=offset, data=data)
-        self._report(poll=False, output=(chunk,))
+        self.report(poll=False, output=(chunk,))
 
     def finish(
         self, job: Assignment, end: Result | Failure | None, *, killed: bool = False
@@ -123,7 +125,7 @@ class Executor:
             killed=killed,
         )
         self._held.pop((job.task.id, job.number), None)
-        self._report(poll=False, finished=(finished,))
+        self.report(poll=False, finished=(finished,))
 
 
 class ClosingClient(FlaskClient):

@@ -37,6 +37,9 @@ PROGRAMS = dict(
 """Programs that show what a Python looks like from inside, by name."""
 DEFAULT_ENV = {"X": "ü", "TZ": "Asia/Tokyo"}
 
+SLOT_UID = FIRST_UID if os.geteuid() == 0 else os.geteuid()
+"""The uid of slot 0."""
+
 
 @pytest.fixture(scope="module")
 def provider():
@@ -227,7 +230,7 @@ for fd in range(3, 50):
 """
     sandbox = provider.open(0, DISK_BYTES, user="ann")
     sandbox.write("main.py", [program.encode()])
-    uid = provider._uid_for_slot(0)  # only this uid may change the limit
+    uid = SLOT_UID  # only this uid may change the limit
     argv = ["/usr/bin/prlimit", f"--pid={sandbox.init_pid}", "--nproc=1:1"]
     subprocess.run(
         argv, check=True, user=uid, group=uid, extra_groups=[] if os.geteuid() == 0 else None
@@ -378,7 +381,7 @@ def test_fresh_interpreter_has_its_own_hash_seed(provider):
 def test_every_attack_of_the_self_test_fails(provider, monkeypatch):
     """Runs the attacks as main.py."""
     usual = LinuxSandbox.run
-    test = SelfTest(provider._spawner, provider.python, provider._uid_for_slot(0))
+    test = SelfTest(provider._spawner, provider.python, SLOT_UID)
     first = "from __future__ import annotations\n"
     probe = "assert 'ACCORD_LINE' in open('/proc/self/environ').read()\n"
     source = test._source.replace(first, first + probe).encode()

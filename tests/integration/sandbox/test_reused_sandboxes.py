@@ -19,6 +19,7 @@ from accord.sandbox.accounting.base import UsageTotal
 from accord.sandbox.launch import code_bundle
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.pool import RunningSandbox, wait_for_exit
+from accord.syscalls import pidfd_open
 from tests.integration.sandbox.test_sandbox import SETTINGS, leakable_resources
 from tests.support.leaks import open_descriptors
 from tests.support.missing_dependency import skip_missing_dependency
@@ -366,10 +367,10 @@ def consecutive_init_pids(provider, between=lambda sandbox: None, **other):
     pids = []
     for extra in ({}, other):
         sandbox = provider.open(**{**defaults, **extra})
-        pids.append((sandbox._started.pid, sandbox._started.pidfd))
+        pids.append(sandbox.init_pid)
         between(sandbox)
         sandbox.close()
-    return pids[0][0], pids[1][0]
+    return pids
 
 
 def test_sandbox_is_reused_for_the_same_user(dedicated_provider):
@@ -411,7 +412,7 @@ def test_sandbox_without_user_is_not_reused(dedicated_provider):
     pids = []
     for _ in range(2):
         sandbox = dedicated_provider.open(0, DISK_BYTES)
-        pids.append(sandbox._started.pid)
+        pids.append(sandbox.init_pid)
         sandbox.close()
     assert pids[0] != pids[1]
 
@@ -497,21 +498,21 @@ def test_deleted_but_open_file_prevents_reuse(dedicated_provider):
     bash(sandbox, "echo secret > hidden")
     files = sandbox.collect(["hidden"], 1, 100)
     next(files)  # whose descriptor keeps the file
-    pid = sandbox._started.pid
+    pid = sandbox.init_pid
     sandbox.close()
     files.close()
     sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
-    assert sandbox._started.pid != pid
+    assert sandbox.init_pid != pid
     sandbox.close()
 
 
 def test_init_claim_of_a_clean_sandbox_is_verified(dedicated_provider, monkeypatch):
     sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
     monkeypatch.setattr(sandbox._running, "_empty_usage", [(0, 0)] * 3)
-    pid = sandbox._started.pid
+    pid = sandbox.init_pid
     sandbox.close()
     sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
-    assert sandbox._started.pid != pid
+    assert sandbox.init_pid != pid
     sandbox.close()
 
 
@@ -547,7 +548,7 @@ def test_a_spare_is_made_for_the_next_user(dedicated_provider):
     dedicated_provider.open(0, DISK_BYTES, user=USER).close()
     spare = wait_for_spare(dedicated_provider)
     sandbox = dedicated_provider.open(0, DISK_BYTES, user="bob")
-    assert sandbox._running is spare
+    assert sandbox.init_pid == spare.started.pid
     assert probe_state(sandbox)
     sandbox.close()
     assert wait_for_spare(dedicated_provider) is not spare
@@ -556,12 +557,13 @@ def test_a_spare_is_made_for_the_next_user(dedicated_provider):
 def test_an_idle_slot_keeps_only_one_sandbox(dedicated_provider, monkeypatch):
     monkeypatch.setattr("accord.sandbox.pool._SPARE_TTL_SECONDS", 0.05)
     sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
+    pid = sandbox.init_pid
     spare = os.dup(wait_for_spare(dedicated_provider).started.pidfd)
     sandbox.close()
     assert wait_for_exit(spare, 30.0)
     os.close(spare)
     again = dedicated_provider.open(0, DISK_BYTES, user=USER)
-    assert again._running is sandbox._running
+    assert again.init_pid == pid
     again.close()
 
 
@@ -570,7 +572,7 @@ def test_idle_sandboxes_are_closed():
     provider._pool._idle_ttl = 0.2
     try:
         sandbox = provider.open(0, DISK_BYTES, user=USER)
-        pidfd = os.dup(sandbox._started.pidfd)
+        pidfd = pidfd_open(sandbox.init_pid)
         spare = os.dup(wait_for_spare(provider).started.pidfd)
         sandbox.close()
         assert wait_for_exit(pidfd, 10.0)
@@ -602,17 +604,18 @@ def test_many_tasks_leave_nothing_behind(monkeypatch, tmp_path):
 
 def test_closing_the_provider_closes_every_sandbox():
     provider = make_provider()
-    before = len(open_descriptors())
+    before, threads = len(open_descriptors()), set(threading.enumerate())
     idle = provider.open(0, DISK_BYTES, user=USER)
-    pidfds = [os.dup(idle._started.pidfd)]
+    pidfds = [pidfd_open(idle.init_pid)]
     idle.close()
     pidfds.append(os.dup(wait_for_spare(provider).started.pidfd))
+    (worker,) = (one for one in set(threading.enumerate()) - threads if one.name == "sandbox-pool")
     provider.close()
     assert all(wait_for_exit(fd, 10.0) for fd in pidfds)
     for fd in pidfds:
         os.close(fd)
     assert len(open_descriptors()) < before
-    assert not provider._pool._worker.is_alive()
+    assert not worker.is_alive()
 
 
 def test_failure_to_create_a_spare_does_not_fail_the_task(dedicated_provider, monkeypatch):

@@ -32,6 +32,7 @@ from accord.sandbox.diagnose import diagnose
 from accord.sandbox.launch import bwrap
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
+from accord.syscalls import pidfd_open
 from tests.support.leaks import open_descriptors
 from tests.support.suites.sandbox_suite import (
     EXHAUSTS_ITS_UID,
@@ -213,12 +214,14 @@ def test_the_spawner_is_started_again_when_it_has_died():
 def test_provider_close_kills_sandboxes_and_is_idempotent():
     provider = make_provider()
     sandbox = provider.open(0, MIB)
+    pidfd = pidfd_open(sandbox.init_pid)
     provider.close()
     with tempfile.TemporaryFile() as file:  # reuses one of the provider's descriptor numbers
         provider.close()
         file.write(b"x")
         file.flush()
-    assert wait_for_exit(sandbox._started.pidfd, 10.0)
+    assert wait_for_exit(pidfd, 10.0)
+    os.close(pidfd)
     sandbox.close()
 
 
@@ -273,6 +276,7 @@ EXECUTOR = """
 import os, sys, threading
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
+from accord.syscalls import pidfd_open
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command

@@ -41,6 +41,12 @@ def store(path):
     store.close()
 
 
+def tamper(path, statement):
+    """Change the database behind the store's back."""
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute(statement)
+
+
 def open_files(path):
     """How many descriptors of this process are open on the store's files."""
     return sum(str(target).startswith(str(path)) for _, target in open_descriptors())
@@ -576,7 +582,7 @@ def test_empty_queues_are_pruned(path):
     store = SqliteStore(path, clock)
 
     def queue_keys():
-        with store._readers.snapshot() as db:
+        with closing(sqlite3.connect(path)) as db:
             return dict(db.execute("SELECT id, key FROM queues").fetchall())
 
     def add_pending(number, user):
@@ -634,9 +640,9 @@ def test_a_damaged_page_is_remembered_once_a_read_has_met_it(store, path):
         assert "malformed" in damaged.known_damage()
 
 
-def test_undecodable_document_raises_corrupt(store):
+def test_undecodable_document_raises_corrupt(store, path):
     store.add([task(1, replicas=(running(),))])
-    store._writer.execute(lambda db: db.execute("UPDATE tasks SET document = x'00'").rowcount)
+    tamper(path, "UPDATE tasks SET document = x'00'")
     with pytest.raises(Corrupt, match="Task"):
         store.tasks_held_by(ExecutorName("e1"), limit=1)
 
@@ -661,11 +667,11 @@ def test_a_task_that_is_updated_and_purged_in_one_commit_is_gone(store):
     assert store.get([task_id(1)]) == {}
 
 
-def test_stored_secret_never_appears_in_logs_or_errors(store, caplog):
+def test_stored_secret_never_appears_in_logs_or_errors(store, path, caplog):
     secret = b"the seed of the cluster's key..."
     caplog.set_level("DEBUG")
     assert store.put_if_absent("key", secret) == secret
-    store._writer.execute(lambda db: db.execute("DROP TABLE key_values").rowcount)
+    tamper(path, "DROP TABLE key_values")
     with pytest.raises(Unavailable) as caught:
         store.put_if_absent("key", secret)
     logged = caplog.text + caught.value.message + str(caught.value.fields)

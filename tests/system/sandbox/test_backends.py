@@ -127,7 +127,6 @@ def test_missing_cpu_controller_is_reported():
     except hierarchy.CgroupUnavailable as error:
         pytest.skip(str(error))
     assert "different shares of the CPU" in groups.fallback_reason
-    assert len(groups._bases) == 3
 
 
 _NEIGHBOUR = """

@@ -44,7 +44,7 @@ def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
     sandboxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
     try:
         for slot, sandbox in enumerate(sandboxes):
-            status = Path(f"/proc/{sandbox._started.pid}/status").read_text()
+            status = Path(f"/proc/{sandbox.init_pid}/status").read_text()
             uid = str(FIRST_UID + slot)
             assert f"Uid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
             assert f"Gid:\t{uid}\t{uid}\t{uid}\t{uid}\n" in status
@@ -64,7 +64,7 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 made = LinuxSandboxProvider(SandboxSettings(), SystemClock())
 box = made.open(0, 1 << 20)
-status = [Path(f"/proc/{pid}/status").read_text() for pid in ("self", box._started.pid)]
+status = [Path(f"/proc/{pid}/status").read_text() for pid in ("self", box.init_pid)]
 print([line for text in status for line in text.splitlines() if line.startswith("Groups")])
 made.close()
 """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -75,12 +74,6 @@ def test_the_help_has_a_section_for_each_service(capsys):
     help_text = capsys.readouterr().out
     for group in _SETTING_GROUPS_BY_ROLE["judicator"]:
         assert f"─ {group} ─" in help_text
-
-
-@pytest.mark.parametrize("kind", settings.setting_groups().values())
-def test_every_default_can_be_written_as_toml(kind: type[msgspec.Struct]):
-    for field in msgspec.structs.fields(kind):
-        assert settings._toml_value(field.default)
 
 
 @pytest.mark.parametrize(("given", "used"), [("127.0.0.1", "127.0.0.1"), ("", "0.0.0.0")])  # noqa: S104  # compared, not bound

@@ -154,7 +154,7 @@ def test_executor_gives_up_after_six_leases_without_a_response(tmp_path: Path):
             clock.wait_for_wait(0.075)  # the poll was broken, and is repeated after that pause
         if lease == 4:
             silent.wait_for_calls(2)
-    assert executor._terminated.wait(TIMEOUT_SECONDS)
+    assert executor.wait()
     assert executor.hung
     assert executor.failure is not None
     executor.stop()

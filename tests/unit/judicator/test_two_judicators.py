@@ -66,7 +66,7 @@ def disconnect(judicator: JudicatorService, machine: FakeExecutor) -> None:
 
 def switch_to(machine: FakeExecutor, judicator: JudicatorService) -> None:
     """Make the executor report to ``judicator`` from now on."""
-    machine._judicator = judicator
+    machine.judicator = judicator
 
 
 def test_executor_that_switches_judicators_is_not_lost(pair: Pair) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
@@ -22,11 +24,21 @@ class World:
     def __init__(self) -> None:
         self.clock = FakeClock()
         self.registry = MemoryRegistry(self.clock)
+        self.steps: list[Callable[[], float]] = []
         for name in "abc":
             self.announce(name)
 
     def announce(self, name: str) -> None:
         self.registry.announce(RegisteredJudicator(name=name, address=f"{name}:1"), TTL)
+
+    def make_loop(self, _name: str, step: Callable[[], float], _clock: object) -> SimpleNamespace:
+        """Stand in for a background loop, whose step only ``refresh`` runs."""
+        self.steps.append(step)
+        return SimpleNamespace(start=lambda: None)
+
+    def refresh(self) -> None:
+        for step in self.steps:
+            step()
 
     def choice(self, name: str = "e1", **extra) -> JudicatorSelector:
         return JudicatorSelector(self.registry, name, self.clock, SystemIds(), **extra)
@@ -34,9 +46,9 @@ class World:
 
 @pytest.fixture
 def world(monkeypatch):
-    # the tests do the background thread's work themselves
-    monkeypatch.setattr("accord.clock.BackgroundLoop.start", lambda self: None)
-    return World()
+    world = World()
+    monkeypatch.setattr("accord.rpc.failover.BackgroundLoop", world.make_loop)
+    return world
 
 
 def test_clients_spread_over_the_judicators(world):
@@ -63,14 +75,13 @@ def test_a_judicator_that_comes_back_is_not_overrun(world):
     choices = [world.choice(f"e{n}") for n in range(60)]
     firsts = [choice.addresses()[0] for choice in choices]
     world.registry.withdraw("a")
+    world.refresh()
     for choice in choices:
-        choice._refresh_members()
         assert "a:1" not in choice.addresses()
     world.announce("a")
     switched = []
     for _ in range(11):
-        for choice in choices:
-            choice._refresh_members()
+        world.refresh()
         switched.append(sum(choice.addresses()[0] == "a:1" for choice in choices))
         world.clock.advance(REBALANCE_JITTER_SECONDS / 10)
     assert switched[0] < switched[5] < switched[-1]
@@ -82,8 +93,8 @@ def test_expired_announcement_is_reported_once(world):
     choice = world.choice(on_departure=left.append)
     first = choice.addresses()[0]
     world.registry.withdraw(first[0])
-    choice._refresh_members()
-    choice._refresh_members()
+    world.refresh()
+    world.refresh()
     assert left == [first]
 
 
@@ -92,7 +103,7 @@ def test_last_list_is_kept_while_the_registry_is_down_or_empty(world, monkeypatc
     addresses = choice.addresses()
     for name in "abc":
         world.registry.withdraw(name)
-    choice._refresh_members()
+    world.refresh()
     assert choice.addresses() == addresses
 
     def away():

@@ -2,6 +2,7 @@
 
 import gzip
 import io
+import math
 import os
 import tarfile
 
@@ -144,7 +145,7 @@ def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
 
     def digests():
         for digest in list(all_digests):
-            blobs._blobs.pop(deleted, None)
+            blobs.sweep(set(all_digests) - {deleted}, math.inf, 0.0)
             yield digest
 
     monkeypatch.setattr(blobs, "digests", digests)
@@ -164,8 +165,8 @@ def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     flipped = replace(inline_content(b"c"), inline=b"d")
     readers = [task_reading(2000 + n, c) for n, c in enumerate((rotten, rotten, gone, flipped))]
     store.add(readers)
-    blobs._blobs[rotten.digest] = (b"rotten", 0.0)
-    del blobs._blobs[gone.digest]
+    blobs.sweep(set(blobs.digests()) - {gone.digest}, math.inf, 0.0)
+    blobs._blobs[rotten.digest] = (b"rotten", 0.0)  # unnoticed by the store, unlike damage()
     with (tmp_path / "f").open("wb") as out:
         backup.write_backup(store, blobs, out, "1", {"a problem": lambda _: [gone.digest]})
     contents = backup.verify_backup(tmp_path / "f")[1]

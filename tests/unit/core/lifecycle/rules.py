@@ -34,11 +34,11 @@ def to_workunit(task: Task) -> Workunit:
         "files": str(task.file_delete_state),
         "tt": task.transition_time,
         "hr": task.hr_class,
-        "results": [_replica_to_dict(r) for r in task.replicas],
+        "results": [replica_to_dict(r) for r in task.replicas],
     }
 
 
-def _replica_to_dict(replica: Any) -> Workunit:
+def replica_to_dict(replica: Any) -> Workunit:
     result = replica.result
     return {
         "number": replica.number,

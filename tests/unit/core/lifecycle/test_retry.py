@@ -67,17 +67,17 @@ class TaskDriver:
         if waiting.not_before:
             self.waits.append(waiting.not_before - self.now)
             self.now = waiting.not_before
-            self._apply(Tick())
+            self.apply(Tick())
         sender: dict[str, Any] = {
             "number": waiting.number,
             "executor": executor,
             "registration": S1,
         }
-        self._apply(Claimed(**sender))
-        self._apply(Reported(**sender, end=end))
+        self.apply(Claimed(**sender))
+        self.apply(Reported(**sender, end=end))
         return self
 
-    def _apply(self, event):
+    def apply(self, event):
         decision = decide(self.task, event, self.now, self.policy)
         assert not decision.refused, decision.refused
         self.task = decision.task
@@ -238,8 +238,8 @@ def test_infrastructure_retries_can_be_limited():
 
 def test_lost_executor_has_its_own_rule():
     driver = TaskDriver(retry={"lost": RetryRule(attempts=0)})
-    driver._apply(Claimed(number=0, executor=E1, registration=S1))
-    driver._apply(Lost(executor=E1))
+    driver.apply(Claimed(number=0, executor=E1, registration=S1))
+    driver.apply(Lost(executor=E1))
     assert reason_of(driver.task) is Reason.TOO_MANY_LOST
 
 

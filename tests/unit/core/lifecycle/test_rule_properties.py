@@ -125,13 +125,13 @@ class DigitComparison:
     """The comparison that the reference implementation uses."""
 
     def readability(self, replica: Replica) -> Readability:
-        text = rules._replica_to_dict(replica)["text"]
+        text = rules.replica_to_dict(replica)["text"]
         return {"!": Readability.UNREADABLE, "~": Readability.RETRY_LATER}.get(
             text, Readability.READABLE
         )
 
     def agree(self, first: Replica, second: Replica) -> bool | None:
-        texts = [rules._replica_to_dict(r)["text"] for r in (first, second)]
+        texts = [rules.replica_to_dict(r)["text"] for r in (first, second)]
         return "~" not in texts and "!" not in texts and rules.agree(*texts)
 
 

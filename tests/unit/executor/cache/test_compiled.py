@@ -202,13 +202,14 @@ def test_fields_excluded_from_the_key_exist():
     assert set(Spec.__struct_fields__) >= FIELDS_NOT_IN_KEY
 
 
-def test_another_toolchain_compiles_again(bench, tmp_path):
+def test_another_toolchain_compiles_again(bench, tmp_path, monkeypatch):
     spec = make_spec(source=SOURCE, compile=make_compile_step())
     task, tools = make_task(spec=spec), Toolchains((), tmp_path)
     compile_cache = CompileCache(bench.cache, bench.calls, tools)
     before = compile_cache.key(task, 1)
-    tools._versions = {"c": "gcc 13"}
-    assert before != compile_cache.key(task, 1)
+    with monkeypatch.context() as upgraded:
+        upgraded.setattr(Toolchains, "versions", {"c": "gcc 13"})
+        assert before != compile_cache.key(task, 1)
     mounted = Toolchains((Mount(source="/opt/tool"),), tmp_path)
     assert CompileCache(bench.cache, bench.calls, mounted).key(task, 1) != before
     shared = Toolchains((Mount(source="/srv", writable=True),), tmp_path)

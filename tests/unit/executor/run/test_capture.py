@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import tracemalloc
 
 import pytest
 
@@ -50,9 +51,15 @@ def test_all_bytes_come_out_in_order(tmp_path, size):
 
 
 def test_a_long_stream_does_not_stay_in_memory(tmp_path):
-    stream = capture_of(tmp_path / "out", b"x" * (8 << 20), chunk_size=1 << 16)
-    assert len(stream._memory) == 0
+    data = b"x" * (8 << 20)
+    tracemalloc.start()
+    try:
+        stream = capture_of(tmp_path / "out", data, chunk_size=1 << 16)
+        allocated, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     stream.close()
+    assert allocated < len(data) // 2
 
 
 def test_listener_is_notified_after_the_append(tmp_path):

@@ -509,11 +509,10 @@ def test_pages_need_no_other_site_and_no_inline_script(site: Site) -> None:
                 assert response.status_code == 200, asset
 
 
-def test_executor_without_slots_breaks_no_page(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_executor_without_slots_breaks_no_page(site: Site) -> None:
     idle = Executor(site.judicator, "idle")
-    info = msgspec.structs.replace(idle._info(), slots=0)
-    monkeypatch.setattr(idle, "_info", lambda: info)
-    idle._report(poll=False)
+    idle.slots = 0
+    idle.report(poll=False)
     assert [site.get(page).status_code for page in ("/", "/executors")] == [200, 200]
 
 

@@ -4,6 +4,8 @@ block.
 
 from __future__ import annotations
 
+import weakref
+
 import pytest
 
 from accord.core.model.errors import NotRegistered, Superseded
@@ -132,10 +134,14 @@ def test_update_wakes_only_the_watchers_of_that_task() -> None:
 
 
 def test_finished_watch_leaves_no_entry() -> None:
-    watchers = WatchRegistry(FakeClock())
-    with watchers.watch(TaskId("mine"), 5):
-        pass
-    assert not watchers._watches
+    class Id(str):
+        """Unlike str, it can be referenced weakly."""
+
+    watchers, target = WatchRegistry(FakeClock()), Id("mine")
+    reference = weakref.ref(target)
+    with watchers.watch(target, 5):
+        del target
+    assert reference() is None
 
 
 def test_idle_slots_get_work_before_prefetching_ones(polls: PollRegistry) -> None:
