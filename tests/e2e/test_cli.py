@@ -35,7 +35,7 @@ def run(server, source, *options, language="python", **extra):
         ("while True: pass", ("--cpu", "0.3"), 124, b"time limit"),
         ("import time; time.sleep(60)", ("--wall", "300ms"), 124, b"time limit"),
         ("x = bytearray(400 << 20); print(len(x))", ("--memory", "64M"), 137, b"memory limit"),
-        ("print('x' * 5000)", ("--max-output", "1K"), 1, b"output limit"),
+        ("print('x' * 5000)", ("--set", "limits.output=1K"), 1, b"output limit"),
     ],
     ids=["ok", "exit code", "signal", "cpu", "wall", "memory", "output"],
 )
@@ -101,7 +101,12 @@ def test_run_downloads_output_files(server, tmp_path):
 
 def test_map_and_batch_submit_pass_task_options_to_every_task(server, tmp_path):
     (tmp_path / "expected").write_text("1\n")
-    shared = ("--retry", "exit:75=1", "--priority", "-1", "--expected", str(tmp_path / "expected"))
+    shared = (
+        "--set=retry.exit:75=1",
+        "--set=priority=-1",
+        "--expected",
+        str(tmp_path / "expected"),
+    )
     sweep = ("batch", "submit", "--template", "echo {n}", "--param", "n=1", "--wait")
     for command in (("map", "echo {}", "1"), sweep):
         result = accord(server, *command, *shared)
@@ -206,14 +211,14 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
     groups = json.loads(accord(server, "dead-letters", "--json").stdout)
     (group,) = (item["name"] for item in groups if item["latest"]["id"] == created["id"])
     assert group in accord(server, "dead-letters").stdout.decode()
-    listed = accord(server, "list", "--dead-letter-group", group, "--json").stdout
+    listed = accord(server, "dead-letters", group, "--json").stdout
     assert json.loads(listed)["id"] == created["id"]
     fixed, stdin_file = tmp_path / "mended.py", tmp_path / "given"
     fixed.write_text("import sys; sys.exit(sys.stdin.buffer.read() != b'\\xffx')")
     stdin_file.write_bytes(b"\xffx")  # JSON holds no such bytes
     empty = tmp_path / "empty"
     empty.touch()
-    check_options = ("--expected", str(empty), "--compare", "exact", "--check", "encoding")
+    check_options = ("--expected", str(empty), "--compare", "exact", "--set=check.type=encoding")
     changes = (
         "--source",
         str(fixed),
@@ -235,7 +240,7 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
 
 @pytest.mark.parametrize("command", ["submit", "run"])
 def test_forbidden_network_request_is_a_one_line_error(server, command):
-    refused = accord(server, command, "-", "-l", "python", "--network", stdin=b"print()")
+    refused = accord(server, command, "-", "-l", "python", "--set=network=true", stdin=b"print()")
     assert refused.returncode == 1
     assert b"may not use the network" in refused.stderr
     assert refused.stderr.count(b"\n") == 1

@@ -73,7 +73,7 @@ def test_testlib_and_kattis_checkers_work(server, tmp_path, protocol):
         (directory / "testlib.h").write_text(TESTLIB)
     else:
         (directory / "validator.py").write_text(VALIDATOR)
-    options = ("--checker", str(directory), "--protocol", protocol)
+    options = ("--checker", str(directory), "--set", f"expected.protocol={protocol}")
     cases = {"given": "7", "expected": ""}
     assert "success 1 of 1" in grade(server, tmp_path, "print(3, 4)", *options, **cases)
     feedback = {
@@ -107,7 +107,9 @@ def test_cases_from_a_directory_are_graded_with_points(server, tmp_path):
 
 def test_format_error_exits_1_and_names_the_position(server):
     check = '{"type": "sequence", "pattern": "page(\\\\d+)"}'
-    result = accord(server, "run", "-", "-l", "bash", "--check", check, stdin=b"echo page1 page3")
+    result = accord(
+        server, "run", "-", "-l", "bash", "--set", f"check={check}", stdin=b"echo page1 page3"
+    )
     assert result.returncode == 1
     assert b"accord: format error: 2 is missing" in result.stderr
 

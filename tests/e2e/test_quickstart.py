@@ -18,7 +18,7 @@ from tests.support.running_server import clean_env
 EXAMPLES = ROOT / "examples"
 
 
-@pytest.mark.parametrize("options", [[], ["--quorum", "2", "--distinct", "none"]])
+@pytest.mark.parametrize("options", [[], ["--quorum", "2", "--set", "redundancy.distinct=none"]])
 def test_run_needs_no_server_and_cleans_up(tmp_path, options):
     env = {"TMPDIR": str(tmp_path), "XDG_DATA_HOME": str(tmp_path / "share")}
     result = run_accord(None, "run", "-", "-l", "python", *options, stdin=b"print(6 * 7)", **env)

@@ -150,7 +150,7 @@ def test_replica_that_needs_a_distinct_executor_stays_pending(client, server):
 
 # -- the command line ------------------------------------------------------------------------
 
-RUN = ("run", "-", "-l", "python", "--quorum", "2", "--distinct", "none")
+RUN = ("run", "-", "-l", "python", "--quorum", "2", "--set", "redundancy.distinct=none")
 
 
 def test_run_prints_the_agreed_output_once(server):
@@ -170,7 +170,7 @@ def test_run_without_consensus_exits_1_with_the_reason(server):
 
 def test_show_lists_the_replicas_and_the_agreement(server):
     comparator = json.dumps({"type": "numbers", "rel": 1e-9})
-    options = ("--quorum", "2", "--distinct", "none", "--comparator", comparator)
+    options = ("--quorum", "2", "--set", "redundancy.distinct=none", "--comparator", comparator)
     submitted = accord(
         server, "submit", "-", "-l", "python", *options, "--wait", stdin=SUM.encode()
     )
@@ -186,7 +186,7 @@ def test_show_lists_the_replicas_and_the_agreement(server):
 
 
 def test_map_and_batches_take_a_quorum(server):
-    together = ("--quorum", "2", "--distinct", "none")
+    together = ("--quorum", "2", "--set", "redundancy.distinct=none")
     mapped = accord(server, "map", "-q", *together, "echo {}", "a", "b")
     assert (mapped.returncode, mapped.stdout) == (0, b"a\nb\n")
     submitted = accord(
@@ -209,7 +209,7 @@ def test_custom_comparator_is_accepted_and_stored(server: RunningServer, tmp_pat
     file = tmp_path / "judge.json"
     file.write_text(json.dumps(comparator))
     submitted = accord(
-        server, "submit", "-", "-l", "bash", "--quorum", "2", "--distinct", "none",
+        server, "submit", "-", "-l", "bash", "--quorum", "2", "--set", "redundancy.distinct=none",
         "--comparator", str(file), stdin=b"echo same",
     )  # fmt: skip
     with Client(server.url) as client:

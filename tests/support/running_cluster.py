@@ -52,8 +52,6 @@ class RunningCluster(GatewayClient):
         judicators: int = 3,
         executors: int = 2,
         gateways: int = 1,
-        *,
-        plain: bool = False,
         **env: str,
     ) -> None:
         self.directory = directory
@@ -61,7 +59,6 @@ class RunningCluster(GatewayClient):
             *("--judicators", str(judicators)),
             *("--executors", str(executors)),
             *("--gateways", str(gateways)),
-            *(["--no-tls"] if plain else []),
         ]
         self._env = clean_env(**{**UID_ENV, **env})
         self.python = sys.executable

@@ -67,18 +67,6 @@ def secrets_from_environment(names: list[str] | None) -> dict[str, dict[str, str
     return {name: {"secret": os.environ[name]} for name in names or ()}
 
 
-def parse_retry_rules(values: list[str] | None) -> dict[str, int]:
-    """Parse NAME=N retry rules. Raises CliError if one is malformed.
-
-    >>> parse_retry_rules(["network_fail=2", "exit:75=1"])
-    {'network_fail': 2, 'exit:75': 1}
-    """
-    parts = [rule.rpartition("=") for rule in values or ()]
-    if not all(name and count.isdecimal() for name, _, count in parts):
-        raise CliError("--retry must have the form NAME=N, such as network_fail=2 or exit:75=1.")
-    return {name: int(count) for name, _, count in parts}
-
-
 def parse_typed_object(option: str, text: str, types: Sequence[str]) -> dict[str, Any]:
     """Parse an option value that is a type name, a JSON object or the path of a .json file.
 
@@ -91,8 +79,8 @@ def parse_typed_object(option: str, text: str, types: Sequence[str]) -> dict[str
     """
     if text in types:
         return {"type": text}
-    example = '"numbers", "rel": 1e-9' if "numbers" in types else '"json", "schema": {}'
-    hint = f"Give a type ({', '.join(types)}), JSON such as '{{\"type\": {example}}}', or a .json file."
+    example = '{"type": "numbers", "rel": 1e-9}'
+    hint = f"Give a type ({', '.join(types)}), JSON such as '{example}', or a .json file."
     if not text.lstrip().startswith("{") and not text.endswith(".json"):
         raise CliError(f"{option} does not allow {text!r}. {hint}", EXIT_USAGE)
     try:

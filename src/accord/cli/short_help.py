@@ -72,9 +72,10 @@ def _write_command_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None
             + [(_signature(options[name]), _first_sentence(options[name].help)) for name in common]
         )
     examples = [text.strip() for text in "".join(rest).split("\n\n") if "\\\n" not in text]
-    with formatter.section("Examples"):
-        for example in examples[:_MAX_EXAMPLES]:
-            formatter.write_text(example)
+    if examples := list(filter(None, examples)):
+        with formatter.section("Examples"):
+            for example in examples[:_MAX_EXAMPLES]:
+                formatter.write_text(example)
     _write_paragraph(formatter, f"All options and details: {ctx.command_path} {_FULL_HELP_OPTION}")
 
 

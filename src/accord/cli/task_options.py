@@ -1,13 +1,15 @@
 """The options that describe a task, shared by ``run``, ``submit``, ``batch submit`` and ``map``.
 
-Many options set one field of ``core.model.spec`` and take their type, limits and help from that field.
-To accept them, a command declares an ``options`` parameter and is decorated with ``with_task_options``.
+Some options set one field of ``core.model.spec`` and take their type, limits and help from that field. Rare
+fields have no option, but ``--set`` (``task_fields``).
+
+A command accepts the options by declaring an ``options`` parameter, and is decorated with
+``with_task_options``.
 """
 
 from __future__ import annotations
 
 import copy
-import enum
 import functools
 import inspect
 import json
@@ -24,12 +26,12 @@ from accord.cli.options import (
     Language,
     parse_duration,
     parse_labels,
-    parse_retry_rules,
     parse_size,
     parse_typed_object,
     secrets_from_environment,
     without_none,
 )
+from accord.cli.task_fields import SETTABLE_FIELDS, merge_fields, parse_assignment
 from accord.client import load_cases
 from accord.client.programs import load_checker
 from accord.config import field_docs
@@ -40,46 +42,28 @@ from accord.core.model.spec import (
     ExpectedOutput,
     Redundancy,
     Spec,
-    Step,
     shorthand_types,
 )
 
 _COMMON_PANEL = "Options"
 """Typer's default panel. It comes first, and also holds the command's own options."""
-_CHECKING_OPTIONS = (
-    "expected",
-    "compare",
-    "check",
-    "cases",
-    "stop_at_failure",
-    "allow_missing_expected",
-    "checker",
-    "interactor",
-    "protocol",
-)
+_CHECKING_OPTIONS = ("expected", "compare", "cases", "checker", "interactor")
 _OPTIONS_BY_PANEL: Mapping[str, tuple[str, ...]] = {
-    _COMMON_PANEL: ("language", "arg", "stdin", "files", "output_files", "wall", "memory"),
-    "More limits": ("cpu", "processes", "max_output", "disk"),
-    "Build and environment": (
-        "compile",
-        "execute",
-        "environment",
-        "secret_env",
-        "network",
-        "umask",
+    _COMMON_PANEL: (
+        "language",
+        "arg",
+        "stdin",
+        "files",
+        "output_files",
+        "wall",
+        "cpu",
+        "memory",
+        "set",
     ),
+    "Build and environment": ("compile", "execute", "environment", "secret_env"),
     "Checking the output": _CHECKING_OPTIONS,
-    "Scheduling": (
-        "name",
-        "label",
-        "priority",
-        "retry",
-        "after",
-        "on_finish",
-        "public",
-        "idempotency_key",
-    ),
-    "Redundancy": ("quorum", "target", "comparator", "distinct", "homogeneous", "adaptive"),
+    "Scheduling": ("name", "label", "after", "on_finish", "idempotency_key"),
+    "Redundancy": ("quorum", "comparator", "public"),
 }
 _PANEL_BY_OPTION = {name: panel for panel, names in _OPTIONS_BY_PANEL.items() for name in names}
 
@@ -89,26 +73,17 @@ RETRY_OPTIONS = (
     "arg",
     "stdin",
     "wall",
-    "memory",
     "cpu",
-    "network",
-    "umask",
+    "memory",
+    "set",
     *(name for name in _CHECKING_OPTIONS if name != "interactor"),
-    "retry",
 )
 """The subset that ``accord retry`` can change in an existing task."""
 
 _FIELD_OPTIONS: Mapping[str, tuple[type[msgspec.Struct], str]] = {
-    **{name: (Limits, name) for name in ("wall", "cpu", "memory", "processes", "disk")},
-    "max_output": (Limits, "output"),
-    "umask": (Step, "umask"),
-    "network": (Spec, "network"),
+    **{name: (Limits, name) for name in ("wall", "cpu", "memory")},
     "public": (Spec, "public"),
     "quorum": (Redundancy, "min_quorum"),
-    "target": (Redundancy, "target_replicas"),
-    "distinct": (Redundancy, "distinct"),
-    "homogeneous": (Redundancy, "homogeneous"),
-    "adaptive": (Redundancy, "adaptive"),
 }
 """Maps each option that sets a single field to its struct and field name."""
 _PARENT_KEYS = {Limits: "limits", Redundancy: "redundancy"}
@@ -117,12 +92,10 @@ _UNIT_PARSERS: Mapping[str, tuple[Callable[[str], Any], str, str]] = {
     **dict.fromkeys(
         ("wall", "cpu"), (parse_duration, "TIME", " Examples: 10 (seconds), 500ms, 2m.")
     ),
-    **dict.fromkeys(("memory", "max_output", "disk"), (parse_size, "SIZE", " Such as 256M.")),
+    "memory": (parse_size, "SIZE", " Such as 256M."),
 }
 """Parser, metavar and help suffix of each option that takes a unit."""
 _EXPECTED_OUTPUT_TYPES = shorthand_types(ExpectedOutput)
-_FORMAT_TYPES = ("json", "url", "encoding")
-"""Format checks that need no parameters."""
 _COMPARATOR_TYPES = shorthand_types(Comparator)
 _CUSTOM_OPTIONS: Mapping[str, Any] = {
     "language": Language,
@@ -158,10 +131,12 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
     ],
     "name": Annotated[str | None, Option(metavar="TEXT", help="A name for the task or batch.")],
     "label": Labels,
-    "priority": Annotated[
-        int | None,
+    "set": Annotated[
+        list[str] | None,
         Option(
-            min=-100, max=100, help="Higher priorities run first. Above 0: only for administrators."
+            metavar="FIELD=VALUE",
+            help="Another field, such as limits.disk=1G. The value is JSON or text. Can be repeated. "
+            f"Fields: {', '.join(sorted(SETTABLE_FIELDS))}.",
         ),
     ],
     "idempotency_key": Annotated[
@@ -171,13 +146,6 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
         str | None,
         Option(
             metavar="TYPE|JSON", help="How the results of replicas are compared, such as lines."
-        ),
-    ],
-    "retry": Annotated[
-        list[str] | None,
-        Option(
-            metavar="NAME=N",
-            help="Retry N times after failure NAME, as in network_fail=2. Repeatable.",
         ),
     ],
     "environment": Annotated[
@@ -212,13 +180,6 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
             help=f"How to compare the output: {', '.join(_EXPECTED_OUTPUT_TYPES)}. Default: lines.",
         ),
     ],
-    "check": Annotated[
-        list[str] | None,
-        Option(
-            metavar="TYPE|JSON",
-            help="A format check for the output, such as json, or a .json file. Can be repeated.",
-        ),
-    ],
     "checker": Annotated[
         Path | None,
         Option(
@@ -234,10 +195,6 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
             help="A program that interacts with the submission and decides its verdict.",
         ),
     ],
-    "protocol": Annotated[
-        str | None,
-        Option(help="The protocol of the checker or interactor: accord, testlib or kattis."),
-    ],
     "cases": Annotated[
         Path | None,
         Option(
@@ -245,17 +202,6 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
             help="Test cases: a JSON file, or a directory in which each NAME.in is an input and NAME.ans "
             "or NAME.out is its expected output.",
         ),
-    ],
-    "allow_missing_expected": Annotated[
-        bool,
-        Option(
-            "--allow-missing-expected",
-            help="Allow test cases without expected output. They pass if the program exits without an "
-            "error.",
-        ),
-    ],
-    "stop_at_failure": Annotated[
-        bool, Option("--stop-at-failure", help="Stop after the first failed test case.")
     ],
 }
 """Options that are not derived from a struct field."""
@@ -334,7 +280,7 @@ def _parse_options(values: Mapping[str, Any]) -> TaskOptions:
 def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
     """Convert option values to submission fields. Raises CliError for invalid values or combinations.
 
-    >>> fields_from_options({"wall": 2.0, "quorum": 2, "adaptive": False, "comparator": "lines"})
+    >>> fields_from_options({"wall": 2.0, "quorum": 2, "public": False, "comparator": "lines"})
     {'limits': {'wall': 2.0}, 'redundancy': {'min_quorum': 2, 'comparator': {'type': 'lines'}}}
     """
     fields: TaskFields = {}
@@ -344,21 +290,12 @@ def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
             parent = (
                 fields.setdefault(_PARENT_KEYS[struct], {}) if struct in _PARENT_KEYS else fields
             )
-            parent[field] = value.value if isinstance(value, enum.Enum) else value
+            parent[field] = value
     if (comparator_text := options.get("comparator")) is not None:
         comparator = parse_typed_object("--comparator", comparator_text, _COMPARATOR_TYPES)
         fields.setdefault("redundancy", {})["comparator"] = comparator
-    if (
-        "redundancy" in fields
-        and not {"min_quorum", "target_replicas"} & fields["redundancy"].keys()
-    ):
-        raise CliError(
-            "The number of results is missing. Use --quorum, such as --quorum 2.", EXIT_USAGE
-        )
     if patterns := options.get("output_files"):
         fields["outputs"] = patterns
-    if priority := options.get("priority"):
-        fields["priority"] = priority
     if environment := options.get("environment"):
         fields["environment"] = environment
     if dependencies := options.get("after"):
@@ -368,30 +305,29 @@ def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
         fields["on_finish"] = url
     if env := secrets_from_environment(options.get("secret_env")):
         fields["env"] = env
-    if rules := parse_retry_rules(options.get("retry")):
-        fields["retry"] = rules
-    return fields | output_check_fields(**{name: options.get(name) for name in _CHECKING_OPTIONS})
+    fields |= output_check_fields(**{name: options.get(name) for name in _CHECKING_OPTIONS})
+    for assignment in options.get("set") or ():
+        fields = merge_fields(fields, parse_assignment(assignment))
+    if (
+        "redundancy" in fields
+        and not {"min_quorum", "target_replicas"} & fields["redundancy"].keys()
+    ):
+        raise CliError(
+            "The number of results is missing. Use --quorum, such as --quorum 2.", EXIT_USAGE
+        )
+    return fields
 
 
 def output_check_fields(
     expected: Path | None = None,
     compare: str | None = None,
-    check: Sequence[str] | None = None,
     checker: Path | None = None,
     interactor: Path | None = None,
-    protocol: str | None = None,
     cases: Path | None = None,
-    allow_missing_expected: bool | None = None,
-    stop_at_failure: bool | None = None,
 ) -> TaskFields:
     """Return the submission fields that define how output is checked. Raises CliError for invalid options."""
     if compare is not None and expected is None and cases is None:
         raise CliError("The expected output is missing. Specify it with --expected.", EXIT_USAGE)
-    if cases is None and (stop_at_failure or allow_missing_expected):
-        option = "--stop-at-failure" if stop_at_failure else "--allow-missing-expected"
-        raise CliError(f"{option} needs test cases. Name them with --cases.", EXIT_USAGE)
-    if protocol is not None and checker is None and interactor is None:
-        raise CliError("--protocol needs a --checker or an --interactor.", EXIT_USAGE)
     fields: TaskFields = {}
     if expected is not None or compare is not None:
         text = {} if expected is None else {"text": expected.read_bytes()}
@@ -405,28 +341,23 @@ def output_check_fields(
                 "--compare and --checker cannot be combined. Use one of them.", EXIT_USAGE
             )
         text = {} if expected is None else {"text": expected.read_bytes()}
-        fields["expected"] = {"type": "program", **_load_checker(checker, protocol), **text}
+        fields["expected"] = {"type": "program", **_load_checker(checker), **text}
     if interactor is not None:
-        fields["interactor"] = _load_checker(interactor, protocol)
-    if check:
-        fields["check"] = [parse_typed_object("--check", value, _FORMAT_TYPES) for value in check]
+        fields["interactor"] = _load_checker(interactor)
     if cases is not None:
         has_checker = checker is not None or interactor is not None
-        loaded_cases = _load_cases(
-            cases, allow_missing_expected=has_checker or bool(allow_missing_expected)
-        )
-        fields |= {"cases": loaded_cases, "stop_at_failure": bool(stop_at_failure)}
+        fields["cases"] = _load_cases(cases, allow_missing_expected=has_checker)
     return fields
 
 
-def _load_checker(path: Path, protocol: str | None) -> dict[str, Any]:
+def _load_checker(path: Path) -> dict[str, Any]:
     """Load a checker or interactor, including its source files."""
     try:
         checker = load_checker(path)
     except ValueError as error:
         raise CliError(str(error), EXIT_USAGE) from error
     files = {name: file.read_bytes() for name, file in checker["source"]["files"].items()}
-    return {**checker, "source": {"files": files}, **without_none(protocol=protocol)}
+    return {**checker, "source": {"files": files}}
 
 
 def _load_cases(path: Path, *, allow_missing_expected: bool) -> list[dict[str, Any]]:
@@ -468,10 +399,5 @@ def _field_option_annotation(name: str) -> Any:
     defaults = {info.name: info.default for info in msgspec.structs.fields(struct)}
     if isinstance(defaults[field], bool):
         return Annotated[bool, Option(f"--{name}", help=help_text)]
-    if choices := bounds.get("enum"):
-        choice_enum = enum.StrEnum(name.capitalize(), {choice: choice for choice in choices})  # type: ignore[misc]  # dynamic enum
-        return Annotated[choice_enum | None, Option(help=help_text)]
-    if "minimum" in bounds and "pattern" not in bounds:
-        low, high = bounds["minimum"], bounds.get("maximum")
-        return Annotated[int | None, Option(min=low, max=high, help=help_text)]
-    return Annotated[str | None, Option(help=help_text)]
+    low, high = bounds["minimum"], bounds.get("maximum")
+    return Annotated[int | None, Option(min=low, max=high, help=help_text)]

@@ -15,6 +15,7 @@ import typer
 from accord import __version__, logs
 from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
+from accord.cli.removed import explain_removal
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 from accord.cli.short_help import with_short_help
@@ -107,7 +108,7 @@ APP_COMMANDS: tuple[Command, ...] = (
 _SHORT_HELP = {
     "": "run submit batch show eval problem up doctor",
     "run": "--language --arg --stdin --file --output-files --wall --memory --expected --cases",
-    "submit": "--language --arg --stdin --file --output-files --wall --memory --name --wait",
+    "submit": "--language --arg --stdin --file --output-files --wall --memory --name --set --wait",
     "map": "--jobs --output-files --wall --memory --tag --halt",
     "batch submit": "--template --param --csv --output-files --reduce --wait",
     "up": "--host --port --tls --slots --join --compat --data --config",
@@ -117,6 +118,13 @@ _SHORT_HELP = {
     "retry": "--source --file --arg --stdin --wall --memory --wait",
     "env create": "--requirements --python --image",
     "course add": "--from --title --timezone --assistants --problem --teacher --output",
+    "batch list": "--live --label --user --since --search --limit --json",
+    "problem submit": "--language --for --json",
+    "course scores": "--problem --section --csv --json",
+    "token create": "--user --role --expires --node --public --data",
+    "cluster up": "--judicators --executors --gateways --dir --port --config",
+    "node logs": "--service --level --lines --follow --data",
+    "assignment adjust": "--extension --extra-attempts --points --comment --clear",
     "assignment set": "--problem --opens --closes --late-days --late-penalty --max-attempts",
 }
 """What ``--help`` describes, for the commands whose full help would not fit on a screen."""
@@ -208,6 +216,8 @@ def run() -> int:
 def _report_usage_error(error: typer.TyperException) -> int:
     context = getattr(error, "ctx", None)  # usage errors carry their command
     message = error.format_message().replace("Value error, ", "")  # pydantic's prefix
+    if context:
+        message = explain_removal(context.command_path, message) or message
     if message and message[-1] not in ".!?":
         message += "."
     help_hint = f" See: {context.command_path} --help" if context else ""

@@ -41,7 +41,7 @@ class CrashOnce(NodePlacement):
 def test_a_service_that_is_restarted_during_the_start_is_reported(tmp_path):
     messages: list[str] = []
     cluster = LocalCluster(tmp_path / "cluster", messages.append, CrashOnce())
-    cluster.create_nodes({"judicator": 0, "executor": 0, "gateway": 1}, 0, None, tls=False)
+    cluster.create_nodes({"judicator": 0, "executor": 0, "gateway": 1}, 0, None)
     (node,) = cluster.nodes()
     node.layout.log_file("boot").write_text(
         '{"time": "2025-01-01T00:00:00Z", "level": "warning", "message": "of an earlier start"}\n'

@@ -106,7 +106,7 @@ def steady_load(url):
 
 def restart(cluster, name, group="", **settings):
     """Restart a node with the current version and these settings, and wait for its database members."""
-    cluster.accord("stop", name)
+    cluster.accord("down", name)
     if settings:
         path = cluster.directory / name / "node.json"
         document = json.loads(path.read_text())

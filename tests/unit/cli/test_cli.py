@@ -24,7 +24,15 @@ from accord.cli.options import (
     parse_whole_minutes,
 )
 from accord.cli.output import print_table
-from accord.cli.task_options import TASK_OPTIONS, output_check_fields
+from accord.cli.removed import REPLACEMENTS
+from accord.cli.task_options import (
+    TASK_OPTIONS,
+    TaskOptions,
+    fields_from_options,
+    output_check_fields,
+)
+from accord.cli.user.batch_params import build_template
+from accord.cli.user.run import submission_fields
 from accord.cli.user.tasks import format_agreement, replica_row, wait_for_task
 from accord.client import Client, Executor, Task, Unauthenticated
 from accord.entrypoints import cli
@@ -115,7 +123,9 @@ def test_commands_that_start_tasks_share_one_option_set():
     "command",
     [
         *("", "run", "submit", "map", "list", "retry", "batch submit", "up", "join", "eval"),
-        *("env create", "problem push", "course add", "assignment set"),
+        *("env create", "problem push", "course add", "assignment set", "assignment adjust"),
+        *("batch list", "problem submit", "course scores", "token create", "cluster up"),
+        *("node judicator", "node executor", "node gateway", "node logs"),
     ],
 )
 def test_help_of_a_common_command_fits_on_a_screen(accord, monkeypatch, command):
@@ -293,12 +303,9 @@ def test_errors_suggest_a_fix(accord, argv, message):
     ("options", "message"),
     [
         (("--comparator", "lines"), "--quorum"),
-        (("--adaptive",), "--quorum"),
-        (("--distinct", "none"), "--quorum"),
+        (("--set", "redundancy.adaptive=true"), "--quorum"),
         (("--quorum", "0"), "--quorum"),
         (("--quorum", "two"), "--quorum"),
-        (("--quorum", "2", "--distinct", "planet"), "--distinct"),
-        (("--quorum", "2", "--homogeneous", "cpu"), "os+cpu"),
         (("--quorum", "2", "--comparator", "fuzzy"), "tokens"),
         (("--quorum", "2", "--comparator", "{"), "not valid JSON"),
         (("--quorum", "2", "--comparator", "{'type'}"), "rel"),
@@ -561,42 +568,55 @@ def test_interrupted_wait_prints_the_task_id(capsys):
 def test_cases_are_loaded_from_a_directory_by_name(tmp_path):
     for name, text in {"10.in": "c", "2.in": "b", "2.out": "B", "x.in": "d", "x.ans": "D"}.items():
         (tmp_path / name).write_text(text)
-    assert output_check_fields(
-        cases=tmp_path, allow_missing_expected=True, stop_at_failure=True
-    ) == {
-        "cases": [
-            {"name": "2", "stdin": b"b", "expected": b"B"},
-            {"name": "10", "stdin": b"c"},
-            {"name": "x", "stdin": b"d", "expected": b"D"},
-        ],
-        "stop_at_failure": True,
+    (tmp_path / "10.ans").write_text("C")
+    assert output_check_fields(cases=tmp_path)["cases"] == [
+        {"name": "2", "stdin": b"b", "expected": b"B"},
+        {"name": "10", "stdin": b"c", "expected": b"C"},
+        {"name": "x", "stdin": b"d", "expected": b"D"},
+    ]
+
+
+def test_set_adds_fields_to_those_of_the_other_options(tmp_path):
+    (expected := tmp_path / "1.out").write_text("3\n")
+    options = {"wall": 2.0, "expected": expected, "compare": '{"type": "numbers", "abs": 1}'}
+    assignments = ["limits.disk=8M", "expected.rel=0.5", 'check=[{"type": "url"}]', "umask=77"]
+    assert fields_from_options({**options, "set": assignments}) == {
+        "limits": {"wall": 2.0, "disk": 8 << 20},
+        "expected": {"type": "numbers", "abs": 1, "rel": 0.5, "text": b"3\n"},
+        "check": [{"type": "url"}],
+        "umask": "77",
     }
 
 
-def test_expected_output_and_format_may_be_short_or_json(tmp_path):
-    expected_file = tmp_path / "1.out"
-    expected_file.write_text("3\n")
-    schema = tmp_path / "schema.json"
-    schema.write_text('{"type": "json", "schema": true}')
-    fields = output_check_fields(
-        expected_file, '{"type": "numbers", "abs": 1}', ["url", str(schema)]
-    )
-    assert fields == {
-        "expected": {"type": "numbers", "abs": 1, "text": b"3\n"},
-        "check": [{"type": "url"}, {"type": "json", "schema": True}],
-    }
+def test_set_keeps_the_version_of_the_language(tmp_path):
+    (program := tmp_path / "main.py").write_text("")
+    options = TaskOptions(language="python@3.11", fields={"requires": {"tags": ["gpu"]}})
+    for task in (
+        submission_fields(str(program), options, None),
+        build_template(str(program), options),
+    ):
+        assert task["requires"] == {"language_version": "3.11", "tags": ["gpu"]}
+
+
+@pytest.mark.parametrize(
+    "removed", {text: removed for removed, text in REPLACEMENTS.items()}.values()
+)
+def test_a_removed_command_or_option_names_its_replacement(accord, removed):
+    code, _, err = accord(*removed.split()[1:])
+    assert (code, f"Use {REPLACEMENTS[removed]}." in err) == (2, True), err
 
 
 @pytest.mark.parametrize(
     ("options", "message"),
     [
         (("--compare", "tokens"), "--expected"),
-        (("--check", "no-such"), "--check does not allow"),
-        (("--check", "{"), "is not valid JSON"),
         (("--cases", "."), "1.in"),
-        (("--stop-at-failure",), "--cases"),
-        (("--allow-missing-expected",), "--cases"),
-        (("--protocol", "kattis"), "--checker"),
+        (("--set", "check={"), "is not valid JSON"),
+        (("--set", "limits.disk"), "FIELD=VALUE"),
+        (("--set", "limits=5"), "limits.NAME=VALUE"),
+        (("--set", "limits.disk=2h"), "K, M"),
+        (("--set", "source=1"), "Its fields are"),
+        (("--set", "limits.wall=1", "--wall", "2"), "limits.wall is set twice"),
     ],
 )
 def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, options, message):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 from typer import Argument, Typer
@@ -18,14 +18,7 @@ app = Typer(
 PoolName = Annotated[str, Argument(help="The name of the pool.")]
 
 
-@app.command(name="list")
-def list_pools(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the pools of executors, with the latest decision about each.
-
-    Example: accord scaling list
-    """
-    with connect(url, token) as client:
-        records = client.pools()
+def _print_pools(records: Sequence[Mapping[str, Any]], *, json: bool) -> None:
     columns = ("pool", "scaler", "desired", "limits", "last decision")
     print_json_or_table(records, columns, map(_pool_row, records), json=json)
 
@@ -38,12 +31,20 @@ def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
 
 
 @app.command()
-def show(name: PoolName, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show the latest decisions about a pool, and the reasons for them.
+def show(
+    name: Annotated[str | None, Argument(help="The name of a pool. Default: list all.")] = None,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """List the pools of executors, or show the latest decisions about one, with their reasons.
 
     Example: accord scaling show lab
     """
     with connect(url, token) as client:
+        if name is None:
+            _print_pools(client.pools(), json=json)
+            return
         pool = client.pool(name)
     if pool["error"] and not json:
         print(escape_unprintable(f"It cannot be scaled: {pool['error']}"))

@@ -34,8 +34,6 @@ class StandaloneServer(LocalCluster):
         counts: Mapping[str, int],  # noqa: ARG002 - see the class
         port: int,
         config: Path | None,
-        *,
-        tls: bool = True,  # noqa: ARG002 - its services use a Unix socket
     ) -> None:
         directory = self.directory / _NAME
         overrides = {

@@ -45,6 +45,9 @@ ClusterDirectory = Annotated[
     ),
 ]
 NodeName = Annotated[str, Argument(help="The name of the node, as in accord cluster status.")]
+OptionalNodeName = Annotated[
+    str | None, Argument(help="The name of a node. Default: all nodes.", show_default=False)
+]
 Role = Literal["judicator", "executor", "gateway"]
 _MAX_NODES_PER_ROLE = 50
 _ELECTION_TIMEOUT_SECONDS = 30.0
@@ -128,13 +131,6 @@ def up(
         int | None,
         Option(min=0, max=65535, help="The port of the first gateway. 0 takes a free port."),
     ] = None,
-    no_tls: Annotated[
-        bool,
-        Option(
-            "--no-tls",
-            help="Disable TLS between nodes, to measure its overhead. Any local user then has full access.",
-        ),
-    ] = False,
     config: Config = None,
     json: Json = False,
 ) -> None:
@@ -153,7 +149,7 @@ def up(
     is_new_directory = not cluster.directory.exists()
     with cluster.lock():
         if cluster.nodes():
-            _check_matches_existing(cluster, counts, port, no_tls=no_tls)
+            _check_matches_existing(cluster, counts, port)
             if stopped := [node.name for node in cluster.nodes() if node.boot_process is None]:
                 print_progress(f"Starting {', '.join(stopped)} again")
             cluster.start(cluster.nodes())
@@ -170,7 +166,6 @@ def up(
                 gateway_port,
                 config,
                 is_new_directory=is_new_directory,
-                tls=not no_tls,
             )
     _print_location(cluster, json=json)
 
@@ -182,7 +177,6 @@ def _create_and_start(
     config: Path | None,
     *,
     is_new_directory: bool,
-    tls: bool,
 ) -> None:
     """Create the nodes and start them.
 
@@ -190,7 +184,7 @@ def _create_and_start(
     their logs.
     """
     try:
-        cluster.create_nodes(counts, port, config, tls=tls)
+        cluster.create_nodes(counts, port, config)
         cluster.start(cluster.nodes())
     except KeyboardInterrupt:
         cluster.delete_all()
@@ -200,13 +194,9 @@ def _create_and_start(
 
 
 def _check_matches_existing(
-    cluster: LocalCluster, counts: dict[str, int | None], port: int | None, *, no_tls: bool
+    cluster: LocalCluster, counts: dict[str, int | None], port: int | None
 ) -> None:
     """Raise CliError if the options conflict with the existing cluster."""
-    if no_tls and cluster.nodes()[0].settings.node.tls:
-        raise CliError(
-            f"The nodes in {cluster.directory} use TLS. Create another cluster with --dir"
-        )
     for role, requested in counts.items():
         existing = len(cluster.nodes(role))
         if requested is not None and requested != existing:
@@ -268,9 +258,7 @@ def _node_summary(node: LocalNode, state: str, leaders: Mapping[str, str]) -> di
 
 @app.command()
 def logs(
-    node: Annotated[
-        str | None, Argument(help="The name of a node. Default: all nodes.", show_default=False)
-    ] = None,
+    node: OptionalNodeName = None,
     service: Services = None,
     level: Level = "debug",
     lines: Lines = DEFAULT_LINES,
@@ -292,12 +280,12 @@ def logs(
 
 
 @app.command()
-def down(directory: ClusterDirectory = None) -> None:
-    """Stop all nodes. They keep their data. Start them again with: accord cluster up"""
+def down(node: OptionalNodeName = None, directory: ClusterDirectory = None) -> None:
+    """Stop one node or all, gracefully. They keep their data. Start them again with: accord cluster up"""
     cluster = _open_existing_cluster(directory)
     with cluster.lock():
-        cluster.stop(cluster.nodes())
-    print(f"Stopped. Everything is in {cluster.directory}")
+        cluster.stop(cluster.nodes() if node is None else [cluster.node(node)])
+    print(f"Stopped {node}" if node else f"Stopped. Everything is in {cluster.directory}")
 
 
 @app.command()
@@ -352,15 +340,6 @@ def start(node: NodeName, directory: ClusterDirectory = None) -> None:
         if target.boot_process is not None:
             raise CliError(f"{node} is already running (pid {target.boot_process.pid}).")
         cluster.start([target])
-
-
-@app.command()
-def stop(node: NodeName, directory: ClusterDirectory = None) -> None:
-    """Stop a node gracefully. It stays in the cluster and can be started again."""
-    cluster = _open_existing_cluster(directory)
-    with cluster.lock():
-        cluster.stop([cluster.node(node)])
-    print(f"Stopped {node}")
 
 
 @app.command()

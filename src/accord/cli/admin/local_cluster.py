@@ -135,12 +135,9 @@ class LocalCluster:
 
     # -- making nodes --------------------------------------------------------------------
 
-    def create_nodes(
-        self, counts: Mapping[str, int], port: int, config: Path | None, *, tls: bool = True
-    ) -> None:
+    def create_nodes(self, counts: Mapping[str, int], port: int, config: Path | None) -> None:
         """Create the initial nodes, ``counts[role]`` of each role, without starting them. Raises CliError."""
-        if tls:
-            self.create_authority()
+        self.create_authority()
         names = [f"judicator-{n + 1}" for n in range(counts["judicator"])]
         # Four ports per judicator: etcd client, etcd peer, MongoDB and Thrift.
         ports = self._allocate_ports(4 * len(names), port)

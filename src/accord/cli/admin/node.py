@@ -49,6 +49,11 @@ _SETTING_GROUPS_BY_ROLE = {
     "executor": ("node", "executor", "sandbox", "workspaces"),
     "gateway": ("node", "gateway", "oidc", "lti", "workspaces"),
 }
+_COMMON_OPTIONS_BY_ROLE = {
+    "judicator": "--node-name --node-host --node-join --etcd-members --data --config",
+    "executor": "--node-name --node-join --executor-slots --executor-tags --data --config",
+    "gateway": "--node-name --node-join --gateway-host --gateway-port --gateway-tls --data --config",
+}
 
 
 @app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
@@ -127,7 +132,11 @@ def _run_node_command(role: str, help_text: str | None, context: Context) -> Non
 
     node.__doc__ = help_text
     code = run_with_setting_options(
-        context.args, _SETTING_GROUPS_BY_ROLE[role], node, context.command_path
+        context.args,
+        _SETTING_GROUPS_BY_ROLE[role],
+        node,
+        context.command_path,
+        common=_COMMON_OPTIONS_BY_ROLE[role].split(),
     )
     raise Exit(code if isinstance(code, int) else 0)
 

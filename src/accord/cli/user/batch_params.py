@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
+from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskFields, TaskOptions
 from accord.cli.user.run import program_fields, read_file_or_stdin, with_files
 from accord.client import spec
@@ -33,6 +34,8 @@ def build_template(file_or_command: str, options: TaskOptions) -> dict[str, Any]
     fields = {name: value for name, value in options.fields.items() if name not in _BATCH_FIELDS}
     limits, env, patterns = (fields.pop(name, {}) for name in ("limits", "env", "outputs"))
     task = _load_program(file_or_command, options)
+    if "requires" in fields:  # a language's version is there too
+        task = merge_fields(task, {"requires": fields.pop("requires")})
     _check_not_set(file_or_command, task, fields)
     if limits:
         task["limits"] = {**task.get("limits", {}), **limits}

@@ -27,6 +27,7 @@ from accord.cli.connection import (
 from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Reconnect, Token, Url
 from accord.cli.server_extra import has_server_extra, server_extra_hint
+from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.download import (
     Force,
@@ -99,7 +100,7 @@ def run(
     Other exit codes: 65 if it does not compile, 124 for the time limit, 137 for the memory limit, 1
     for any other limit, and 128+n if signal n killed it. A line on stderr gives the reason.
 
-    With --expected, --check or --cases, the exit code is 1 if the output is wrong. With --quorum,
+    With --expected or --cases, the exit code is 1 if the output is wrong. With --quorum,
     the output is printed when the results agree. If they do not agree, the exit code is 1.
 
     Files that match --output-files are downloaded when the program ends.
@@ -120,7 +121,7 @@ def run(
 
       accord run plot.py --file data.csv --file fonts/ --output-files '*.png'
 
-      accord run main.cpp --quorum 2 --comparator lines --distinct none
+      accord run main.cpp --quorum 2 --comparator lines --set redundancy.distinct=none
     """
     patterns = options.fields.get("outputs")
     check_download_options(patterns, output_dir, force=force)
@@ -160,8 +161,7 @@ def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dic
     """Return the arguments of ``Client.submit`` for a program. Raises like ``program_fields``."""
     program = program_fields(file, options.language, stdin, options.args, options.commands)
     return {
-        **with_files(program, options.files),
-        **options.fields,
+        **merge_fields(with_files(program, options.files), options.fields),
         "name": options.name or program["name"],
         "labels": options.labels,
         "key": options.idempotency_key,

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
-from typer import Exit, Option
+from typer import Argument, Exit, Option
 
 from accord.cli.connection import connect, resolve_dependency_ids
 from accord.cli.errors import print_error
@@ -100,14 +101,6 @@ def list_tasks(
     user: UserFilter = None,
     since: Since = None,
     text: SearchText = None,
-    dead: Annotated[
-        str | None,
-        Option(
-            "--dead-letter-group",
-            metavar="GROUP",
-            help="Only this group, as shown by accord dead-letters.",
-        ),
-    ] = None,
     limit: Limit = 20,
     json: Json = False,
     url: Url = None,
@@ -124,15 +117,17 @@ def list_tasks(
         "user": user,
         "since": since,
         "search": text,
-        "dead_letter_group": dead,
     }
     with connect(url, token) as client:
-        tasks = client.list(limit=limit, **filters)
-        if json:
-            print_json_lines(task.raw for task in tasks)
-            return
-        columns = ("id", "name", "language", "status", "verdict", "time", "memory")
-        print_table(columns, [_task_row(task) for task in tasks], shrink_column="name")
+        _print_tasks(client.list(limit=limit, **filters), json=json)
+
+
+def _print_tasks(tasks: Iterable[Task], *, json: bool) -> None:
+    if json:
+        print_json_lines(task.raw for task in tasks)
+        return
+    columns = ("id", "name", "language", "status", "verdict", "time", "memory")
+    print_table(columns, [_task_row(task) for task in tasks], shrink_column="name")
 
 
 def _task_row(task: Task) -> tuple[object, ...]:
@@ -240,16 +235,24 @@ def logs(
             streamer.copy_available()
 
 
-def list_dead_letters(json: Json = False, url: Url = None, token: Token = None) -> None:
+def list_dead_letters(
+    group: Annotated[str | None, Argument(help="List the tasks of this group.")] = None,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
     """List permanently failed tasks, grouped by cause, the largest group first.
 
     To submit the tasks of a group again, use: accord retry GROUP
     """
     with connect(url, token) as client:
+        if group is not None:
+            _print_tasks(client.list(dead_letter_group=group), json=json)
+            return
         groups = client.dead_letters()
     rows = [
-        (group["name"], group["count"], group["latest"]["id"], group["failure_message"])
-        for group in groups
+        (item["name"], item["count"], item["latest"]["id"], item["failure_message"])
+        for item in groups
     ]
     print_json_or_table(groups, ("group", "tasks", "latest", "cause"), rows, json=json)
 

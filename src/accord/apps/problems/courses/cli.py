@@ -139,35 +139,34 @@ def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None)
 
 
 @app.command()
-def members(name: CourseName, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the students and assistants, with their names and sections."""
-    with connect(url, token) as client:
-        people = client.course_members(name)
-    columns = ("user", "name", "section", "role")
-    print_json_or_table(people, columns, [[p[c] for c in columns] for p in people], json=json)
-
-
-@app.command()
-def member(
+def members(
     name: CourseName,
-    user: Annotated[str, Argument(metavar="USER", help="The member's user name.")],
+    user: Annotated[str | None, Argument(help="A member's user name. Default: list all.")] = None,
     full_name: Annotated[str | None, Option("--name", help="Such as 'Ada Lovelace'.")] = None,
     section: Annotated[str | None, Option(help="Their section or tutorial group.")] = None,
     role: Annotated[str | None, Option(metavar="student|assistant", help="Their role.")] = None,
     remove: Annotated[bool, Option("--remove", help="Remove them from the course.")] = False,
+    json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Show or change a member's name, section or role, or remove them."""
+    """List the students and assistants, or show, change or remove one of them."""
     changes = without_none(name=full_name, section=section, role=role)
-    if remove and changes:
+    if remove and (changes or json):
         raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
+    if user is None and (remove or changes):
+        raise CliError(f"Name the member: accord course members {name} USER", EXIT_USAGE)
     with connect(url, token) as client:
-        if remove:
+        if user is None:
+            people = client.course_members(name)
+        elif remove:
             client.remove_member(name, user)
             print(f"{user} removed")
+            return
         else:
-            print_fields(client.update_member(name, user, **changes).items())
+            people = [client.update_member(name, user, **changes)]
+    columns = ("user", "name", "section", "role")
+    print_json_or_table(people, columns, [[p[c] for c in columns] for p in people], json=json)
 
 
 @app.command()
