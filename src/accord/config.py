@@ -55,10 +55,11 @@ DEFAULT_POLICY = Policy(retry_jitter=0.2)
 """``Policy`` itself defaults to no jitter, so that tests of the core are deterministic."""
 
 INTERNAL_FIELDS = {
-    "judicator": ("name", "reconnect", "blob_grace"),
-    "executor": ("poll", "lease", "benchmark"),
-    "sandbox": ("max_archive_entries", "max_output_files"),
-    "trust": ("daily_quota", "quarantine_after", "suspension"),
+    "judicator": ("name", "reconnect", "blob_grace", "disk_reserve"),
+    "executor": ("name", "poll", "lease", "benchmark"),
+    "sandbox": ("scratch", "fork_server", "max_archive_entries", "max_output_files"),
+    "caps": ("file", "open_files"),
+    "trust": TrustPolicy.__struct_fields__,
     "policy": (
         "initial_retry_delay",
         "anti_starvation_after",
@@ -73,20 +74,35 @@ INTERNAL_FIELDS = {
 """Struct fields that are not settings, by group. A server uses their defaults, or what ``_derive``
 computes. Only code that builds the structs itself, such as a test, can vary them.
 """
+_DELETED_SETTINGS: Mapping[tuple[str, str], object] = {
+    ("node", "certificate_days"): 90.0,
+    ("node", "leave_on_stop"): False,
+    ("mongodb", "bootstrap_timeout"): 20.0,
+    ("mongodb", "replace_after"): 60.0,
+    ("mongodb", "hang_timeout"): 30.0,
+}
+"""The settings of version 0.1 that have no field any more, with their defaults."""
+_REPLACEMENTS = {
+    "caps.file": "Set caps.disk, which also caps the size of a file.",
+    "executor.lease": "Set judicator.lease.",
+    "executor.name": "Set node.name.",
+    "judicator.name": "Set node.name.",
+    "node.leave_on_stop": "Stop the node with accord leave.",
+    "sandbox.scratch": "Set the variable TMPDIR.",
+}
 
 _SETTINGS_IN_BYTES = {
     "workspaces": ("disk_bytes",),
-    "judicator": ("upload_space", "user_storage", "disk_reserve"),
+    "judicator": ("upload_space", "user_storage"),
     "executor": ("cache_bytes", "environment_bytes"),
     "sandbox": ("max_archive_bytes", "max_output_bytes"),
     "gateway": ("max_body_bytes",),
-    "caps": ("memory", "output", "file", "disk"),
+    "caps": ("memory", "output", "disk"),
 }
 _SETTINGS_IN_SECONDS = {
     "workspaces": ("idle_seconds",),
     "judicator": ("lease",),
     "executor": ("drain",),
-    "mongodb": ("bootstrap_timeout", "replace_after", "hang_timeout"),
     "caps": ("wall", "cpu"),
     "policy": ("unsendable_after", "delete_delay", "purge_after"),
     "pools": ("time_limit", "cooldown", "startup_timeout"),
@@ -171,7 +187,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     embedded: bool = True
     """Whether ``accord up`` runs tasks on its own machine. Its option is ``--no-executor``."""
     name: str = ""
-    """The name of the executor. It must be unique in the cluster. Empty: the name of the host."""
+    """``node.name``. Empty: the name of the host."""
     owner: str = ""
     """The owner of the machine. Tasks can ask for replicas on machines of different owners."""
     slots: int = 0
@@ -387,11 +403,10 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     role: str = ""
     """``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty: a single-machine server."""
     name: str = ""
-    """The name of the node. It must be unique in the cluster. Empty: the name of the host."""
+    """The name of the node and its executor. It must be unique in the cluster. Empty: the name of the
+    host."""
     host: str = ""
     """The name or address at which other nodes reach this one. Empty: the name of the host."""
-    leave_on_stop: bool = False
-    """Leave the cluster permanently when the node is stopped."""
     join: str = ""
     """The join token for the first start, or the path of a file that has it. ``accord token create --node
     ROLE`` creates one."""
@@ -441,14 +456,6 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The size of MongoDB's cache, in GiB."""
     key: str = ""
     """A file with the key that all members share. Empty: the first member creates a key."""
-    bootstrap_timeout: float = 20.0
-    """How long the initial members wait for each other at startup, in seconds. Later members join the
-    running cluster.
-    """
-    replace_after: float = 60.0
-    """Seconds after which a new member may replace an unresponsive one."""
-    hang_timeout: float = 30.0
-    """Seconds after which an unresponsive MongoDB is restarted."""
 
 
 class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -662,7 +669,8 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
             raise config_error(
                 f"gateway.origins: {origin!r} must look like https://editor.example.org."
             )
-    _check_trust(settings)
+    if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
+        raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
     _check_node(settings.node)
     _check_etcd(settings.etcd)
     _check_toolchains(settings.executor.languages)
@@ -679,8 +687,9 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
         judicator = replace(judicator, name=node.name)
     if "network_allowed" not in given.get("policy", {}):
         policy = replace(policy, network_allowed=settings.sandbox.has_network)
-    executor = replace(settings.executor, lease=judicator.lease)
-    return replace(settings, judicator=judicator, executor=executor, policy=policy)
+    executor = replace(settings.executor, name=node.name, lease=judicator.lease)
+    caps = replace(settings.caps, file=settings.caps.disk)
+    return replace(settings, judicator=judicator, executor=executor, caps=caps, policy=policy)
 
 
 SCALER_MODULES = {
@@ -859,13 +868,6 @@ def is_secure_url(url: str) -> bool:
     )
 
 
-def _check_trust(settings: Settings) -> None:
-    if not 0 <= settings.trust.min_spot_check_rate <= 1:
-        raise config_error("trust.min_spot_check_rate must lie between 0 and 1.")
-    if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
-        raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
-
-
 @functools.lru_cache(maxsize=64)  # called for every HTTP request
 def is_loopback(host: str) -> bool:
     """Return whether ``host`` is reachable only from this machine.
@@ -988,9 +990,14 @@ def _drop_removed_defaults(values: dict[str, Any]) -> None:
         return
     defaults = msgspec.to_builtins(Settings())
     removed = {(g, n): defaults[g][n] for g, names in INTERNAL_FIELDS.items() for n in names}
-    removed["node", "certificate_days"] = 90.0
-    removed["judicator", "name"] = judicator.get("name")  # these two are derived now
-    removed["executor", "lease"] = values.get("executor", {}).get("lease")
+    removed |= _DELETED_SETTINGS
+    removed["caps", "file"] = 1 << 30
+    executor = values.get("executor", {})
+    if node.get("role") in ("", "executor"):
+        node["name"] = executor.get("name") or node.get("name", "")
+    removed["executor", "name"] = executor.get("name")  # these three are derived now
+    removed["executor", "lease"] = executor.get("lease")
+    removed["judicator", "name"] = judicator.get("name")
     for (group, name), default in removed.items():
         if name in values.get(group, ()) and values[group][name] == default:
             del values[group][name]
@@ -1015,14 +1022,27 @@ def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> An
     return value
 
 
+def removal_advice(option: str) -> str | None:
+    """Return what to do about the option of a former setting, or None if there was no such setting.
+
+    >>> removal_advice("--executor-name"), removal_advice("--executor-nam")
+    ('Set node.name.', None)
+    """
+    internal = [(group, name) for group, names in INTERNAL_FIELDS.items() for name in names]
+    for group, name in (*internal, *_DELETED_SETTINGS):
+        if option.replace("--no-", "--") == f"--{group}-{name}".replace("_", "-"):
+            return _REPLACEMENTS.get(f"{group}.{name}", "Its value is fixed now, so leave it out.")
+    return None
+
+
 def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
     """Raise Invalid if a setting is unknown or has an invalid value. All settings are optional."""
     unknown = _find_unknown_setting(layer, Settings)
     if unknown:
-        raise config_error(
-            f"There is no setting {unknown}, which is in {source}. Remove it, or find the right name in "
-            "docs/reference/configuration.md."
+        advice = _REPLACEMENTS.get(
+            unknown, "Remove it, or find the right name in docs/reference/configuration.md."
         )
+        raise config_error(f"There is no setting {unknown}, which is in {source}. {advice}")
     try:
         msgspec.convert(layer, Settings, strict=False)
     except msgspec.ValidationError as error:

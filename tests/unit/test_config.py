@@ -87,7 +87,7 @@ def test_settings_that_must_agree_are_derived():
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("[trust]\nmin_spot_check_rate = 1.5", "trust.min_spot_check_rate"),
+        ("[executor]\nname = 'a'", "Set node.name"),
     ],
 )
 def test_invalid_trust_settings_are_rejected(file, text, name):
@@ -146,11 +146,24 @@ def test_debug_port_must_differ_from_gateway_port(file):
         load(file("[gateway]\nport = 7100\ndebug_port = 7100"), {}, {})
 
 
-def test_trust_settings_load_from_file_and_environment(file):
-    settings = load(
-        file("[trust]\nprobation = 9\n"), {"ACCORD_TRUST_MIN_SPOT_CHECK_RATE": "0.5"}, {}
-    )
-    assert (settings.trust.probation, settings.trust.min_spot_check_rate) == (9, 0.5)
+def test_settings_that_must_match_are_derived():
+    settings = load(None, {"ACCORD_NODE_NAME": "lab-3", "ACCORD_CAPS_DISK": "50G"}, {})
+    assert (settings.executor.name, settings.caps.file) == ("lab-3", 50 << 30)
+
+
+def test_a_file_of_version_0_1_keeps_the_name_of_its_executor(tmp_path):
+    old = {
+        "node": {"role": "executor", "name": "host", "certificate_days": 90.0},
+        "judicator": {"name": "host"},
+        "executor": {"name": "lab-3"},
+        "mongodb": {"hang_timeout": 30.0},
+        "caps": {"file": 1 << 30},
+    }
+    (path := tmp_path / "node.json").write_bytes(msgspec.json.encode(old))
+    assert load(path, {}, {}).executor.name == "lab-3"
+    path.write_bytes(msgspec.json.encode(old | {"mongodb": {"hang_timeout": 5.0}}))
+    with pytest.raises(Invalid, match=r"mongodb\.hang_timeout.*Remove it"):
+        load(path, {}, {})
 
 
 def test_extra_toolchains_load_from_an_array_of_tables(file):

@@ -232,7 +232,7 @@ def with_node_defaults(settings: Settings) -> Settings:
         settings,
         node=_replace(node, name=name, host=host),
         judicator=_replace(judicator, name=name, host=judicator.host or default_host),
-        executor=_replace(settings.executor, name=settings.executor.name or name),
+        executor=_replace(settings.executor, name=name),
     )
 
 

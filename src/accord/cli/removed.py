@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from accord.config import removal_advice
+
 _TASK_OPTIONS = {
     "--adaptive": "--set redundancy.adaptive=true",
     "--allow-missing-expected": "--cases with a JSON file",
@@ -44,13 +46,15 @@ REPLACEMENTS = {
 
 
 def explain_removal(command_path: str, usage_error: str) -> str | None:
-    """Return a better message if a usage error is about a command or option that was replaced.
+    """Return a better message if a usage error is about a command or option that was removed.
 
     >>> explain_removal("accord run", "No such option: --disk")
     '--disk was removed. Use --set limits.disk=SIZE.'
     >>> explain_removal("accord run", "No such option: --disc")
     """
     unknown = re.match(r"No such (?:option: |command ')([\w-]+)", usage_error)
-    if unknown and (replacement := REPLACEMENTS.get(f"{command_path} {unknown[1]}")):
-        return f"{unknown[1]} was removed. Use {replacement}."
-    return None
+    if unknown is None:
+        return None
+    replacement = REPLACEMENTS.get(f"{command_path} {unknown[1]}")
+    advice = f"Use {replacement}." if replacement else removal_advice(unknown[1])
+    return advice and f"{unknown[1]} was removed. {advice}"

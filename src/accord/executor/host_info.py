@@ -74,7 +74,7 @@ def load_instance_key(directory: Path, ids: IdGenerator) -> str:
 def executor_name(settings: ExecutorSettings) -> ExecutorName:
     """Return the configured name, or else the host name. Raises Invalid if the configured name is invalid."""
     if settings.name:
-        return ExecutorName(ids.validate_name(settings.name, "executor.name"))
+        return ExecutorName(ids.validate_name(settings.name, "node.name"))
     try:
         return ExecutorName(ids.validate_name(socket.gethostname()[:64]))
     except Invalid:

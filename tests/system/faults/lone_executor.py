@@ -15,7 +15,7 @@ from typing import Any
 import psutil
 
 from accord.boot.process import BOOT_PID_ENV_VAR
-from accord.config import ExecutorSettings, JudicatorSettings, Settings, dump
+from accord.config import ExecutorSettings, JudicatorSettings, NodeSettings, Settings, dump
 from accord.sandbox.accounting.procfs import descendants
 from tests.support.waiting import poll_until
 
@@ -40,7 +40,8 @@ class StandaloneExecutor:
         settings = Settings(
             data=str(self.data),
             judicator=JudicatorSettings(socket=judicator),
-            executor=ExecutorSettings(name="lone", slots=slots, first_uid=first_uid, drain=1.0),
+            node=NodeSettings(name="lone"),
+            executor=ExecutorSettings(slots=slots, first_uid=first_uid, drain=1.0),
         )
         self._config = root / "accord.json"
         self._config.write_text(dump(settings))

@@ -35,13 +35,23 @@ from tests.support.waiting import poll_until
 
 TIMEOUT_SECONDS = 150.0
 """Enough for a busy machine."""
+_LAUNCHER = """
+import json, runpy, sys
+from accord.boot.mongodb import service
+for name, value in json.loads(sys.argv[1]).items():
+    assert hasattr(service, name)
+    setattr(service, name, value)
+sys.argv = sys.argv[2:]
+runpy.run_module(sys.argv[0], run_name="__main__")
+"""
+"""Like ``python -m``, but first shortens timeouts of the service."""
 
 
 class MongodbNode:
     """One node. ``process`` is the service, and mongod is its child."""
 
     def __init__(
-        self, directory: Path, name: str, etcd_port: int, together: str, **changes: Any
+        self, directory: Path, name: str, etcd_port: int, together: str, **constants: float
     ) -> None:
         self.name = name
         first = [f"{member}=127.0.0.1:{n}" for n, member in enumerate(together, start=1)]
@@ -49,8 +59,9 @@ class MongodbNode:
             "data": str(directory / name),
             "node": {"role": "judicator", "name": name, "host": "127.0.0.1", "tls": False},
             "etcd": {"client_port": etcd_port, "members": first},
-            "mongodb": {"port": find_free_ports(1)[0], **changes},
+            "mongodb": {"port": find_free_ports(1)[0]},
         }
+        self._constants = constants
         self.config = directory / f"{name}.json"
         self._config_values = chosen
         self._configure()
@@ -72,7 +83,14 @@ class MongodbNode:
         main = main or ("accord", "serve", "mongodb", "--config")
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", *main, str(self.config)],
+                [
+                    sys.executable,
+                    "-c",
+                    _LAUNCHER,
+                    json.dumps(self._constants),
+                    *main,
+                    str(self.config),
+                ],
                 stderr=log,
                 env=clean_env(**{BOOT_PID_ENV_VAR: str(os.getpid())}),
             )
@@ -119,15 +137,15 @@ class MongodbNodes:
         self.nodes: dict[str, MongodbNode] = {}
         self._cached_client: Client | None = None
 
-    def place(self, names: str, together: str = "", **changes: Any) -> list[MongodbNode]:
+    def place(self, names: str, together: str = "", **constants: Any) -> list[MongodbNode]:
         """More nodes, not started yet; ``together`` are those that expect each other."""
-        new = [MongodbNode(self._folder, name, self._port, together, **changes) for name in names]
+        new = [MongodbNode(self._folder, name, self._port, together, **constants) for name in names]
         self.nodes |= {node.name: node for node in new}
         return new
 
-    def add(self, names: str, **changes: Any) -> list[MongodbNode]:
+    def add(self, names: str, **constants: Any) -> list[MongodbNode]:
         """More nodes, started at once."""
-        new = self.place(names, **changes)
+        new = self.place(names, **constants)
         for node in new:
             node.start()
         return new

@@ -40,7 +40,7 @@ def no_nodes(tmp_path) -> Iterator[MongodbNodes]:
 @pytest.fixture
 def healthy_nodes(no_nodes: MongodbNodes) -> MongodbNodes:
     """Three nodes that began together."""
-    no_nodes.add("abc", together="abc", hang_timeout=4.0)
+    no_nodes.add("abc", together="abc", HANG_TIMEOUT_SECONDS=4.0)
     no_nodes.await_members("abc")
     await_ready(no_nodes)
     return no_nodes
@@ -200,11 +200,11 @@ def test_one_node_grows_to_several_and_shrinks_to_one(no_nodes, names):
     [step if step == "initiated" else pytest.param(step, marks=pytest.mark.soak) for step in STEPS],
 )
 def test_replica_set_initiator_may_die_at_any_step(no_nodes, step):
-    (initial_member,) = no_nodes.place("a", bootstrap_timeout=1.0)
+    (initial_member,) = no_nodes.place("a", BOOTSTRAP_TIMEOUT_SECONDS=1.0)
     initial_member.start("tests.system.faults.dying", step)
     assert initial_member.process
     assert initial_member.process.wait(TIMEOUT_SECONDS) == -signal.SIGKILL
-    (other,) = no_nodes.add("b", bootstrap_timeout=1.0)
+    (other,) = no_nodes.add("b", BOOTSTRAP_TIMEOUT_SECONDS=1.0)
     if step != "declared":  # then the others wait for it, since it may have data
         no_nodes.await_members("b")
         write_marker(no_nodes, "while a was dead")
@@ -223,7 +223,7 @@ def test_replica_set_initiator_may_die_at_any_step(no_nodes, step):
 @pytest.mark.soak
 @pytest.mark.parametrize("step", STEPS)
 def test_the_first_of_three_may_die_at_any_step(no_nodes, step):
-    nodes = no_nodes.place("abc", together="abc", bootstrap_timeout=5.0)
+    nodes = no_nodes.place("abc", together="abc", BOOTSTRAP_TIMEOUT_SECONDS=5.0)
     for node in nodes:
         node.start("tests.system.faults.dying", step)
     poll_until(lambda: any(node.process.poll() for node in nodes if node.process), TIMEOUT_SECONDS)
@@ -258,7 +258,7 @@ def test_moved_node_recovers_alone_when_the_others_are_gone(no_nodes):
 
 @pytest.mark.soak
 def test_dead_member_is_removed_on_replacement_or_request(no_nodes):
-    no_nodes.add("abc", together="abc", replace_after=1.0)
+    no_nodes.add("abc", together="abc", REPLACE_AFTER_SECONDS=1.0)
     no_nodes.await_members("abc")
     dead = no_nodes.nodes["c"]
     dead.stop(signal.SIGKILL)

@@ -153,6 +153,8 @@ def test_no_help_shows_a_type_after_a_flag(accord):
         (("batch", "submit", "--template", "echo 1", "--execute", "a"), "--execute"),
         (("map", "echo", "1", "--idempotency-key", "k"), "--idempotency-key"),
         (("map", "echo", "-", "--stdin", "-"), "stdin cannot be both"),
+        (("up", "--no-sandbox-fork-server"), "was removed. Its value is fixed"),
+        (("join", "--executor-name", "a"), "was removed. Set node.name"),
         (("map", "echo", "1", "--force"), "--output-files"),
         (("run", "main.py", "-o", "results"), "--output-files"),
     ],

@@ -38,24 +38,24 @@ def test_every_setting_has_a_meaning():
 
 
 def test_every_setting_of_a_service_is_an_option_of_some_role():
-    assert {group for groups in _SETTING_GROUPS_BY_ROLE.values() for group in groups} == set(
-        settings.setting_groups()
-    )
+    assert {group for groups in _SETTING_GROUPS_BY_ROLE.values() for group in groups} == {
+        setting.group for setting in settings.iter_settings() if setting.group
+    }
 
 
 def test_options_and_variables_say_the_same():
     options = parse_settings(
-        *("--etcd-client-port", "2999", "--executor-tags", "lab,gpu", "--node-leave-on-stop")
+        *("--etcd-client-port", "2999", "--executor-tags", "lab,gpu", "--no-node-tls")
     )
     variables = {
         "ACCORD_ETCD_CLIENT_PORT": "2999",
         "ACCORD_EXECUTOR_TAGS": "lab, gpu",
-        "ACCORD_NODE_LEAVE_ON_STOP": "true",
+        "ACCORD_NODE_TLS": "false",
     }
     loaded = load(None, {}, options)
     assert loaded == load(None, variables, {})
     assert (loaded.etcd.client_port, loaded.executor.tags) == (2999, ("lab", "gpu"))
-    assert loaded.node.leave_on_stop
+    assert not loaded.node.tls
 
 
 def test_a_table_is_json_outside_of_a_file():

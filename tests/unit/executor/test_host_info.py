@@ -49,7 +49,7 @@ def test_the_name_is_the_configured_one_else_the_host_s(monkeypatch):
     assert host_info.executor_name(ExecutorSettings()) == "host-7"
     monkeypatch.setattr("socket.gethostname", lambda: "_bad name_")
     assert host_info.executor_name(ExecutorSettings()) == "executor"
-    with pytest.raises(Invalid, match=r"executor\.name"):
+    with pytest.raises(Invalid, match=r"node\.name"):
         host_info.executor_name(ExecutorSettings(name="no good"))
 
 

@@ -39,7 +39,8 @@ class StandaloneServer(LocalCluster):
         overrides = {
             "data": str(directory),
             "gateway": {"host": LOOPBACK_HOST, "port": port or find_free_ports(3)[0]},
-            "executor": {"name": _NAME, "slots": 4},  # as many as the default cluster has
+            "node": {"name": _NAME},
+            "executor": {"slots": 4},  # as many as the default cluster has
         }
         DataLayout(directory).create_dirs()
         (directory / "node.json").write_text(dump(load(config, os.environ, overrides)), "utf-8")

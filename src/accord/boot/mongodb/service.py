@@ -29,6 +29,12 @@ from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_KEYFILE_KEY, REPLICA_SET_NAME, load_shared_key
 from accord.tls.credentials import Credentials
 
+BOOTSTRAP_TIMEOUT_SECONDS = 20.0
+"""How long the initial members wait for each other. Later members join the running cluster."""
+REPLACE_AFTER_SECONDS = 60.0
+"""After this long, a new member may replace an unresponsive one."""
+HANG_TIMEOUT_SECONDS = 30.0
+"""After this long, an unresponsive mongod is restarted."""
 _PROBE_INTERVAL_SECONDS = 1.0
 _STARTUP_PROBE_INTERVAL_SECONDS = 0.1
 """Used until mongod is in the replica set."""
@@ -81,7 +87,7 @@ class _Mongod:
         self._server = ServerProcess(argv, self._output.log)
         self._client = MongodClient(location.local_address, key, etcd.credentials)
         self._membership = _create_membership(settings, location, self._client, etcd, clock)
-        self._hang_detector = HangDetector(clock, settings.mongodb.hang_timeout)
+        self._hang_detector = HangDetector(clock, HANG_TIMEOUT_SECONDS)
 
     def run(self, stop: threading.Event) -> None:
         """Monitor mongod until ``stop`` is set, then stop it. Raise on a fatal error."""
@@ -207,14 +213,11 @@ def _create_membership(
     etcd: EtcdClient,
     clock: Clock,
 ) -> MembershipReconciler:
-    mongodb_settings = settings.mongodb
     expected = len(settings.etcd.members) or settings.etcd.initial_size
     initiation = ReplicaSetInitiator(
-        location.name, mongod, etcd, clock, expected, mongodb_settings.bootstrap_timeout
+        location.name, mongod, etcd, clock, expected, BOOTSTRAP_TIMEOUT_SECONDS
     )
-    return MembershipReconciler(
-        location, mongod, etcd, clock, initiation, mongodb_settings.replace_after
-    )
+    return MembershipReconciler(location, mongod, etcd, clock, initiation, REPLACE_AFTER_SECONDS)
 
 
 class HangDetector:

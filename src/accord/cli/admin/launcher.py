@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from accord import logs
-from accord.boot import decommission, privileges, services, uwsgi
+from accord.boot import privileges, services, uwsgi
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import StartFailed
 from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_services
@@ -30,7 +30,7 @@ from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.clock import BackgroundLoop, SystemClock
 from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
-from accord.core.model.errors import AccordError, Invalid
+from accord.core.model.errors import Invalid
 from accord.core.model.user import LOCAL_USER, Role
 from accord.stores.directory import Ballast, check_not_lost
 
@@ -223,24 +223,12 @@ class Launcher:
         """Stop all services and wait until they have exited. Idempotent."""
         self._stop_requested.set()
         if self._supervisor:
-            with self._leave_cluster_if_configured():
-                self._supervisor.stop()
+            self._supervisor.stop()
         if self._judicator:
             self._judicator.close()
         if self._node_certificate:
             self._node_certificate.stop()
         self._certificate_copier.stop()
-
-    @contextmanager
-    def _leave_cluster_if_configured(self) -> Iterator[None]:
-        """Leave the cluster permanently if ``node.leave_on_stop`` is set. A failure is only reported."""
-        with ExitStack() as stack:
-            if self.settings.node.leave_on_stop and self.layout.url_file.exists():
-                try:
-                    stack.enter_context(decommission.leave_cluster(self.settings, self.layout))
-                except AccordError as error:
-                    self._notify(f"It stays in the cluster: {error.message.rstrip('.')}")
-            yield
 
     def request_stop(self) -> None:
         """Interrupt a ``start`` in progress. The caller must still call ``stop``."""

@@ -216,7 +216,7 @@ def _with_node_name(settings: Settings) -> Settings:
     credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
     # Also for a named node, so that a damaged token is rejected.
     token = join_token.decode_unverified(token_text) if token_text else None
-    if settings.node.name or settings.executor.name:
+    if settings.node.name:
         return settings
     holder = (
         authority.certificate_peer(credentials.node_pem.read_bytes())

@@ -31,7 +31,6 @@ JUDICATOR_SETTING_GROUPS = (
     "judicator",
     "caps",
     "policy",
-    "trust",
     "audits",
     "scaling",
     "oidc",

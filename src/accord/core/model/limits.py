@@ -41,7 +41,7 @@ DEFAULT_MAX_LIMITS = Limits(
     memory=8192 * MIB,
     processes=512,
     output=64 * MIB,
-    file=1024 * MIB,
+    file=2048 * MIB,
     disk=2048 * MIB,
     open_files=4096,
 )

@@ -179,8 +179,8 @@ class LandlockLauncher:
                 os.chown(sandbox_dir, uid, uid)
         except OSError as error:
             raise SandboxError(
-                f"Cannot create a sandbox directory in {self._scratch_dir}: {error.strerror}. Change "
-                "sandbox.scratch."
+                f"Cannot create a sandbox directory in {self._scratch_dir}: {error.strerror}. Set "
+                "TMPDIR to another directory."
             ) from error
         return sandbox_dir
 
@@ -199,7 +199,7 @@ def _find_scratch_dir(setting: str) -> str:
             return path
     raise SandboxError(
         f"Sandboxes cannot use {' or '.join(candidates)}, because not every user can create "
-        "directories there. Change sandbox.scratch, or its mode: chmod 1777."
+        "directories there. Set TMPDIR to another directory, or change its mode: chmod 1777."
     )
 
 

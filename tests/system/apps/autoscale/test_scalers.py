@@ -296,7 +296,6 @@ class TestSwarmScaler(ScalerSuite):
         assert container["Hostname"] == name
         assert container["Env"] == [
             "ACCORD_ETCD_JOIN=j1:2379",
-            f"ACCORD_EXECUTOR_NAME={name}",
             f"ACCORD_NODE_NAME={name}",
         ]
         assert service["TaskTemplate"]["Networks"] == [{"Target": "n1"}]

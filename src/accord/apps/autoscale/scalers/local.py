@@ -129,7 +129,6 @@ class LocalScaler:
             uid += services.UIDS_PER_EXECUTOR
         executor = _replace(
             base.executor,
-            name=layout.root.name,
             slots=self._pool.slots or base.executor.slots,
             first_uid=uid,
             metrics_port=0,
@@ -138,6 +137,7 @@ class LocalScaler:
         return _replace(
             base,
             data=str(layout.root),
+            node=_replace(base.node, name=layout.root.name),
             judicator=judicator,
             executor=executor,
             scaling=ScalingSettings(),

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from accord import logs
-from accord.config import SLURM_STOP_SECONDS, PoolSettings, Settings, dump
+from accord.config import SLURM_STOP_SECONDS, NodeSettings, PoolSettings, Settings, dump
 from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
@@ -174,8 +174,13 @@ class SlurmScaler:
         base = self._settings
         # A cgroup of the user's systemd would be outside the job, where Slurm cannot account for it.
         sandbox = _replace(base.sandbox, cgroup="poll")
-        executor = _replace(base.executor, name=name, metrics_port=0)
-        settings = Settings(log_level=base.log_level, executor=executor, sandbox=sandbox)
+        executor = _replace(base.executor, metrics_port=0)
+        settings = Settings(
+            log_level=base.log_level,
+            node=NodeSettings(name=name),
+            executor=executor,
+            sandbox=sandbox,
+        )
         return _JOB_SCRIPT.format(
             config=shlex.quote(dump(settings)),
             token=shlex.quote(self._create_token()),

@@ -106,7 +106,7 @@ def _connect() -> docker.APIClient:
 
 def _with_executor_name(template: dict[str, Any], name: str) -> dict[str, Any]:
     container = template["ContainerSpec"]
-    name_variables = ("ACCORD_EXECUTOR_NAME=", "ACCORD_NODE_NAME=")
-    env = [entry for entry in container.get("Env") or () if not entry.startswith(name_variables)]
-    env += [f"{variable}{name}" for variable in name_variables]
+    prefix = "ACCORD_NODE_NAME="
+    env = [entry for entry in container.get("Env") or () if not entry.startswith(prefix)]
+    env.append(prefix + name)
     return {**template, "ContainerSpec": {**container, "Hostname": name, "Env": env}}
