@@ -162,10 +162,10 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
             raise NotFound
 
     def may_see_hidden_cases(self, task: Task) -> bool:
-        """Return whether the caller is an administrator, owns the task's hidden test cases, or is granted
-        access to them by an app.
+        """Return whether the caller is an administrator, is a teacher who owns the task's hidden test
+        cases, or is granted access to them by an app.
         """
-        if self.admin or is_problem_author(self.user, task):
+        if self.admin or (self.role.includes(Role.TEACHER) and is_problem_author(self.user, task)):
             return True
         return has_hidden_cases(task) and any(
             policy.may_see_hidden_cases(self, task) for policy in current_services().task_policies

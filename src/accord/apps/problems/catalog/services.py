@@ -97,8 +97,9 @@ def caller_teaches(target: Target) -> bool:
 
 
 def caller_owns(target: Target) -> bool:
-    """Return whether the caller is the problem's owner or an administrator."""
-    return current_caller().admin or target.entry.owner == current_caller().user
+    """Return whether the caller is an administrator, or the problem's owner and still a teacher."""
+    who = current_caller()
+    return who.admin or (target.entry.owner == who.user and who.role.includes(Role.TEACHER))
 
 
 def get_owned_target(reference: str) -> Target:

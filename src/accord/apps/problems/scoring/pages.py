@@ -63,7 +63,8 @@ def show(name: str) -> str:
     section = request.args.get("section", "")
     board, roster = build_scoreboard(course, problem, section), visible_roster(course)
     target = board.problems[0] if problem else None
-    profiles = {user: roster.profile_of(user) for user in course.students}
+    users = (*course.students, current_caller().user)  # a former teacher sees their own row
+    profiles = {user: roster.profile_of(user) for user in users}
     return render_template(
         "scores.html",
         course=course,

@@ -244,6 +244,19 @@ def test_teacher_who_has_lost_the_role_sees_an_assignment_as_a_student(school: S
     school.call(f"GET {OLD}/problem", 404, demoted)
 
 
+def test_owner_who_has_lost_the_teacher_role_sees_no_work_of_students(school: School) -> None:
+    task = school.submit()["id"]
+    finish_with_points(school.site, 80)
+    demoted = school.site.token("tina", Role.SUBMITTER)
+    for path in ("problems/sum/scores", "problems/sum/submissions", f"{OLD}/scores"):
+        assert school.call(f"GET {path}")["items"]
+        assert school.call(f"GET {path}", token=demoted)["items"] == []
+    school.call(f"GET tasks/{task}", 404, demoted)
+    for path in ("/problems/sum", "/courses/algo/scores"):
+        page = school.site.get(path, token=demoted, headers=ACCEPT_HTML)
+        assert (page.status_code, task in page.text) == (200, False)
+
+
 def test_students_have_names_and_sections(school: School) -> None:
     rows = [{"First name": "Ann", "Last name": "Lee", "Section": "A"}]
     school.call("POST courses/algo/students", 201, students=["ann"], rows=rows)
