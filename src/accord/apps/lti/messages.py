@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -31,6 +32,9 @@ class GradeEndpoint(msgspec.Struct, frozen=True):
     scope: tuple[str, ...] = ()
     lineitems: str | None = None
     lineitem: str | None = None
+
+    def __post_init__(self) -> None:
+        urlsplit(self.lineitem or "")  # raises ValueError if it is malformed
 
 
 class RosterEndpoint(msgspec.Struct, frozen=True):

@@ -87,10 +87,10 @@ class SignInHandler(SignInCalls):
                 )
             except AuthlibBaseError as error:
                 raise Forbidden(
-                    f"The provider refused the sign-in ({str(error.error)[:100]}). Start again. If that "
-                    "fails too, ask an administrator to check the client's id and secret."
+                    f"The provider refused the sign-in ({str(error.error)[:100]!a}). Start again. If "
+                    "that fails too, ask an administrator to check the client's id and secret."
                 ) from error
-            except (OSError, ValueError) as error:
+            except (OSError, ValueError, TypeError, OverflowError) as error:
                 raise Unavailable("The provider returned an error. Try again later.") from error
         id_token = str(tokens.get("id_token", ""))
         claims = self._verifier.verify(id_token, provider.jwks_uri, derive("nonce", secret))

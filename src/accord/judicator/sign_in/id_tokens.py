@@ -14,6 +14,7 @@ from joserfc.errors import BadSignatureError, InvalidKeyIdError, JoseError
 from joserfc.jwk import KeySet
 
 from accord.core.model.errors import Forbidden, Unavailable
+from accord.core.model.serialization import encode
 from accord.judicator.sign_in.http import fetch_json
 from accord.judicator.sign_in.single_use import SingleUseValues
 from accord.ports.clock import Clock
@@ -70,6 +71,7 @@ class IdTokenVerifier:
         now = self._clock.now()
         try:
             token = self._decode(id_token, keys_url)
+            encode(token.claims)  # JSON allows lone surrogates and huge numbers; the store does not
             claims = CodeIDToken(
                 token.claims,
                 token.header,
@@ -79,7 +81,7 @@ class IdTokenVerifier:
             claims.validate(int(now), CLOCK_SKEW_SECONDS)
         except JoseError as error:
             raise refusal(f"{error.error} {error.description or ''}"[:200].strip()) from error
-        except (ValueError, TypeError) as error:
+        except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise refusal("it is malformed") from error
         if claims["iss"] != self._issuer or not claims["sub"]:
             raise refusal("it names no user of this issuer")

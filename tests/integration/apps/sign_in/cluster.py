@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from joserfc import jwt
+from joserfc import jws, jwt
 from joserfc.jwk import RSAKey
 from werkzeug.test import Client, TestResponse
 
@@ -120,6 +120,14 @@ def _with(change: Callable[[dict[str, Any]], dict[str, Any]]) -> Callable[..., s
     return forge
 
 
+def _with_json(name: str, value: str) -> Callable[..., str]:
+    def forge(claims: dict[str, Any], key: RSAKey, kid: str) -> str:
+        payload = json.dumps(claims | {name: "VALUE"}).replace('"VALUE"', value)
+        return jws.serialize_compact({"alg": "RS256", "kid": kid}, payload, key)
+
+    return forge
+
+
 BAD_TOKENS: dict[str, Callable[[dict[str, Any], RSAKey, str], str]] = {
     "another key": lambda claims, _, kid: sign(claims, rsa_key("attacker"), kid),
     "unknown key": lambda claims, *_: sign(claims, rsa_key("attacker")),
@@ -137,5 +145,9 @@ BAD_TOKENS: dict[str, Callable[[dict[str, Any], RSAKey, str], str]] = {
     "another nonce": _with(lambda _: {"nonce": "other"}),
     "no nonce": _with(lambda _: {"nonce": None}),
     "no subject": _with(lambda _: {"sub": ""}),
+    "subject is a number": _with(lambda _: {"sub": 7}),
+    "subject is no Unicode": _with_json("sub", r'"\ud800"'),
+    "number over 64 bits": _with_json("extra", "9" * 30),
+    "nested too deeply": _with_json("extra", "[" * 5000 + "]" * 5000),
 }
 """Each takes good claims, the issuer's key and its id."""

@@ -116,6 +116,7 @@ def test_bad_launches_are_refused(campus):
         {f"{CLAIM}message_type": "LtiStartProctoring"},
         {f"{CLAIM}resource_link": "1"},
         {f"{CLAIM}context": None},
+        {"https://purl.imsglobal.org/spec/lti-ags/claim/endpoint": {"lineitem": "https://["}},
         {f"{CLAIM}roles": [f"{ROLE}Mentor"]},
     ]
     cases = [*(({}, forge) for forge in BAD_TOKENS.values()), *((c, sign) for c in changes)]

@@ -29,7 +29,8 @@ class Provider:
         self.app = Flask(__name__)
         self.app.get("/.well-known/openid-configuration")(self._describe)
         self.app.get("/keys", endpoint="keys")(lambda: {"keys": [self.key.as_dict(private=False)]})
-        self.app.post("/token")(lambda: {"id_token": self.id_token, "access_token": "a"})
+        self.token_fields: dict[str, Any] = {"access_token": "a"}
+        self.app.post("/token")(lambda: {"id_token": self.id_token, **self.token_fields})
 
     def _describe(self) -> dict[str, str]:
         paths = {"authorization_endpoint": "/auth", "token_endpoint": "/token", "jwks_uri": "/keys"}
@@ -91,6 +92,13 @@ def test_bad_id_tokens_are_refused(cluster, provider):
         assert (response.status_code, login_of(browser)) == (403, ""), name
         assert "The ID token was refused" in response.text, name
     assert cluster.store.users() == []
+
+
+def test_malformed_token_response_is_blamed_on_the_provider(cluster, provider):
+    for fields, status in (({"expires_in": [1]}, 503), ({"error": "\ud800"}, 403)):
+        provider.token_fields = fields
+        response = provider.sign_in(cluster.browser())
+        assert (response.status_code, "The provider" in response.text) == (status, True)
 
 
 def test_callback_works_once_and_only_in_the_browser_that_began(cluster, provider):
