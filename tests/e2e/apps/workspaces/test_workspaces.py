@@ -204,5 +204,6 @@ def test_the_commands_and_pages(server, browser):
         page.goto("/workspaces")
         page.get_by_role("link", name=workspace).click()
         expect(page.get_by_role("row").filter(has_text="tee copy")).to_contain_text("exit code 3")
-        page.get_by_role("button", name="Delete").click()
+        page.get_by_text("Delete…").click()
+        page.get_by_role("button", name="Delete with its files").click()
         expect(page.get_by_text("There are no workspaces")).to_be_visible()

@@ -65,6 +65,15 @@ def test_students_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert (rejected.status_code, "makes no user name" in rejected.text) == (422, True)
 
 
+def test_removing_an_assignment_or_a_member_takes_a_second_click(course: Classroom) -> None:
+    put_problem(course.site, course.tina, "one", audience={})
+    course.site.call("PUT", "/api/v1/courses/algo/assignments/one", json={}, token=course.tina)
+    course.add("zoe")
+    page = course.page("/courses/algo?member=zoe")
+    collapsed = "".join(re.findall("<details.*?</details>", page, re.DOTALL))
+    assert page.count('name="remove"') == collapsed.count('name="remove"') >= 2
+
+
 def test_the_form_of_a_course_sets_its_problems_in_their_order(course: Classroom) -> None:
     for name in ("one", "two"):
         put_problem(course.site, course.tina, name, title=name.title(), audience={})
