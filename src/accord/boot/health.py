@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import closing, suppress
 from functools import partial
-from typing import TypeVar
+from operator import methodcaller
+from typing import Any, TypeVar
 
 from accord import disk
 from accord.boot import services
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import ServiceSpec
-from accord.clock import SystemClock, map_with_timeout
+from accord.clock import SystemClock, call_in_thread, map_with_timeout
 from accord.config import Settings, local_judicator_address
 from accord.core.model.errors import AccordError
+from accord.core.model.health import is_outage
 from accord.ports.judicator import Judicator
 from accord.rpc.discovery import connect_local, connect_to
 
@@ -22,6 +25,8 @@ T = TypeVar("T")
 CHECK_TIMEOUT_SECONDS = 3.0
 """Longer than a judicator needs to report an outage, and short enough for a command to end in 5 s."""
 MAX_HEARTBEAT_AGE_SECONDS = 10.0
+_SUSPICION_SECONDS = 0.2
+"""A readiness check that takes longer may be waiting for other nodes."""
 
 
 def ask_judicator(settings: Settings, call: Callable[[Judicator], T], *addresses: str) -> T | None:
@@ -38,7 +43,9 @@ def find_node_faults(settings: Settings, layout: DataLayout) -> dict[str, str]:
     build = services.node_services if settings.node.role else services.embedded_services
     with closing(connect_local(settings, response_timeout=CHECK_TIMEOUT_SECONDS)) as judicator:
         specs = build(settings, layout, lambda: judicator)
-        faults = map_with_timeout(partial(_find_fault, layout), specs, CHECK_TIMEOUT_SECONDS)
+        faults = map_with_timeout(
+            partial(_find_fault, settings, layout), specs, CHECK_TIMEOUT_SECONDS
+        )
     return {
         spec.name: fault or "does not respond"
         for spec, fault in zip(specs, faults, strict=True)
@@ -46,8 +53,15 @@ def find_node_faults(settings: Settings, layout: DataLayout) -> dict[str, str]:
     }
 
 
-def _find_fault(layout: DataLayout, service: ServiceSpec) -> str:
-    if not service.ready():
+def _find_fault(settings: Settings, layout: DataLayout, service: ServiceSpec) -> str:
+    ready = call_in_thread(service.ready)
+    if not wait([ready], _SUSPICION_SECONDS).done:
+        outage = call_in_thread(partial(_find_outage, settings, service.name))
+        checks: list[Future[Any]] = [ready, outage]
+        wait(checks, return_when=FIRST_COMPLETED)
+        if not ready.done() and outage.result():
+            return outage.result()
+    if not ready.result():
         return "is not ready"
     if service.name != "executor":
         return ""
@@ -60,3 +74,15 @@ def _find_fault(layout: DataLayout, service: ServiceSpec) -> str:
     if heartbeat.st_size:
         return "cannot reach a judicator"
     return "" if disk.measure(layout.root / "executor").has_room_for_runs else "has a full disk"
+
+
+def _find_outage(settings: Settings, service: str) -> str:
+    """Return what a running service waits for. Its readiness check then hangs, but it is not at fault."""
+    if service == "etcd":
+        from accord.boot import etcd  # lazily, because ``accord up`` does not need it
+
+        return "has no majority" if etcd.lacks_leader(settings) else ""
+    if service == "judicator":
+        problems = ask_judicator(settings, methodcaller("problems")) or ()
+        return "waits for its database" if is_outage(problems) else ""
+    return ""

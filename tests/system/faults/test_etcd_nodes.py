@@ -8,7 +8,9 @@ import time
 import pytest
 
 from accord.boot import etcd
+from accord.boot.data_dir import DataLayout
 from accord.boot.etcd.paths import EtcdLocation
+from accord.boot.health import find_node_faults
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from tests.support.waiting import poll_until
 from tests.system.faults.etcds import Nodes
@@ -282,6 +284,13 @@ def test_leave_is_refused_if_it_would_break_quorum(directory):
             etcd.remove_dead_member(one.settings, "n4")
         etcd.remove_dead_member(one.settings, "n2")
         nodes.wait_one_cluster([one, three])
+        three.kill()
+        layout = DataLayout(one.directory)
+        poll_until(
+            lambda: find_node_faults(one.settings, layout).get("etcd") == "has no majority",
+            60,
+            "the survivor's status names the lost majority",
+        )
 
 
 @scene

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from accord import logs
 from accord.boot.child_server import ServerExecutable
@@ -64,6 +64,13 @@ def is_ready(settings: Settings) -> bool:
         return False
     finally:
         etcd.close()
+
+
+def lacks_leader(settings: Settings) -> bool:
+    """Return whether this node's etcd responds, but no majority has elected a leader."""
+    with closing(local_client(settings)) as etcd, suppress(Unavailable):
+        return not etcd.status().leader
+    return False
 
 
 REMOVAL_TIMEOUT_SECONDS = 15.0

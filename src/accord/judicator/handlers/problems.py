@@ -73,7 +73,8 @@ class ProblemFinder:
         if bucket_failure := _describe_failure(bucket):
             problems.append(Problem(code="bucket_failing", detail=bucket_failure))
         if leader_failure:
-            detail = _describe_lost_majority(members) or f"etcd: {leader_failure}"
+            fallback = f"etcd has no majority, or cannot be reached: {leader_failure}"
+            detail = _describe_lost_majority(members) or fallback
             problems.append(Problem(code="no_leader", detail=detail))
         elif leader.result() is None:
             problems.append(Problem(code="no_leader", detail="An election takes a few seconds."))
@@ -156,7 +157,7 @@ def _describe_lost_majority(members: Sequence[ServerStatus]) -> str:
         down = sorted(member.name or member.address for member in voters if _is_down(member))
         if down and 2 * len(down) >= len(voters):
             return (
-                f"The {kind} of {len(down)} of {len(voters)} is down or unreachable: {', '.join(down)}. "
-                "Start these nodes, or repair the network."
+                f"The {kind} of {len(down)} of {len(voters)} is down or unreachable, which leaves no "
+                f"majority: {', '.join(down)}. Start these nodes, or repair the network."
             )
     return ""
