@@ -21,6 +21,7 @@ from accord.judicator.daemons.periodic import PeriodicJob
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.state.submissions import SubmissionRules
+from accord.ports.blobs import BlobUser
 from accord.ports.clock import IdGenerator
 from accord.ports.registry import JudicatorAddresses
 
@@ -48,8 +49,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Each inherits the ``@remote`` Protocols whose calls it handles; see ``ports.calls``."""
     leader_jobs: Sequence[PeriodicJob] = ()
     """Periodic jobs that only the leader runs. Each has its own loop, so a slow one delays no other."""
-    blob_roots: Callable[[], Iterable[Digest]] = tuple
-    """Returns the blobs that the file deleter must keep."""
+    blob_roots: Callable[[], Iterable[BlobUser]] = tuple
+    """Returns the app's objects with the blobs that the file deleter must keep."""
     storage_usage: Callable[[], Mapping[UserName, int]] = dict
     """Returns the bytes that the app stores for each user. They count towards the user's quota."""
     may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False
@@ -94,7 +95,8 @@ class CompositeExtension:
     def blob_roots(self) -> Iterator[Digest]:
         """Yield the blobs that any app needs."""
         for extension in self._extensions:
-            yield from extension.blob_roots()
+            for user in extension.blob_roots():
+                yield from user.digests
 
     def storage_usage(self) -> Counter[UserName]:
         """Return the bytes that all apps together store for each user."""

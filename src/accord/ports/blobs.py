@@ -7,12 +7,20 @@ receiving it in a result.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from accord.core.model.ids import Digest, UserName
 
 RENEW_INTERVAL_SECONDS = 60.0
 """A lookup does not renew the grace period of a blob that was written more recently than this."""
+
+
+class BlobUser(NamedTuple):
+    """Something that needs blobs, other than a task or batch."""
+
+    name: str
+    """For administrators, such as "problem sum"."""
+    digests: Iterable[Digest]
 
 
 class BlobStore(Protocol):

@@ -1,4 +1,4 @@
-"""Find what is damaged or missing in a store, and which tasks that affects."""
+"""Find what is damaged or missing in a store, and what that affects."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from accord.core.model.ids import Digest
 from accord.core.model.result import is_damaged
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task, input_contents, referenced_blobs
-from accord.ports.blobs import BlobStore
+from accord.ports.blobs import BlobStore, BlobUser
 from accord.ports.store import Record, RecordKind, Store
 
-BlobRoots = Mapping[str, Callable[[Store], Iterable[Digest]]]
-"""Lists the blobs that something other than a task or batch needs, by its name, such as "a problem"."""
+BlobRoots = Mapping[str, Callable[[Store], Iterable[BlobUser]]]
+"""Lists the users of blobs other than tasks and batches, by their kind, such as "a problem"."""
 
 _read_task, _read_batch = Decoder(Task), Decoder(Batch)
 
@@ -30,7 +30,7 @@ class LostFile(msgspec.Struct, frozen=True, kw_only=True):
     state: Literal["damaged", "missing", "deleted"]
     """``deleted`` if its users were purged during the scan, which is no damage."""
     used_by: tuple[str, ...] = ()
-    """Such as "task ID" or "batch ID"."""
+    """Such as "task ID" or "problem NAME"."""
 
 
 class Damage(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,11 +75,12 @@ class StoreScan:
                     self._defects[f"A {record.kind.value} cannot be read: {error.message}"] = None
         except Corrupt as error:
             self._defects[error.message] = None
-        for name, list_blobs in self._roots.items():
+        for kind, list_users in self._roots.items():
             try:
-                yield None, name, list(list_blobs(self._store))
+                for user, digests in list_users(self._store):
+                    yield None, user, digests
             except Corrupt as error:
-                self._defects[f"The record of {name} cannot be read: {error.message}"] = None
+                self._defects[f"The record of {kind} cannot be read: {error.message}"] = None
 
     def _find_references(self, record: Record) -> tuple[str, Iterable[Digest]]:
         if record.kind is RecordKind.BATCH:

@@ -6,12 +6,21 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.problems.catalog.handler import ENTRY_PREFIX
+from accord.apps.problems.catalog.model import ProblemEntry
+from accord.apps.workspaces.judicator.handler import SNAPSHOT_PREFIX, WORKSPACE_PREFIX
+from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import AlreadyRunning
+from accord.cli.errors import CliError
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
-from accord.core.model.ids import TaskId
+from accord.core.model.ids import Digest, ProblemName, TaskId, UserName
+from accord.core.model.result import Content
+from accord.core.model.serialization import encode
+from accord.core.model.spec import Environment
 from accord.entrypoints.cli import build_app
+from accord.judicator.handlers.environments import ENVIRONMENT_KEY_PREFIX
 from accord.stores.factory import open_storage
 from tests.support.samples import succeeded, task, task_id
 
@@ -91,3 +100,24 @@ def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypat
 def test_restore_is_refused_while_the_server_runs(backup, tmp_path):
     with DataLayout(tmp_path / "old").claim(), pytest.raises(AlreadyRunning):
         accord("restore", backup, "--data", tmp_path / "old", "--force")
+
+
+def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
+    lost, ann = Content(digest=Digest("0" * 64), size=1), UserName("ann")
+    setup = Setup(layers=(lost,))
+    documents = {
+        f"{ENVIRONMENT_KEY_PREFIX}ann/numpy": Environment(name="numpy", archive=lost),
+        f"{ENTRY_PREFIX}sum": ProblemEntry(
+            name=ProblemName("sum"), owner=ann, version=1, latest_version=1, blobs=(lost.digest,)
+        ),
+        f"{WORKSPACE_PREFIX}w1": Workspace(id="w1", user=ann, secret="", template="", setup=setup),
+        f"{SNAPSHOT_PREFIX}ann/base/1": Snapshot(user=ann, name="base", id="1", setup=setup),
+    }
+    DataLayout(tmp_path).create_dirs()
+    with open_storage(Settings(data=str(tmp_path))) as (store, _):
+        for key, document in documents.items():
+            store.put_if_absent(key, encode(document))
+    with pytest.raises(CliError, match="damaged"):
+        accord("verify-store", "--data", tmp_path)
+    users = "environment numpy of ann, problem sum, workspace w1 of ann, snapshot base of ann"
+    assert capsys.readouterr().out == f"File {lost.digest} is missing. Used by: {users}\n"

@@ -11,6 +11,7 @@ from accord.core.model.ids import TokenId, UserName
 from accord.core.model.policy import Policy
 from accord.core.model.user import Role, Token, hash_token
 from accord.judicator.extension import ExtensionFactory, JudicatorExtension
+from accord.ports.blobs import BlobUser
 from tests.support.judicator_harness import JudicatorHarness
 
 SAM = UserName("sam")
@@ -65,7 +66,7 @@ def test_any_extension_can_restrict_or_refuse_a_token(tmp_path: Path) -> None:
 
 
 def test_the_file_deleter_keeps_the_blob_roots(tmp_path: Path) -> None:
-    world = world_with(tmp_path, JudicatorExtension(blob_roots=lambda: [root]))
+    world = world_with(tmp_path, JudicatorExtension(blob_roots=lambda: [BlobUser("app", [root])]))
     root, size = world.blobs.put([b"needed"])
     garbage, _ = world.blobs.put([b"not needed"])
     world.clock.advance(2 * world.judicator.context.settings.blob_grace)

@@ -17,6 +17,7 @@ from accord.core.model.serialization import FORMAT_VERSION
 from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
 from accord.core.scheduling.reputation import Reliability
+from accord.ports.blobs import BlobUser
 from accord.ports.store import RecordKind
 from accord.stores import backup, s3
 from tests.support.clock import FakeClock
@@ -167,14 +168,15 @@ def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     store.add(readers)
     blobs.sweep(set(blobs.digests()) - {gone.digest}, math.inf, 0.0)
     blobs._blobs[rotten.digest] = (b"rotten", 0.0)  # unnoticed by the store, unlike damage()
+    problem = BlobUser("problem sum", [gone.digest])
     with (tmp_path / "f").open("wb") as out:
-        backup.write_backup(store, blobs, out, "1", {"a problem": lambda _: [gone.digest]})
+        backup.write_backup(store, blobs, out, "1", {"a problem": lambda _: [problem]})
     contents = backup.verify_backup(tmp_path / "f")[1]
     names = [f"task {reader.id}" for reader in readers]
     assert (contents.blobs, contents.lacks.is_found) == (5, True)
     assert {file.sha256: (file.state, file.used_by) for file in contents.lacks.files} == {
         rotten.digest: ("damaged", (names[0], names[1])),
-        gone.digest: ("missing", (names[2], "a problem")),
+        gone.digest: ("missing", (names[2], "problem sum")),
     }
     assert contents.lacks.records == (f"An input or output inside {names[3]} is damaged.",)
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 _REPAIR_ADVICE = (
-    "Check the disk. To repair a file, upload it again. Otherwise purge the tasks that use it, or restore "
+    "Check the disk. To repair a file, upload it again. Otherwise purge or delete what uses it, or restore "
     "an earlier backup."
 )
 _MAX_PRINTED_USERS = 20
@@ -50,7 +50,7 @@ def _load_blob_roots(context: typer.Context) -> BlobRoots:
 def _print_damage(damage: Damage, file: IO[str]) -> None:
     lines = list(damage.records)
     for lost in damage.files:
-        users = ", ".join(lost.used_by[:_MAX_PRINTED_USERS]) or "no task"
+        users = ", ".join(lost.used_by[:_MAX_PRINTED_USERS]) or "nothing"
         if (more := len(lost.used_by) - _MAX_PRINTED_USERS) > 0:
             users += f" and {more:,} more"
         state = "was purged during the scan" if lost.state == "deleted" else f"is {lost.state}"
@@ -62,7 +62,7 @@ def _print_damage(damage: Damage, file: IO[str]) -> None:
 def verify_store(
     context: typer.Context, json: Json = False, data: Data = None, config: Config = None
 ) -> None:
-    """Read all data of a server, and name the tasks whose data is damaged or missing.
+    """Read all data of a server, and name what is damaged or missing and what uses it.
 
     The server keeps running. In a cluster, run this on the machine of a judicator. The exit code is 1
     if anything is damaged or missing.

@@ -52,5 +52,7 @@ class SweepBlobs:
         return 0
 
     def _referenced(self) -> Iterable[Digest]:
-        roots = itertools.chain(self._get_roots(), environment_blobs(self._store))
-        return itertools.chain(roots, self._store.referenced_blob_digests())
+        environments = (d for user in environment_blobs(self._store) for d in user.digests)
+        return itertools.chain(
+            self._get_roots(), environments, self._store.referenced_blob_digests()
+        )

@@ -11,11 +11,12 @@ from collections.abc import Iterator
 
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import Digest, UserName
+from accord.core.model.ids import UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import scan_all, update_value
+from accord.ports.blobs import BlobUser
 from accord.ports.judicator import EnvironmentCalls
 from accord.ports.store import KeyValueStore
 
@@ -100,7 +101,9 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
     return usage
 
 
-def environment_blobs(store: KeyValueStore) -> Iterator[Digest]:
-    """Yield the blobs that environments reference, which the file deleter must keep."""
+def environment_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
+    """Yield each environment with its blobs, which the file deleter must keep."""
     for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
-        yield from (blob.digest for blob in _decode_environment(entry.value).contents)
+        user, environment = entry.name.split("/")[1], _decode_environment(entry.value)
+        digests = [blob.digest for blob in environment.contents]
+        yield BlobUser(f"environment {environment.name} of {user}", digests)

@@ -30,11 +30,12 @@ from accord.apps.problems.courses.handler import CourseHandler
 from accord.apps.problems.interface import ProblemCalls
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
-from accord.core.model.ids import Digest, ProblemName, UserName
+from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import scan_all, update_value
+from accord.ports.blobs import BlobUser
 from accord.ports.store import KeyValueStore
 
 ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
@@ -295,7 +296,7 @@ def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
     return usage
 
 
-def problem_blobs(store: KeyValueStore) -> Iterator[Digest]:
-    """Yield the blobs that problems reference, which the sweep must not delete."""
+def problem_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
+    """Yield each problem with the blobs of all its versions, which the sweep must not delete."""
     for _, entry in _scan_entries(store):
-        yield from entry.blobs
+        yield BlobUser(f"problem {entry.name}", entry.blobs)

@@ -35,6 +35,7 @@ from accord.core.model.units import format_size
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import cas_attempts, scan_all, update_value
+from accord.ports.blobs import BlobUser
 from accord.ports.store import KeyValueStore
 
 WORKSPACE_PREFIX, SNAPSHOT_PREFIX = "workspace/", "snapshot/"
@@ -331,10 +332,13 @@ def _scan_documents(store: KeyValueStore) -> Iterator[tuple[str, bytes, Workspac
         yield entry.name, entry.value, _decode_snapshot(entry.value)
 
 
-def workspace_blobs(store: KeyValueStore) -> Iterator[Digest]:
-    """Yield the blobs that workspaces and snapshots refer to. The file deleter collects all other layers."""
+def workspace_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
+    """Yield each workspace and snapshot with its blobs. The file deleter collects all other layers."""
     for _, _, document in _scan_documents(store):
-        yield from document.setup.blobs
+        if isinstance(document, Workspace):
+            yield BlobUser(f"workspace {document.id} of {document.user}", document.setup.blobs)
+        else:
+            yield BlobUser(f"snapshot {document.name} of {document.user}", document.setup.blobs)
 
 
 def count_document_bytes(store: KeyValueStore) -> Mapping[UserName, int]:
