@@ -188,7 +188,11 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
         ("6", "aborted", "SIGABRT: the program aborted, for example after a failed assertion."),
         ("7", "bus_error", "SIGBUS"),
         ("8", "arithmetic", "SIGFPE: an arithmetic error, such as a division by zero."),
-        ("9", "killed", "SIGKILL, on every attempt: the program killed itself."),
+        (
+            "9",
+            "killed",
+            "SIGKILL from the program itself or from outside. Accord cannot tell which.",
+        ),
         ("11", "segmentation_fault", "SIGSEGV: the program used invalid memory."),
         ("13", "broken_pipe", "SIGPIPE: the program wrote to a closed pipe."),
         (
