@@ -30,7 +30,7 @@ class LostFile(msgspec.Struct, frozen=True, kw_only=True):
     state: Literal["damaged", "missing", "deleted"]
     """``deleted`` if its users were purged during the scan, which is no damage."""
     used_by: tuple[str, ...] = ()
-    """Such as "task ID" or "problem NAME"."""
+    """Such as "task ID" or "problem NAME". Tasks come last, since there may be thousands."""
 
 
 class Damage(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +113,7 @@ class StoreScan:
         return Damage(files=tuple(files), records=tuple(self._defects))
 
     def _describe(self, digest: Digest, users: list[str]) -> LostFile:
+        users = sorted(users, key=lambda user: user.startswith("task "))
         if digest in self._damaged:
             return LostFile(sha256=digest, state="damaged", used_by=tuple(users))
         if users:

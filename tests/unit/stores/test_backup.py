@@ -176,7 +176,7 @@ def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     assert (contents.blobs, contents.lacks.is_found) == (5, True)
     assert {file.sha256: (file.state, file.used_by) for file in contents.lacks.files} == {
         rotten.digest: ("damaged", (names[0], names[1])),
-        gone.digest: ("missing", (names[2], "problem sum")),
+        gone.digest: ("missing", ("problem sum", names[2])),
     }
     assert contents.lacks.records == (f"An input or output inside {names[3]} is damaged.",)
 
