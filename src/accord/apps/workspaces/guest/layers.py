@@ -5,8 +5,10 @@ A layer is a tar archive in the format of an OCI image's. Its deletions come fir
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import os
-import shutil
+import re
 import stat
 import tarfile
 import time
@@ -26,6 +28,13 @@ _OPAQUE_XATTR = "user.overlay.opaque"
 _CLOCK_REALTIME_COARSE = 5
 _MAX_TICK_SECONDS = 0.02
 _BLOCK_BYTES, _CHUNK_BYTES = 4096, 1 << 20
+MAX_PATH_CHARS = 16_384
+"""The paths of a chain of directories take memory and time with the square of its length."""
+_STEP_CHARS = 700
+"""With one more name, this is below PATH_MAX in any encoding."""
+_MAX_SPARSE_DATA_BYTES = 8**11 - 1
+"""More does not fit into a tar header's size field, and tarfile then misreads a sparse file."""
+_GONE_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _TYPES = {
     stat.S_IFREG: tarfile.REGTYPE,
     stat.S_IFDIR: tarfile.DIRTYPE,
@@ -34,25 +43,60 @@ _TYPES = {
 }
 
 
-def scan(directory: str = ".") -> dict[str, os.stat_result]:
+@contextlib.contextmanager
+def _shorten(path: str, *, creates_parents: bool = False) -> Iterator[str]:
+    """Yield a path to the same entry that system calls accept. They refuse more than PATH_MAX bytes."""
+    fds = []
+    try:
+        while (cut := path.find("/", _STEP_CHARS)) > 0:
+            fds.append(_open_directory(path[:cut], creates=creates_parents))
+            path = f"/proc/self/fd/{fds[-1]}{path[cut:]}"
+        if creates_parents:
+            fds.append(_open_directory(os.path.dirname(path), creates=True))
+        yield path
+    finally:
+        for fd in fds:
+            os.close(fd)
+
+
+def _open_directory(path: str, *, creates: bool) -> int:
+    try:
+        return os.open(path, os.O_PATH | os.O_DIRECTORY)
+    except FileNotFoundError:
+        if not creates:
+            raise
+    os.makedirs(path)
+    return os.open(path, os.O_PATH | os.O_DIRECTORY)
+
+
+def scan() -> dict[str, os.stat_result]:
     """Return all entries below the working directory by path, parents first. Raises OSError."""
     found: dict[str, os.stat_result] = {}
-    pending = [directory]
+    pending = [""]
     while pending:
-        try:
-            with os.scandir(pending.pop()) as entries:
-                for entry in entries:
-                    status = _lstat(entry.path)
-                    if status is not None:
-                        found[entry.path[2:]] = status
-                        pending += [entry.path] if stat.S_ISDIR(status.st_mode) else []
-        except (FileNotFoundError, NotADirectoryError):  # a process has just removed it
-            continue
+        prefix = pending.pop()
+        for name, status in _list_directory(f"{prefix}."):
+            if len(path := prefix + name) > MAX_PATH_CHARS:
+                raise OSError(f"A path exceeded the limit of {MAX_PATH_CHARS:,} characters")
+            found[path] = status
+            pending += [f"{path}/"] if stat.S_ISDIR(status.st_mode) else []
     return found
 
 
+def _list_directory(path: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Leaves out what a process has just removed."""
+    try:
+        with _shorten(path) as short, os.scandir(short) as entries:
+            for entry in entries:
+                if (status := _lstat(entry.path)) is not None:
+                    yield entry.name, status
+    except OSError as error:
+        if error.errno not in _GONE_ERRNOS:
+            raise
+
+
 def measure(entries: Iterable[os.stat_result]) -> int:
-    """Return the bytes that files take, on the disk or in a layer. Each takes at least a block."""
+    """Return the most bytes that files can take, on the disk or in a layer. Each takes at least a block."""
     sizes = {
         status.st_ino: max(_BLOCK_BYTES, status.st_size, 512 * status.st_blocks)
         for status in entries
@@ -62,8 +106,13 @@ def measure(entries: Iterable[os.stat_result]) -> int:
 
 def _lstat(path: str) -> os.stat_result | None:
     try:
-        return os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+        if len(path) <= _STEP_CHARS:  # every command scans every file, so spare them the context
+            return os.lstat(path)
+        with _shorten(path) as short:
+            return os.lstat(short)
+    except OSError as error:
+        if error.errno not in _GONE_ERRNOS:
+            raise
         return None
 
 
@@ -122,7 +171,7 @@ class ChangeTracker:
                 _write_header(file, _describe_deletion(path))
         links: dict[int, str] = {}
         for path in changed:
-            if not _write_entry(file, path, links):
+            if not _write_entry(file, path, self._saved[path][0][1], links):
                 self._saved[path] = self._saved[path][0], 0, first
         file.write(bytes(2 * tarfile.BLOCKSIZE))
         self._deleted.update(dict.fromkeys(deleted, first))
@@ -139,7 +188,8 @@ def _hides_lower(path: str, status: os.stat_result) -> bool:
     if not stat.S_ISDIR(status.st_mode):
         return stat.S_ISCHR(status.st_mode) or stat.S_ISSOCK(status.st_mode)
     try:
-        return os.getxattr(path, _OPAQUE_XATTR, follow_symlinks=False) == b"y"
+        with _shorten(path) as short:
+            return os.getxattr(short, _OPAQUE_XATTR, follow_symlinks=False) == b"y"
     except OSError:  # it has none
         return False
 
@@ -162,57 +212,106 @@ def _write_header(file: IO[bytes], info: tarfile.TarInfo) -> None:
     file.write(info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
 
 
-def _write_entry(file: IO[bytes], path: str, links: dict[int, str]) -> bool:
-    """Return False if a process has removed or replaced it meanwhile."""
+def _write_entry(file: IO[bytes], path: str, file_type: int, links: dict[int, str]) -> bool:
+    """Return False if a process has removed or replaced it since it had that type."""
+    if file_type not in _TYPES:  # a whiteout or a socket
+        return True
+    status, info = _lstat(path), tarfile.TarInfo(path)
+    if status is None or stat.S_IFMT(status.st_mode) != file_type:
+        return False
+    info.type, info.mode = _TYPES[file_type], stat.S_IMODE(status.st_mode)
+    info.mtime = status.st_mtime
+    if not info.isdir() and status.st_nlink > 1 and status.st_ino in links:
+        info.type, info.linkname = tarfile.LNKTYPE, links[status.st_ino]
     try:
-        status, info = os.lstat(path), tarfile.TarInfo(path)
-        if stat.S_IFMT(status.st_mode) not in _TYPES:  # a whiteout or a socket
-            return True
-        info.type, info.mode = _TYPES[stat.S_IFMT(status.st_mode)], stat.S_IMODE(status.st_mode)
-        info.mtime = status.st_mtime
-        info.pax_headers = _read_xattrs(path) if info.isreg() or info.isdir() else {}
-        info.pax_headers = {**info.pax_headers, _MTIME_HEADER: str(status.st_mtime_ns)}
-        if info.issym():
-            info.linkname = os.readlink(path)
-        elif info.isreg() and status.st_nlink > 1 and status.st_ino in links:
-            info.type, info.linkname = tarfile.LNKTYPE, links[status.st_ino]
-        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK) if info.isreg() else -1
-    except OSError:
-        if _lstat(path) is None or os.path.islink(path):
+        with _shorten(path) as short:
+            xattrs = _read_xattrs(short) if info.isreg() or info.isdir() else {}
+            info.linkname = os.readlink(short) if info.issym() else info.linkname
+            fd = os.open(short, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK) if info.isreg() else -1
+    except OSError as error:
+        if error.errno in _GONE_ERRNOS or _lstat(path) != status:
             return False
         raise
-    info.size = status.st_size if fd >= 0 else 0
-    _write_header(file, info)
-    if fd >= 0:
-        links[status.st_ino] = path
-        _copy_content(fd, file, info.size)
+    info.pax_headers = {**xattrs, _MTIME_HEADER: str(status.st_mtime_ns)}
+    if fd < 0:
+        _write_header(file, info)
+    elif not _write_file(file, info, fd):
+        return False
+    if not info.isdir():
+        links.setdefault(status.st_ino, path)
     return True
 
 
-def _copy_content(fd: int, file: IO[bytes], size: int) -> None:
-    """Write exactly ``size`` bytes and their padding, even if a process truncates the file meanwhile."""
-    with open(fd, "rb", buffering=0) as source:
-        for offset in range(0, size, _CHUNK_BYTES):
-            count = min(_CHUNK_BYTES, size - offset)
-            file.write((source.read(count) or b"").ljust(count, b"\0"))
-    file.write(bytes(-size % tarfile.BLOCKSIZE))
+def _write_file(file: IO[bytes], info: tarfile.TarInfo, fd: int) -> bool:
+    """Write a header and the content, and close ``fd``. Return False unless it is a regular file."""
+    try:
+        if not stat.S_ISREG((status := os.fstat(fd)).st_mode):
+            return False
+        extents = _find_data(fd, status)
+        info.size = sum(size for _, size in extents)
+        if info.size < status.st_size:  # GNU tar's format 0.1
+            numbers = ",".join(f"{start},{size}" for start, size in [*extents, (status.st_size, 0)])
+            sparse = {"size": status.st_size, "numblocks": len(extents) + 1, "map": numbers}
+            headers = {f"GNU.sparse.{key}": str(value) for key, value in sparse.items()}
+            info.pax_headers = {**info.pax_headers, **headers}
+        _write_header(file, info)
+        for offset, count in _split_extents(extents):  # a process may truncate it meanwhile
+            file.write(os.pread(fd, count, offset).ljust(count, b"\0"))
+        file.write(bytes(-info.size % tarfile.BLOCKSIZE))
+    finally:
+        os.close(fd)
+    return True
+
+
+def _find_data(fd: int, status: os.stat_result) -> list[tuple[int, int]]:
+    """Return the offset and the size of each part of a file that is not a hole."""
+    whole, end = [(0, status.st_size)], 0
+    if 512 * status.st_blocks >= status.st_size:
+        return whole
+    extents = []
+    try:
+        while (start := os.lseek(fd, end, os.SEEK_DATA)) < status.st_size:
+            end = min(os.lseek(fd, start, os.SEEK_HOLE), status.st_size)
+            extents.append((start, end - start))
+    except OSError as error:
+        if error.errno != errno.ENXIO:  # no more data follows
+            raise
+    return extents if sum(size for _, size in extents) <= _MAX_SPARSE_DATA_BYTES else whole
+
+
+def _split_extents(extents: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    for start, size in extents:
+        for offset in range(start, start + size, _CHUNK_BYTES):
+            yield offset, min(_CHUNK_BYTES, start + size - offset)
+
+
+def _list_xattrs(path: str) -> list[str]:
+    names = os.listxattr(path, follow_symlinks=False)
+    return [n for n in names if n.startswith("user.") and not n.startswith("user.overlay.")]
 
 
 def _read_xattrs(path: str) -> dict[str, str]:
-    return {
-        _encode_xattr_name(name): os.fsdecode(os.getxattr(path, name, follow_symlinks=False))
-        for name in os.listxattr(path, follow_symlinks=False)
-        if name.startswith("user.") and not name.startswith("user.overlay.")
-    }
+    xattrs = {}
+    for name in _list_xattrs(path):
+        try:
+            value = os.getxattr(path, name, follow_symlinks=False)
+        except OSError as error:
+            if error.errno != errno.ENODATA:  # a process has just removed it
+                raise
+        else:
+            xattrs[_encode_xattr_name(name)] = os.fsdecode(value)
+    return xattrs
 
 
 def _encode_xattr_name(name: str) -> str:
-    """A header's key ends at "=". GNU tar escapes it in the same way."""
-    return _XATTR_PREFIX + name.replace("%", "%25").replace("=", "%3D")
+    """A header's key is UTF-8, and ends at "=". GNU tar escapes that in the same way."""
+    escaped = re.sub(rb"[%=\x80-\xff]", lambda match: b"%%%02X" % match[0][0], os.fsencode(name))
+    return _XATTR_PREFIX + escaped.decode()
 
 
-def _decode_xattr_name(key: str) -> str:
-    return key[len(_XATTR_PREFIX) :].replace("%3D", "=").replace("%25", "%")
+def _decode_xattr_name(key: str) -> bytes:
+    escaped = key[len(_XATTR_PREFIX) :].encode()
+    return re.sub(rb"%(..)", lambda match: bytes([int(match[1], 16)]), escaped)
 
 
 def apply_layer(file: IO[bytes]) -> None:
@@ -225,51 +324,66 @@ def apply_layer(file: IO[bytes]) -> None:
         if info.uname == _WHITEOUT_OWNER:
             remove(os.path.join(directory, name[len(_WHITEOUT_PREFIX) :]))
             continue
-        os.makedirs(directory, exist_ok=True)
-        _create_entry(path, info, tar)
+        with _shorten(path, creates_parents=True) as short:
+            _create_entry(short, info, file)
         if info.isdir():
             directories.append(info)
-        else:
-            _set_attributes(path, info)
     for info in directories:  # creating their entries has changed their times
-        _set_attributes("/" + info.name, info)
+        with _shorten("/" + info.name) as short:
+            _set_attributes(short, info)
 
 
 def remove(path: str) -> None:
     """Remove an entry and all below it, if it exists. Raises OSError."""
     pending = [path]  # shutil.rmtree recurses, so it fails on a deep tree
     while pending:
-        status = _lstat(last := pending[-1])
-        if status is None:
-            pending.pop()
-        elif not stat.S_ISDIR(status.st_mode):
-            os.unlink(pending.pop())
-        elif names := os.listdir(last):
-            pending += [os.path.join(last, name) for name in names]
-        else:
-            os.rmdir(pending.pop())
+        if (status := _lstat(last := pending.pop())) is None:
+            continue
+        with _shorten(last) as short:
+            if not stat.S_ISDIR(status.st_mode):
+                os.unlink(short)
+            elif names := os.listdir(short):
+                pending += [last, *(os.path.join(last, name) for name in names)]
+            else:
+                os.rmdir(short)
 
 
-def _create_entry(path: str, info: tarfile.TarInfo, tar: Any) -> None:
+def _create_entry(path: str, info: tarfile.TarInfo, file: IO[bytes]) -> None:
+    """A directory does not get its attributes yet."""
     if info.isdir() and os.path.isdir(path) and not os.path.islink(path):
         return
     remove(path)
     if info.isdir():
         os.mkdir(path)
-    elif info.issym():
+        return
+    if info.islnk():
+        with _shorten("/" + info.linkname) as target:
+            os.link(target, path, follow_symlinks=False)
+        return
+    if info.issym():
         os.symlink(info.linkname, path)
-    elif info.islnk():
-        os.link("/" + info.linkname, path, follow_symlinks=False)
     elif info.isfifo():
         os.mkfifo(path)
     else:
-        with open(path, "xb") as target:
-            shutil.copyfileobj(tar.extractfile(info), target, _CHUNK_BYTES)
+        _create_file(path, info, file)
+    _set_attributes(path, info)
+
+
+def _create_file(path: str, info: Any, file: IO[bytes]) -> None:
+    file.seek(info.offset_data)
+    with open(path, "xb") as target:
+        for offset, count in _split_extents(info.sparse or [(0, info.size)]):
+            target.seek(offset)
+            target.write(file.read(count))
+        if info.sparse:
+            target.truncate(info.size)
 
 
 def _set_attributes(path: str, info: tarfile.TarInfo) -> None:
     if os.statvfs(os.path.dirname(path) if info.issym() else path).f_flag & os.ST_RDONLY:
         return  # a mount covers it
+    for name in _list_xattrs(path) if info.isdir() else ():  # those of an earlier layer
+        os.removexattr(path, name)
     for key, value in info.pax_headers.items():
         if key.startswith(_XATTR_PREFIX):
             os.setxattr(path, _decode_xattr_name(key), os.fsencode(value))
