@@ -315,7 +315,9 @@ class WorkspaceHost:
                 *(instance.make_update() for _, instance in part)
             ).items
             for tenant, _ in part:
-                if not tenant.is_consistent_with(leases.get(tenant.id)):
+                if tenant.id not in leases:  # a refresh could wait behind a commit
+                    _start_thread(partial(tenant.end, ""))
+                elif not tenant.is_consistent_with(leases[tenant.id]):
                     self._act(tenant, tenant.refresh)
         return _LEASE_INTERVAL_SECONDS
 

@@ -32,12 +32,12 @@ _MAX_TEXT_CHARS = 200
 
 
 class LayerStore(Protocol):
-    """Makes commits durable. Both methods outlast short outages, and then raise AccordError."""
+    """Makes commits durable. Both methods outlast outages until ``cancel`` is set, and raise AccordError."""
 
-    def upload(self, file: IO[bytes]) -> Content:
+    def upload(self, file: IO[bytes], cancel: threading.Event) -> Content:
         """Store a file as a blob."""
 
-    def commit(self, update: Update) -> None:
+    def commit(self, update: Update, cancel: threading.Event) -> None:
         """Store an update. Raises NotFound if the sandbox has been replaced."""
 
 
@@ -74,6 +74,8 @@ class Instance:
         self.is_frozen = False
         self.is_stopping = False
         """Set before Accord kills its processes, whose ends then must not look like results."""
+        self.cancel = threading.Event()
+        """Set when its changes are given up, so that no commit waits any longer."""
 
     @property
     def is_busy(self) -> bool:
@@ -280,8 +282,9 @@ class Instance:
         self._check_usage(*self.sandbox.request(*request, fds=[file.fileno()])[0])
         if not os.fstat(file.fileno()).st_size:
             return
-        layers = (*self._layers[:first], self._store.upload(file))
-        self._store.commit(self.make_update(commit_count=self._commit_count + 1, layers=layers))
+        layers = (*self._layers[:first], self._store.upload(file, self.cancel))
+        update = self.make_update(commit_count=self._commit_count + 1, layers=layers)
+        self._store.commit(update, self.cancel)
         self._layers, self._commit_count = [*layers], self._commit_count + 1
         self._loaded_count = min(self._loaded_count, first)
 

@@ -10,7 +10,7 @@ from typing import IO, TypeVar
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Workspace
 from accord.apps.workspaces.protocol import Call, Host, Leases, Reply, Update, Updates
-from accord.core.model.errors import NotFound, StorageFull, Unavailable
+from accord.core.model.errors import Invalid, NotFound, StorageFull, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
 from accord.ports.calls import Channel
@@ -43,7 +43,13 @@ class Judicators:
         self.stop = threading.Event()
         """Ends the retries."""
 
-    def _outlast_outage(self, call: Callable[[], T], permits: threading.Semaphore) -> T:
+    def _outlast_outage(
+        self,
+        call: Callable[[], T],
+        permits: threading.Semaphore,
+        cancel: threading.Event | None = None,
+    ) -> T:
+        """Retry until ``cancel`` is set, or without one for a limited time."""
         deadline, backoff = (
             self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS,
             Backoff(self._ids.jitter),
@@ -53,8 +59,10 @@ class Judicators:
                 with permits:
                     return call()
             except Unavailable as error:
-                is_over = isinstance(error, StorageFull) or self._clock.monotonic() > deadline
-                if is_over or self._clock.wait_event(self.stop, backoff.next() / 4):
+                is_late = self._clock.monotonic() > deadline
+                if isinstance(error, StorageFull) or (cancel.is_set() if cancel else is_late):
+                    raise
+                if self._clock.wait_event(self.stop, backoff.next() / (1 if is_late else 4)):
                     raise
 
     def poll(self, host: Host) -> Sequence[Call]:
@@ -70,25 +78,32 @@ class Judicators:
             self._store_permits,
         )
 
-    def update(self, *updates: Update) -> Leases:
+    def update(self, *updates: Update, cancel: threading.Event | None = None) -> Leases:
         arguments = self._name, Updates(updates)
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.update_workspaces, *arguments),
             self._store_permits,
+            cancel,
         )
 
-    def commit(self, update: Update) -> None:
-        if update.workspace not in self.update(update).items:
+    def commit(self, update: Update, cancel: threading.Event) -> None:
+        if update.workspace not in self.update(update, cancel=cancel).items:
             raise NotFound("The workspace has moved, or has been deleted.")
 
-    def upload(self, file: IO[bytes]) -> Content:
+    def upload(self, file: IO[bytes], cancel: threading.Event) -> Content:
+        upload = self._ids.random_string()  # a retry reuses the space of the last attempt
+
         def send() -> Content:
-            upload, offset = self._ids.random_string(), file.seek(0)
-            while chunk := file.read(_UPLOAD_CHUNK_BYTES):
-                self._store.write_blob(upload, offset, chunk)
-                offset += len(chunk)
-            digest, size = self._store.commit_blob(upload)
+            offset = file.seek(0)
+            try:
+                while chunk := file.read(_UPLOAD_CHUNK_BYTES):
+                    self._store.write_blob(upload, offset, chunk)
+                    offset += len(chunk)
+                digest, size = self._store.commit_blob(upload)
+            except (Invalid, NotFound) as error:
+                raise Unavailable("The judicator has restarted during the upload.") from error
             return Content(digest=digest, size=size)
 
         is_large = file.seek(0, os.SEEK_END) > _UPLOAD_CHUNK_BYTES
-        return self._outlast_outage(send, self._upload_permits if is_large else self._store_permits)
+        permits = self._upload_permits if is_large else self._store_permits
+        return self._outlast_outage(send, permits, cancel)

@@ -181,9 +181,9 @@ class Tenant:
             instance.signal(-1, signal.SIGSTOP)
             instance.commit()
 
-    def is_consistent_with(self, lease: Lease | None) -> bool:
+    def is_consistent_with(self, lease: Lease) -> bool:
         """Return whether ``refresh`` would change nothing."""
-        if lease is None or self.instance is None:
+        if self.instance is None:
             return False
         if lease.seconds_left <= 0:
             return self.instance.is_frozen and lease.on_expiry is Expiry.FREEZE
@@ -221,6 +221,7 @@ class Tenant:
             self.ended.set()
             return
         instance.is_stopping = True
+        instance.cancel.set()
         if restart_reason:
             extra = {
                 "action": "workspace_restarted",
