@@ -29,7 +29,7 @@ _PEER_CACHE_TTL_SECONDS = 0.5
 
 class _Mailbox:
     def __init__(self, host: Host, lock: threading.Lock) -> None:
-        self.host, self.polled_at, self.poll_count = host, 0.0, 0
+        self.host, self.absent_at, self.poll_count = host, 0.0, 0
         self.calls: deque[Call] = deque()
         self.has_calls = threading.Condition(lock)
 
@@ -80,7 +80,7 @@ class Relay(RelayCalls):
             if self._is_closed:
                 raise Unavailable("The judicator is stopping.")
             mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
-            mailbox.host, mailbox.polled_at = host, self._clock.monotonic()
+            mailbox.host, mailbox.absent_at = host, self._clock.monotonic() + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1
             mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
             if not mailbox.calls:
@@ -129,7 +129,11 @@ class Relay(RelayCalls):
             self._waiters[key] = waiter
             mailbox.calls.append(call)
             mailbox.has_calls.notify_all()
-        self._clock.wait_event(waiter.done, min(wait, _MAX_WAIT_SECONDS))
+        deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
+        # Return once the executor is absent: only the caller's next request starts to count it as lost.
+        while (seconds := min(deadline, mailbox.absent_at) - self._clock.monotonic()) > 0:
+            if self._clock.wait_event(waiter.done, seconds):
+                break
         with self._lock:
             if self._waiters.get(key) is waiter:
                 del self._waiters[key]
@@ -162,7 +166,7 @@ class Relay(RelayCalls):
         return hosts | {host.name: host for host in self.list_hosts().items}
 
     def _is_present(self, mailbox: _Mailbox) -> bool:
-        return self._clock.monotonic() < mailbox.polled_at + _PRESENCE_SECONDS
+        return self._clock.monotonic() < mailbox.absent_at
 
     def _find_local(self, executor: str, session: str) -> _Mailbox | None:
         mailbox = self._mailboxes.get(executor)
