@@ -100,7 +100,8 @@ def add_defaults(*, has_image: bool) -> None:
         _attempt(os.symlink, "/usr/bin/python3", f"{bin_dir}/python")
     for path, text in files.items():
         _attempt(_create_file, path, text)
-    _attempt(_add_account, "/etc/passwd", b"user:x:1000:1000::/home/user:/bin/bash\n")
+    # With "x" as the password, PAM would look for it in /etc/shadow, and su would fail.
+    _attempt(_add_account, "/etc/passwd", b"user:*:1000:1000::/home/user:/bin/bash\n")
     _attempt(_add_account, "/etc/group", b"user:x:1000:\n")
 
 
