@@ -342,7 +342,7 @@ SHORT_RUN_SECONDS = 0.15
 """Runs below this count as short however low the latency is. Only short runs trigger prefetching, because
 their slots would otherwise spend much of their time waiting for the next poll.
 """
-MIN_PREFETCH_SECONDS = 0.06
+MIN_PREFETCH_SECONDS = 0.2
 """The least amount of work to prefetch. A poll for many tasks costs little more than a poll for one."""
 
 

@@ -21,7 +21,7 @@ from accord.metrics.counters import SlotMetrics
 from accord.ports.clock import Clock
 from accord.ports.reports import FinishedReplica
 
-RESULT_DELAY_SECONDS = 0.03
+RESULT_DELAY_SECONDS = 0.2
 """While more jobs are queued, a result waits this long to share a push with theirs."""
 HELP_DELAY_SECONDS = 0.1
 """After a task ends, free slots wait this long for the next one before they help with another task's test

@@ -64,7 +64,7 @@ def test_prefetch_covers_four_round_trips_up_to_a_limit(run, ahead):
     assert controller.prefetch_per_slot == ahead
 
 
-@pytest.mark.parametrize(("run", "ahead", "low"), [(0.2, 0, 0), (0.1, 1, 0.5), (0.004, 15, 1)])
+@pytest.mark.parametrize(("run", "ahead", "low"), [(0.2, 0, 0), (0.1, 2, 0.5), (0.008, 25, 0.5)])
 def test_low_latency_gives_large_prefetch_with_a_low_watermark(run, ahead, low):
     controller = PrefetchController()
     controller.record_round_trip(0.002)
