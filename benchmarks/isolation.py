@@ -43,11 +43,12 @@ DEFAULT_MUTANTS = 8
 MAX_MEMORY_BYTES = 1 << 30
 PASSED, NOT_PASSED, ALWAYS_EQUAL = ".", "F", "="
 SEEDING = """
-import pytest, random
+import pytest, random, unittest.mock
+unittest.mock.patch("time.time", lambda: 1e9).start()
 @pytest.fixture(autouse=True)
 def seed_random_numbers(): random.seed(0)
 """
-"""Without it, two runs of a mutant that rolls dice disagree by chance."""
+"""Without it, two runs of a mutant that rolls dice, or seeds them with the time, disagree by chance."""
 SESSION = """\
 __isolation_verified__ = True
 import json, sys
