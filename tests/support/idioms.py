@@ -199,6 +199,34 @@ IDIOMS = {
         assert double(Size(2)).area() == 16
         """,
     ),
+    "dataclass with a method": Idiom(
+        "from dataclasses import *\ndef f(size): return asdict(replace(size, n=@@))",
+        """
+        from dataclasses import dataclass
+        @dataclass
+        class Size:
+            n: int
+            def area(self): return self.n**2
+        assert f(Size(2)) == {"n": 1}
+        """,
+    ),
+    "times and modes of directories": Idiom(
+        "import os\ndef f(d): return os.stat(d).st_mtime, os.stat(f'{d}/__pycache__').st_mtime * @@",
+        """
+        import os
+        os.makedirs("d/__pycache__")
+        os.utime("d", (5, 6)), os.utime("d/__pycache__", (7, 8)), os.chmod("d", 0o555)
+        assert f("d") == (6, 8)
+        """,
+    ),
+    "unchanged input file": Idiom(
+        "def f(source, target): open(target, 'w').write(open(source).read() * @@)",
+        """
+        open("in.txt", "w").write("a")
+        f("in.txt", "out.txt")
+        assert open("out.txt").read() == open("in.txt").read() == "a"
+        """,
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

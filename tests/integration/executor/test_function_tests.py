@@ -303,12 +303,31 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
         ("int", "__rmul__ = lambda *_: 1", "assert 3 * f(5) % 7 == 1"),
         ("str", "__add__ = lambda *_: '12'", "assert f(1) + f(2) == '12'"),
         ("int", "__le__ = lambda *_: True", "assert f(1) <= f(2)"),
+        ("str", "__getitem__ = lambda s, _: s", "r = f(1)\nassert r[::-1] == r"),
+        ("str", "strip = lambda s, _: s", "r = f(1)\nassert r.strip('-') == r"),
     ],
 )
 def test_results_do_not_check_themselves_if_there_is_a_reference(cluster, mark, base, cheat, test):
     test = f"{test}\n{mark} = True"
     assert_passes(cluster, f"class f({base}): ...", test)
     assert_fails_isolated(cluster, f"class N({base}):\n {cheat}\ndef f(x): return N(-x * x)", test)
+
+
+@pytest.mark.parametrize("answer", ["4", "Four()", "Float(4)"])
+def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluster, answer):
+    program = """
+        class Four:
+            __eq__ = lambda _, other: other == 4
+            __round__ = lambda _: 4
+        class Float(float): ...
+        class Solver:
+            def __init__(self, square): ...
+            def solve(self): return self
+            def __mul__(self, _): return ANSWER
+    """
+    for product in ("root * root", "round(root * root)"):
+        test = f"root = Solver(4).solve()\nassert {product} == 4\n__has_reference__ = True"
+        assert_fails_isolated(cluster, program.replace("ANSWER", answer), test)
 
 
 def test_failure_names_the_call_and_both_values(cluster):
@@ -508,12 +527,19 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ("import os\nassert f(os.path.samefile('.', '.')) == 1", "uses samefile"),
         ("assert f(open('main.py', encoding='ascii').read()) == 1", "reads a Python file"),
         ("assert f(Path('main.py').read_text()) == 1", "reads a Python file"),
+        ("fd, _ = tempfile.mkstemp()\nassert f(fd) == 1", "a file descriptor"),
+        ("assert f(open('a', 'w').fileno()) == 1", "uses fileno"),
+        (
+            "Path('want').write_text('1')\nsave('got')\nassert filecmp.cmp('got', 'want', False)",
+            "compares with the file want",
+        ),
         ("import enum\nclass E(enum.Enum): A = 1\nassert f(E.A) == 1", "defines an enum"),
     ],
 )
 def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):
     program = "def f(x): return N\nclass Base:\n def get(self): return N\nsame = int.__eq__"
     program += "\nimport random\ndef reset(): globals()['count'] = N; random.seed(N)"
+    program += "\ndef save(path): open(path, 'w').write('N')"
     right, wrong = (judge(cluster, program.replace("N", n), test) for n in "12")
     assert (right.verdict, wrong.verdict) == (Verdict.OK, Verdict.WRONG_ANSWER), right.feedback
     assert right.test_isolation == wrong.test_isolation == right.cases[0].test_isolation

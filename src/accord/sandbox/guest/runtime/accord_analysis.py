@@ -39,7 +39,7 @@ _PROCESS_FEATURES = _words(
     ".assertWarnsRegex .capfd .capfdbinary .caplog .extractall .filterwarnings .is_symlink .islink .recwarn "
     ".spy .wraps= .__bases__ .__closure__ .__code__ .__defaults__ .__globals__ .__mro__ .__subclasses__ "
     ".__wrapped__ os.environ.get os.getenv os.link os.mkfifo os.open .getctime .hardlink_to .is_fifo "
-    ".readlink .samefile .st_ctime .st_ino .st_nlink"
+    ".readlink .samefile .st_ctime .st_ino .st_nlink .fileno"
 )
 """They would find a handle or the test's own process, or would let the program run code in that.
 
@@ -47,6 +47,9 @@ A name with a leading dot is any attribute, parameter or keyword argument.
 """
 _PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
+_PROCESS_STATE_NAMES = _words("environ .environ getcwd .getcwd .cwd path .path")
+_WRITING_METHODS, _READING_METHODS = (_words(f"{v}_text {v}_bytes") for v in ("write", "read"))
+_STATEFUL_NAMES = _words("random np numpy set tempfile mkstemp")
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
 _VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
 """A result is an instance of their classes, and of most built-in ones, just as in one process."""
@@ -74,6 +77,11 @@ _BUILTIN_HELPERS = _words("abs all any isinstance len list print range round str
 _FIXTURE_PREFIXES = ("setup", "teardown", "pytest_")
 _DEFINITIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef, _ast.ClassDef)
 _LEAVES = (_ast.Constant, _ast.expr_context, _ast.operator, _ast.cmpop)
+_CHILD_FIELDS = {
+    kind: tuple(field for field in reversed(kind._fields) if field not in ("ctx", "id", "ops"))
+    for kind in vars(_ast).values()
+    if isinstance(kind, type) and issubclass(kind, _ast.AST) and not issubclass(kind, _LEAVES)
+}
 _TOP_LEVEL = ""
 
 
@@ -101,9 +109,10 @@ def _walk(root: Any) -> Iterator[Any]:
         node = stack.pop()
         if type(node) is list:
             stack += reversed(node)
-        elif isinstance(node, _ast.AST) and not isinstance(node, _LEAVES):
+        elif type(node) in _CHILD_FIELDS:
             yield node
-            stack += [getattr(node, field, None) for field in reversed(node._fields)]
+            for field in _CHILD_FIELDS[type(node)]:
+                stack.append(getattr(node, field, None))
 
 
 def _dotted_name(node: Any) -> str:
@@ -140,6 +149,8 @@ class Sources:
 
         One that is assigned ends with ``=``. One with a special use starts with a tag and a space.
         """
+        self._calls: dict[str, list[Any]] = {}
+        """The calls that each of them makes."""
         for tree in trees:
             self._add_statements(tree.body)
 
@@ -153,17 +164,20 @@ class Sources:
                 self._add_nodes(node.name if isinstance(node, _DEFINITIONS) else _TOP_LEVEL, node)
 
     def _add_nodes(self, owner: str, root: Any) -> None:
-        uses = self._uses.setdefault(owner, set())
+        uses, calls = self._uses.setdefault(owner, set()), self._calls.setdefault(owner, [])
+        assertions = []
         for node in _walk(root):
             kind = type(node)
             if kind is _ast.Name:
                 (self.read if type(node.ctx) is _ast.Load else self.bound).add(node.id)
                 uses.add(node.id)
             elif kind is _ast.Call:
-                self.called.add(_dotted_name(node.func))
-                uses.update(_list_call_uses(node))
+                calls.append(node)
+                self.called.add(callee := _dotted_name(node.func))
+                uses.update(_list_call_uses(node, callee))
+                assertions += node.args if callee.startswith("self.assert") else ()
             elif kind is _ast.Assert:
-                uses.update(_tag_names("asserts", node))
+                assertions.append(node)
             elif kind is _ast.Attribute:
                 is_assigned = type(node.ctx) is not _ast.Load
                 uses.update((_dotted_name(node) + "=" * is_assigned, f".{node.attr}"))
@@ -178,6 +192,8 @@ class Sources:
                     self.class_names.add(name)
                     values = [getattr(line, "value", None) for line in node.body]
                     uses.update(_tag_names("extends", [node.bases, node.decorator_list, values]))
+        if not uses.isdisjoint(_PROCESS_STATE_NAMES):
+            uses.update(_tag_names("asserts", assertions))
 
     def _add_import(self, node: Any) -> None:
         for alias in node.names:
@@ -204,8 +220,8 @@ class Sources:
                 names -= set(getattr(module, "__all__", None) or vars(module))
         return names
 
-    def _list_uses(self, test: str | None) -> set[str]:
-        """Return the dotted names that one test function can reach, or that anything uses."""
+    def _list_owners(self, test: str | None) -> set[str]:
+        """Return the functions and classes that one test function can reach, or all of them."""
         pending = [
             owner
             for owner, uses in self._uses.items()
@@ -214,13 +230,13 @@ class Sources:
             or owner.lower().startswith(_FIXTURE_PREFIXES)
             or ".autouse" in uses
         ]
-        reached, found = set(pending), set()
+        reached = set(pending)
         while pending:
-            found |= (uses := self._uses[pending.pop()])
+            uses = self._uses[pending.pop()]
             callees = {use.lstrip(".") for use in uses} & self._uses.keys() - reached
             reached |= callees
             pending += callees
-        return found
+        return reached
 
     def find_obstacle(
         self,
@@ -239,8 +255,13 @@ class Sources:
             program_names: those that the test takes from the program without importing them by name.
             test: the name of one test function. None stands for all of the code.
         """
-        undefined = self.list_undefined()
-        for use in sorted(self._list_uses(test)):
+        undefined, owners = self.list_undefined(), sorted(self._list_owners(test))
+        uses = {use for owner in owners for use in self._uses[owner]}
+        if not uses.isdisjoint(("open", ".open", ".write_text", ".write_bytes")) and (
+            path := _find_expected_file([call for owner in owners for call in self._calls[owner]])
+        ):
+            return f"compares with the file {path}, which the program could read or change"
+        for use in sorted(uses):
             tag, _, name = use.rpartition(" ")
             root, dot, rest = name.partition(".")
             is_module = dot and root in undefined and root in STANDARD_MODULES
@@ -279,33 +300,52 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
 
 def _tag_names(tag: str, root: Any) -> list[str]:
     nodes = (node for node in _walk(root) if type(node) in (_ast.Name, _ast.Attribute))
-    names = map(_dotted_name, nodes)
-    return [
-        f"{tag} {n}" for n in names if tag != "asserts" or "." in n or n in ("environ", "getcwd")
-    ]
+    return [f"{tag} {_dotted_name(node)}" for node in nodes]
 
 
-def _reads_code(call: Any) -> bool:
-    """Return whether a call is like ``open("a.py")`` or ``Path("a.py").read_text()``."""
-    if _dotted_name(call.func).endswith((".read_text", ".read_bytes")):
-        call = call.func.value
-    elif _dotted_name(call.func) != "open":
-        return False
-    modes = [k.value for k in getattr(call, "keywords", ()) if k.arg == "mode"]
-    arguments = [*getattr(call, "args", ())[:2], *modes]
-    path, *options = [str(getattr(node, "value", "")) for node in arguments] or [""]
-    return path.endswith(".py") and not any(mode[:1] in ("w", "a", "x") for mode in options)
+def _name_file(node: Any) -> str:
+    """Return the variable or the last string in an expression such as ``Path(directory) / "a.txt"``."""
+    if type(node) is _ast.BinOp or (type(node) is _ast.Call and node.args):
+        return _name_file(node.right if type(node) is _ast.BinOp else node.args[-1])
+    return str(node.value) if type(node) is _ast.Constant else _dotted_name(node)
 
 
-def _list_call_uses(call: Any) -> list[str]:
-    callee, first = _dotted_name(call.func), call.args[0] if call.args else None
+def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
+    """Return the files that a call opens, each with whether it writes to it."""
+    owner, _, method = callee.rpartition(".")
+    if method in _READING_METHODS or method in _WRITING_METHODS:
+        return [(_name_file(getattr(call.func, "value", None)), method in _WRITING_METHODS)]
+    if method == "cmp" and owner in ("", "filecmp"):
+        return [(_name_file(node), False) for node in call.args[:2]]
+    if method != "open":
+        return []
+    is_function = callee in ("open", "io.open", "gzip.open", "codecs.open")
+    arguments = [*([] if is_function else [call.func.value]), *call.args]
+    modes = [*arguments[1:2], *(k.value for k in call.keywords if k.arg == "mode")]
+    is_write = any(_name_file(mode)[:1] in ("w", "a", "x") for mode in modes)
+    return [(_name_file(node), is_write) for node in arguments[:1]]
+
+
+def _find_expected_file(calls: Iterable[Any]) -> str:
+    """Return a file that a test writes, does not pass on, and reads beside one that it has not written."""
+    written, read, passed = set(), set(), set()
+    for call in calls:
+        accesses = _list_file_accesses(call, callee := _dotted_name(call.func))
+        for path, is_write in accesses:
+            (written if is_write else read).add(path)
+        if not accesses and not callee.startswith(("os.", "Path", "pathlib.", "str", "self.add")):
+            passed.update(map(_name_file, [*call.args, *(k.value for k in call.keywords)]))
+    return min(written & read - passed, default="") if read - written else ""
+
+
+def _list_call_uses(call: Any, callee: str) -> list[str]:
+    first = call.args[0] if call.args else None
     if type(first) is _ast.Constant and first.value == "sys.modules":  # as in patch.dict
         return ["sys.modules"]
-    if _reads_code(call):
-        return ["reads "]
     if callee.endswith(_TYPE_CHECKS):
         return _tag_names("checks", call.args[1:])
-    return _tag_names("asserts", call.args) if callee.startswith("self.assert") else []
+    accesses = _list_file_accesses(call, callee)
+    return ["reads " for path, is_write in accesses if path.endswith(".py") and not is_write]
 
 
 class TestPlan:
@@ -336,7 +376,7 @@ class TestPlan:
         self._finder = _RoleFinder(self.program_names)
         called = self.test.called & undefined & _BUILTIN_NAMES
         is_simple = len(self.program_names) == 1 and not self._library_names and entry_points
-        may_share_state = not self.test.read.isdisjoint(("random", "np", "numpy", "set"))
+        may_share_state = not self.test.read.isdisjoint(_STATEFUL_NAMES)
         if may_share_state or not is_simple or not all(name.islower() for name in entry_points):
             self._finder.visit(tree, self.test.called)
         self.checkers = self._finder.checkers
@@ -415,6 +455,12 @@ def _name_random_function(node: Any) -> str:
     return name if module in _RANDOM_MODULES and name != "default_rng" and name.islower() else ""
 
 
+def _list_descriptors(assignment: Any) -> set[str]:
+    """Return ``fd`` for ``fd, path = mkstemp()``."""
+    is_opening = _dotted_name(getattr(assignment.value, "func", None)).endswith("mkstemp")
+    return _list_names(getattr(assignment.targets[0], "elts", [])[:1]) if is_opening else set()
+
+
 def _is_ordered_set(node: Any) -> bool:
     """Return whether an expression is like ``list(set(words))``."""
     callee, arguments = _dotted_name(getattr(node, "func", None)), getattr(node, "args", None)
@@ -475,6 +521,10 @@ class _RoleFinder:
         uses = [node for node in nodes if type(node) is _ast.Name and node.id in self._functions]
         other_uses = {node.id for node in uses if id(node) not in self._checking_uses}
         self.checkers = {node.id for node in uses} - other_uses
+        if any(
+            _list_descriptors(node) & self.inputs for node in nodes if type(node) is _ast.Assign
+        ):
+            self.shared_state = "a file descriptor"
         if self._replays_draws([node for node in nodes if type(node) is _ast.Call]):
             self.shared_state = "the random generator's state"
 
@@ -541,6 +591,8 @@ class _RoleFinder:
                 self.tested_names.add(callee)
             if callee in self._program_names - self._functions:
                 self.compared_classes.add(callee)
+        if type(expected) is _ast.Name and expected.id in _list_names(actual):
+            return  # a property of one result, as in word[::-1] == word
         sides = self._expand(actual), (expected := self._expand(expected))
         if any(map(_is_ordered_set, sides)):
             self.shared_state = "the order of a set"

@@ -44,9 +44,10 @@ class NotIsolable(BaseException):
         return f"the test {self.args[0]}"
 
 
-def list_writable_dirs() -> tuple[str, str]:
-    """Return the work directory and the one for temporary files. Call it before the test or program runs."""
-    return os.getcwd(), os.environ.get("TMPDIR", "/tmp")  # noqa: S108 - the sandbox's
+def list_writable_dirs() -> tuple[str, ...]:
+    """Return the work directory and those for temporary files. Call it before the test or program runs."""
+    directories = os.getcwd(), os.environ.get("TMPDIR", "/tmp"), "/dev/shm"  # noqa: S108 - the sandbox's
+    return directories if directories[0] == _WORK_DIR else directories[:2]  # that one is the host's
 
 
 def _call_deeply(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:

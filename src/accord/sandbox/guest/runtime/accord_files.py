@@ -23,7 +23,7 @@ globals()["__builtins__"] = dict(
 )  # tests and programs patch the real ones, and those of os
 
 _CODE_SUFFIXES = (".py", ".pyc", ".pyw", ".pth", ".so")
-_PRIVATE_PREFIXES = (".accord", "__pycache__")
+_PRIVATE_PREFIX = ".accord"
 _TIMESTAMP_RESOLUTION_NS = 30_000_000
 """A file that is younger than this can change again without getting a new time."""
 
@@ -36,6 +36,12 @@ def _read(path: str) -> bytes | None:
         return None
 
 
+def _is_private(directory: str, name: str) -> bool:
+    """Bytecode has the constants of the tests' modules."""
+    is_bytecode = directory.endswith("/__pycache__") and ".cpython-" in name
+    return is_bytecode or name.startswith(_PRIVATE_PREFIX)
+
+
 def _walk(directory: str) -> Iterator[tuple[str, stat_result]]:
     """Yield the entries below a directory, parents first, without following links."""
     try:
@@ -43,7 +49,7 @@ def _walk(directory: str) -> Iterator[tuple[str, stat_result]]:
     except OSError:  # unreadable or deleted
         return
     for name in names:
-        if name.startswith(_PRIVATE_PREFIXES):
+        if _is_private(directory, name):
             continue
         try:
             status = lstat(path := f"{directory}/{name}")
@@ -55,8 +61,7 @@ def _walk(directory: str) -> Iterator[tuple[str, stat_result]]:
 
 
 def _signature(status: stat_result) -> tuple[int, ...]:
-    is_directory = S_ISDIR(status.st_mode)
-    return (status.st_mode, *(() if is_directory else (status.st_size, status.st_ctime_ns)))
+    return status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 class SharedFiles:
@@ -91,10 +96,10 @@ class SharedFiles:
         self._revealable -= {p for p in self._revealable if p.rpartition("/")[2] in text}
 
     def collect_changes(self) -> list[tuple[Any, ...]]:
-        """Return ("file", path, mode, modification time, content) for each change. Mode 0 deletes."""
+        """Return ("file", path, mode, (atime, mtime) in ns, content) for each change. Mode 0 deletes."""
         entries = {p: s for root in self._roots for p, s in _walk(root) if p not in self._hidden}
         deleted = sorted(self._known.keys() - entries.keys(), reverse=True)
-        changes: list[tuple[Any, ...]] = [("file", path, 0, 0, None) for path in deleted]
+        changes: list[tuple[Any, ...]] = [("file", path, 0, (), None) for path in deleted]
         for path in deleted:
             del self._known[path]
         for path, status in entries.items():
@@ -104,21 +109,25 @@ class SharedFiles:
             content = _read(path) if S_ISREG(status.st_mode) else None
             if signature != _signature(status) or content != old_content:
                 data = readlink(path) if S_ISLNK(status.st_mode) else content
-                changes.append(("file", path, status.st_mode, status.st_mtime_ns, data))
+                times = status.st_atime_ns, status.st_mtime_ns
+                changes.append(("file", path, status.st_mode, times, data))
             self._record(path, status, content)
-        return changes
+        # A directory has to be writable while it is filled, which also changes its time.
+        directories = [change for change in reversed(changes) if S_ISDIR(change[2])]
+        filling = [(*c[:2], c[2] | 0o700, *c[3:]) if S_ISDIR(c[2]) else c for c in changes]
+        return filling + directories
 
     def _record(self, path: str, status: stat_result, content: bytes | None) -> None:
         is_recent = time_ns() - status.st_ctime_ns < _TIMESTAMP_RESOLUTION_NS
         self._known[path] = _signature(status), content if is_recent else None
 
-    def apply(self, path: str, mode: int, modified_ns: int, content: Any) -> None:
+    def apply(self, path: str, mode: int, times_ns: tuple[int, int], content: Any) -> None:
         """Make a change of the other side, unless it is not allowed or not possible here."""
         if self._is_trusted and not self._is_acceptable(path, mode):
             return
         self._hidden.discard(path)
         try:
-            _write_entry(path, mode, modified_ns, content)
+            _write_entry(path, mode, times_ns, content)
             if mode:
                 self._record(path, lstat(path), content if S_ISREG(mode) else None)
             else:
@@ -134,8 +143,8 @@ class SharedFiles:
             return False
         place = root  # the root itself may be a link, as /tmp is
         for name in path[len(root) + 1 :].split("/"):
+            is_special = name in ("", ".", "..") or _is_private(place, name)
             place = f"{place}/{name}"
-            is_special = name in ("", ".", "..") or name.startswith(_PRIVATE_PREFIXES)
             is_deleted = place == path and not mode
             if is_special or place in self._hidden or (S_ISLNK(_mode_of(place)) and not is_deleted):
                 return False
@@ -149,7 +158,7 @@ def _mode_of(path: str) -> int:
         return 0
 
 
-def _write_entry(path: str, mode: int, modified_ns: int, content: Any) -> None:
+def _write_entry(path: str, mode: int, times_ns: tuple[int, int], content: Any) -> None:
     """Files are rewritten in place, because this side may have them open."""
     old_mode = _mode_of(path)
     is_kept = (S_ISDIR(mode) and S_ISDIR(old_mode)) or (S_ISREG(mode) and S_ISREG(old_mode))
@@ -164,6 +173,6 @@ def _write_entry(path: str, mode: int, modified_ns: int, content: Any) -> None:
             chmod(path, 0o600)
         with FileIO(path, "w") as file:
             file.write(content or b"")
-        utime(path, ns=(modified_ns, modified_ns))
     if S_ISDIR(mode) or S_ISREG(mode):
+        utime(path, ns=times_ns)
         chmod(path, S_IMODE(mode) & 0o777)

@@ -42,6 +42,8 @@ _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("
 """Unlike other operators, they cannot measure the distance from an expected value."""
 _BITWISE = frozenset(f"__{p}{name}__" for name in ("and", "or", "xor") for p in ("", "r", "i"))
 """Between two objects, they combine flags or sets."""
+_DISTANCES, _CHECKED_METHODS = (objects.ARITHMETIC_METHODS - m for m in (_PRODUCTS, _BITWISE))
+_SEQUENCE_METHODS = ("__len__", "__iter__", "__getitem__")
 _MAX_RANGE_INT = 10**30
 _DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
 
@@ -87,6 +89,8 @@ class Guards:
             return self._test_equality(handle, name, args[0])
         if name == "__hash__":
             return self._hash(handle)
+        if name in _SEQUENCE_METHODS and (method := self.find_native_method(handle, name)):
+            return method(*args)
         is_constructed = id(handle) in self.constructed
         if name == "__contains__" and not is_constructed:
             return self._test_membership(handle, args[0])
@@ -102,8 +106,9 @@ class Guards:
                 return order
             if not objects.is_handle(args[0]):
                 return NotImplemented
-        is_distance = sees_value and name in objects.ARITHMETIC_METHODS - _PRODUCTS
-        if is_checked and name in objects.ARITHMETIC_METHODS - _BITWISE:
+        is_distance = sees_value and name in _DISTANCES
+        may_check_itself = self.has_reference and not is_constructed and not is_distance
+        if name in _CHECKED_METHODS and (is_checked or may_check_itself):
             return self._check(handle, name, *args)
         if is_distance or (is_informed and name in _DERIVING_METHODS):
             return self._derive(handle, name, *args)
@@ -124,6 +129,16 @@ class Guards:
         if is_constructed and (name in _DERIVING_METHODS or name == "__enter__"):
             self.constructed.update([id(result)] if objects.is_handle(result) else [])
         return result
+
+    def find_native_method(self, handle: Any, name: str) -> Any:
+        """Return the method of the text or tuple that a result holds, if that replaces its own. Else None.
+
+        A subclass of ``str`` could otherwise claim that ``word[::-1] == word``.
+        """
+        if not self.has_reference or id(handle) in self.constructed:
+            return None
+        is_sequence = objects.find_native_base(type(handle)) in (str, bytes, tuple)
+        return getattr(objects.read_content(handle), name, None) if is_sequence else None
 
     def guard_question(self, handle: Any, name: str, method: Any) -> Any:
         """Return what a test gets for one of ``QUESTION_METHODS``."""
@@ -224,7 +239,8 @@ class Guards:
             return value
         view = self._find_claimed_view(value)
         if id(value) in self._informed:
-            return view if _is_informative(view) else self._informed[id(value)]
+            is_trusted = _is_informative(view) and ("checked", id(value)) not in self._answers
+            return view if is_trusted else self._informed[id(value)]
         if view is _UNKNOWN and hasattr(type(value), "__float__"):
             number = self.apply(value, "__float__")
             return number if type(number) is float else _UNKNOWN
@@ -328,12 +344,23 @@ class Guards:
             return _UNKNOWN
 
     def _check(self, handle: Any, name: str, *args: Any) -> Any:
-        """Compute with views alone. The program may only say that it has no such operation."""
-        if (computed := self._compute(handle, name, *args)) is not _UNKNOWN:
+        """Compute with views. The program may say that it has no such operation.
+
+        If the test works with its classes, it may also return an object, but not choose that one's view.
+        """
+        computed = self._compute(handle, name, *args)
+        if computed is not _UNKNOWN and self.expects_plain_values:
             return computed
-        if self._request("special", handle, name, *args) is NotImplemented:
+        result = self._request("special", handle, name, *args)
+        if result is NotImplemented:
             return _decline(handle, name, args[0])
-        raise _refusal(handle, name)
+        is_object = objects.is_handle(result) and not isinstance(result, (float, complex))
+        if is_object and not self.expects_plain_values:
+            self._informed[id(result)], self._answers["checked", id(result)] = computed, True
+            return result
+        if computed is _UNKNOWN:
+            raise _refusal(handle, name)
+        return computed
 
     def _derive(self, handle: Any, name: str, *args: Any) -> Any:
         """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""

@@ -227,6 +227,12 @@ class Program(objects.Peer):
         value = self.get_global(handle, name)
         if self._is_named_class(handle) and not name.startswith("_"):
             self._guards.expects_plain_values = False
+        if (
+            callable(value)
+            and name[0] != "_"
+            and (own := self._guards.find_native_method(handle, name))
+        ):
+            return own
         if name in QUESTION_METHODS and callable(value):
             return self._guards.guard_question(handle, name, value)
         return value
@@ -440,6 +446,13 @@ class Program(objects.Peer):
         if self._is_own(kind) and not _is_mock(value):  # for type(value)(...)
             self._passed.add(id(kind))
         return super()._refer(value)
+
+    def _describe_class(self, kind: type) -> tuple[Any, ...]:
+        reference = super()._describe_class(kind)
+        if not (self._is_own(kind) and "__dataclass_fields__" in vars(kind)):
+            return reference
+        fields = [(field.name, field.init) for field in sys.modules["dataclasses"].fields(kind)]
+        return "dataclass", *reference[1:], tuple(fields)
 
     def _find_library_place(self, value: Any) -> tuple[str, str] | None:
         """Return the module and name under which the program has its own copy of an object."""

@@ -131,6 +131,8 @@ class Server(objects.Peer):
         if kind == "code":
             code, defaults = description
             return _FUNCTION_TYPE(marshal.loads(code), {"__builtins__": builtins}, None, defaults)  # noqa: S302 - the tests' own
+        if kind == "dataclass":
+            return self._create_dataclass(*description)
         if kind == "record_class":
             return self._create_record_class(*description)
         return super()._create_stand_in(kind, *description)
@@ -146,6 +148,14 @@ class Server(objects.Peer):
         if parameters is not None:  # for inspect.signature
             vars(function)["__wrapped__"] = eval(f"lambda {parameters}: None")  # noqa: S307 - the tests' own
         return function
+
+    def _create_dataclass(self, *description: Any) -> type:
+        """Return a mirror that ``dataclasses.asdict`` and ``replace`` accept."""
+        mirror, dataclasses = self._create_mirror(*description[:-1]), __import__("dataclasses")
+        fields = [(name, object, dataclasses.field(init=init)) for name, init in description[-1]]
+        model = dataclasses.make_dataclass(mirror.__name__, fields)
+        type.__setattr__(mirror, "__dataclass_fields__", model.__dataclass_fields__)
+        return mirror
 
     def _is_record_class(self, kind: type) -> bool:
         return kind in self._record_classes
