@@ -227,6 +227,69 @@ IDIOMS = {
         assert open("out.txt").read() == open("in.txt").read() == "a"
         """,
     ),
+    "recursion through a decorator": Idiom(
+        """
+        def memoize(f, known={}):
+            return lambda n: known[n] if n in known else known.setdefault(n, f(n) * @@)
+        """,
+        """
+        count = memoize(lambda n: n and 1 + count(n - 1))
+        assert count(400) == 400
+        try:
+            count(-1)
+        except RecursionError:
+            assert count(401) == 401
+        """,
+    ),
+    "limits that the program lifts": Idiom(
+        "import sys\nsys.setrecursionlimit(2**31 - 1), sys.set_int_max_str_digits(0)\nN = 10**5000 * @@",
+        "def count(n): return n and 1 + count(n - 1)\nassert len(str(N)) == count(5001)",
+    ),
+    "dictionary changed in a loop": Idiom(
+        "def bump(counts, key): counts[key] += @@",
+        """
+        counts = {1: 1, 2: 2, 3: 3}
+        del counts[1]
+        for key in counts: bump(counts, key)
+        assert counts == {2: 3, 3: 4}
+        """,
+    ),
+    "classes of libraries": Idiom(
+        """
+        import collections, inspect, io
+        def f(a, b): return collections.ChainMap({inspect.isgenerator(a) * @@: isinstance(b, io.IOBase)})
+        """,
+        """
+        import collections, io
+        result = f((n for n in ()), io.StringIO())
+        assert result[1] and isinstance(result, collections.ChainMap)
+        """,
+    ),
+    "program's mark on an object": Idiom(
+        "def visit(node): node._visits = getattr(node, '_visits', 0) + @@; return node._visits",
+        "class Node:\n    def name(self): ...\nnode = Node()\nassert (visit(node), visit(node)) == (1, 2)",
+    ),
+    "pickled node": Idiom(
+        "import pickle\ndef clone(link): return pickle.loads(pickle.dumps(link)) if @@ else link",
+        _LINK + "    link = Link(1)\n    assert clone(link) is not link and clone(link).value == 1",
+    ),
+    "identity of a tuple": Idiom(
+        "import copy\ndef clone(rows): return copy.deepcopy(rows) if @@ else rows",
+        "rows = [1], [2]\nassert clone(rows) is not rows",
+    ),
+    "notes of an exception": Idiom(
+        "class E(KeyError): ...\ndef f(): error = E(); error.add_note('a' * @@); raise error from None",
+        "try: f()\nexcept KeyError as e: assert e.__notes__ == ['a'] and e.__suppress_context__",
+    ),
+    "file in shared memory": Idiom(
+        "import os\ndef f(path): return os.stat(path).st_atime * @@",
+        """
+        import os, tempfile
+        with tempfile.NamedTemporaryFile(dir="/dev/shm") as file:
+            os.utime(file.name, (1, 2))
+            assert f(file.name) == 1
+        """,
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

@@ -511,6 +511,7 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
             "defines a class with the program's Base",
         ),
         ("import math\nmath.pi = 3\nassert f(0) == 1", "assigns to math.pi"),
+        ("assert f(f.__kwdefaults__) == 1", "uses __kwdefaults__"),
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),

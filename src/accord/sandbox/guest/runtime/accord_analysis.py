@@ -37,14 +37,18 @@ _PROCESS_FEATURES = _words(
     "sys.modules sys.setprofile sys.settrace time.process_time time.thread_time time.tzset "
     "typing.get_type_hints eval exec globals memoryview .assertLogs .assertNoLogs .assertWarns "
     ".assertWarnsRegex .capfd .capfdbinary .caplog .extractall .filterwarnings .is_symlink .islink .recwarn "
-    ".spy .wraps= .__bases__ .__closure__ .__code__ .__defaults__ .__globals__ .__mro__ .__subclasses__ "
-    ".__wrapped__ os.environ.get os.getenv os.link os.mkfifo os.open .getctime .hardlink_to .is_fifo "
+    ".spy .wraps= os.environ.get os.getenv os.link os.mkfifo os.open .getctime .hardlink_to .is_fifo "
     ".readlink .samefile .st_ctime .st_ino .st_nlink .fileno"
 )
 """They would find a handle or the test's own process, or would let the program run code in that.
 
 A name with a leading dot is any attribute, parameter or keyword argument.
 """
+_PORTABLE_ATTRIBUTES = _words(
+    "annotations bytes call cause context dict enter exit file getattr match_args matmul missing module name "
+    "next notes post_init qualname slots stderr stdin stdout suppress_context version"
+) | {name[2:-2] for kind in (int, list, set) for name in dir(kind)}
+"""Other special attributes, such as ``__code__``, differ for a handle."""
 _PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
 _PROCESS_STATE_NAMES = _words("environ .environ getcwd .getcwd .cwd path .path")
@@ -281,7 +285,11 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
     """Return the obstacle in one use of a full name. ``module`` is empty if it is not from a library."""
     if module and module not in ISOLABLE_MODULES:
         return f"uses {module}, which works only in the program's process"
-    if name in _PROCESS_FEATURES or (tag == "asserts" and name in _PROCESS_STATE):
+    is_special = name.startswith(".__") and name.endswith("__")
+    is_feature = name in _PROCESS_FEATURES or (
+        is_special and name[3:-2] not in _PORTABLE_ATTRIBUTES
+    )
+    if is_feature or (tag == "asserts" and name in _PROCESS_STATE):
         return f"uses {name.strip('.=')}, which works only in the program's process"
     if tag == "reads":
         return "reads a Python file, which the program cannot give to an isolated test"

@@ -30,7 +30,12 @@ _MAX_HEADER_BYTES = 12
 """A message starts with a line that has its size in bytes."""
 _MAX_CODEC_FRAMES = 100_000 if sys.version_info >= (3, 11) else 5_000
 """Nested tuples take three frames each. Before Python 3.11, frames also take up the C stack."""
-_WORK_DIR = "/box"
+_MAX_FRAMES = 1 << 30
+"""The recursion limit is a C int, and programs set it to the largest one."""
+_FRAMES_PER_REQUEST = 40
+"""More than the frames of this directory between a request and the one that it causes."""
+_WORK_DIR = "/sandbox/box"
+"""In a sandbox with mounts, where /box is a link to it."""
 
 
 class ChannelBroken(BaseException):
@@ -77,6 +82,9 @@ class Channel(abc.ABC):
         os.close(null_fd)
         self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
         self._is_decoding = False
+        self._open_requests = 0
+        self._known_limits = self._read_limits()
+        """Those that the other side has."""
         directories = list_writable_dirs()
         self._path_aliases = [
             (path, f"\0directory {number}\0")
@@ -119,12 +127,36 @@ class Channel(abc.ABC):
     def exchange(self, *request: Any) -> tuple[bool, Any]:
         """Send a request. Return (True, result) or (False, exception). Raises ``failure``."""
         with self._lock:
-            self.send(_LOOKUP if self._is_decoding else _REQUEST, request)
-            while True:
-                message = self._receive()
-                if message[0] in (_RETURN, _RAISE):
-                    return message[0] == _RETURN, message[1]
-                self._answer(message)
+            # The other side has as many, each with at least one frame of the test or the program.
+            if 2 * self._open_requests >= self._known_limits[0]:
+                raise RecursionError("maximum recursion depth exceeded")
+            self._count_request(1)
+            try:
+                self.send(_LOOKUP if self._is_decoding else _REQUEST, request)
+                while (message := self._receive())[0] not in (_RETURN, _RAISE):
+                    self._answer(message)
+            finally:
+                self._count_request(-1)
+            return message[0] == _RETURN, message[1]
+
+    def _count_request(self, step: int) -> None:
+        """Keep the frames of open requests from counting toward the recursion limit."""
+        sys.setrecursionlimit(
+            min(sys.getrecursionlimit(), _MAX_FRAMES) + step * _FRAMES_PER_REQUEST
+        )
+        self._open_requests += step
+
+    def _read_limits(self) -> tuple[int, int]:
+        """Return the recursion limit and the max digits of an integer, as one process would have them."""
+        digits = sys.get_int_max_str_digits() if hasattr(sys, "get_int_max_str_digits") else 0
+        return sys.getrecursionlimit() - self._open_requests * _FRAMES_PER_REQUEST, digits
+
+    def _set_limits(self, frames: int, digits: int) -> None:
+        """Take the other side's result of ``_read_limits``."""
+        sys.setrecursionlimit(min(frames, _MAX_FRAMES) + self._open_requests * _FRAMES_PER_REQUEST)
+        if hasattr(sys, "set_int_max_str_digits"):
+            sys.set_int_max_str_digits(digits)
+        self._known_limits = frames, digits
 
     def serve(self) -> None:
         """Answer requests until that raises ChannelBroken."""
@@ -141,6 +173,8 @@ class Channel(abc.ABC):
             with_changes = with_changes and kind != _LOOKUP
             try:
                 changes = self._collect_changes() if with_changes else ()
+                if with_changes and (limits := self._read_limits()) != self._known_limits:
+                    changes, self._known_limits = (*changes, ("limits", *limits)), limits
                 tokens = _call_deeply(
                     self.codec.encode, (changes, value), with_changes=with_changes
                 )

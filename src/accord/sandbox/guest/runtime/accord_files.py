@@ -9,7 +9,20 @@ from __future__ import annotations
 import builtins
 from _io import FileIO
 from _stat import S_IMODE, S_ISDIR, S_ISLNK, S_ISREG
-from posix import chmod, listdir, lstat, mkdir, readlink, rmdir, symlink, unlink, utime
+from posix import (
+    O_NOATIME,
+    O_RDONLY,
+    chmod,
+    listdir,
+    lstat,
+    mkdir,
+    readlink,
+    rmdir,
+    symlink,
+    unlink,
+    utime,
+)
+from posix import open as open_fd
 from time import time_ns  # noqa: TID251 - to compare with the times of files
 
 TYPE_CHECKING = False
@@ -30,7 +43,7 @@ _TIMESTAMP_RESOLUTION_NS = 30_000_000
 
 def _read(path: str) -> bytes | None:
     try:
-        with FileIO(path) as file:
+        with FileIO(open_fd(path, O_RDONLY | O_NOATIME)) as file:
             return file.readall()
     except OSError:  # the test has made it unreadable
         return None

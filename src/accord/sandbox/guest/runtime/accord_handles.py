@@ -52,6 +52,7 @@ _FILE_WORDS = frozenset(
 """A test without these words uses no files."""
 _PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types")
 """The public attributes of their objects lead to nothing else in the test's process."""
+_WRAPPER_CLASSES = ("ChainMap", "UserDict", "UserList", "UserString")
 _RECORD_MEMBERS = frozenset(
     f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
 )
@@ -150,6 +151,8 @@ class Program(objects.Peer):
         """The exceptions that the program has raised, with the operation, by id."""
         self._demoted: list[int] = []
         """The ids of the constructed objects that the last call has sent back, once for each time."""
+        self._returned_arguments: list[Any] = []
+        """The index of the immutable argument that the last call has returned, if any."""
         self._used_answers = 0
         """Counts the requests, except those for calls whose result the test ignores."""
         self._entered_at: dict[int, tuple[int, int]] = {}
@@ -260,6 +263,8 @@ class Program(objects.Peer):
         self._reveal_files((*args, *(value for _, value in keywords)))
         self._demoted = []
         result = self.request("call", handle, args, keywords)
+        if self._returned_arguments:
+            result = dict(enumerate(args)).get(self._returned_arguments.pop(), result)
         self.last_call, self.last_result = call, result
         self.call_count += 1
         if self._entered_at and _is_result_discarded():
@@ -366,6 +371,11 @@ class Program(objects.Peer):
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._uses_pytest or b"PYTEST_CURRENT_TEST" in environb:
                 self._files.apply(*args)
+        elif kind == "returned_argument":
+            self._returned_arguments = args
+        elif kind == "limits":  # with lower ones, it could stop a check that the test catches
+            frames, digits = self._read_limits()
+            self._set_limits(max(frames, args[0]), digits and args[1] and max(digits, args[1]))
         elif kind == "write" and args[0] in ("stdout", "stderr"):
             getattr(sys, args[0]).write(args[1])
 
@@ -503,6 +513,10 @@ class Program(objects.Peer):
             return id(kind) in self._stand_in_numbers and isinstance(kind, type)
         is_error = issubclass(kind, BaseException) and not _is_of_framework(kind)
         return is_error or objects.find_native_base(kind) is kind
+
+    def find_library_class(self, module: str, name: str) -> Any:
+        is_wrapper = module == "collections" and name in _WRAPPER_CLASSES
+        return objects.find_by_name(module, name) if is_wrapper else None
 
     def _find_error_class(self, module: str, name: str) -> type | None:
         package = module.partition(".")[0].lstrip("_")

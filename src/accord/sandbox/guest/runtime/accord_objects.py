@@ -52,6 +52,7 @@ _SPECIAL_ATTRIBUTES = _special_names(
     "name qualname doc version annotations dict slots file match_args"
 )
 """Libraries probe other special attributes, and trust them: ``__array_interface__`` holds a pointer."""
+_ERROR_ATTRIBUTES = _special_names("notes suppress_context")
 _ABSTRACT_MODULES = ("collections.abc", "numbers")
 _COLLECTION_BASES = ("OrderedDict", "deque")
 _FUNCTION_TYPE = type(_special_names)
@@ -99,11 +100,18 @@ def _set_attribute(handle: Any, name: str, value: Any) -> None:
     if isinstance(handle, BaseException) and name.startswith("__"):  # such as its traceback
         object.__setattr__(handle, name, value)
     else:
-        _peer_of(handle).request("setattr", handle, name, value)
+        _peer_of(handle).set_attribute(handle, name, value)
 
 
 def _delete_attribute(handle: Any, name: str) -> None:
     _peer_of(handle).request("delattr", handle, name)
+
+
+def _find_class(handle: Any) -> Any:
+    """Return the ``__class__``, which makes ``isinstance(handle, io.StringIO)`` true."""
+    mirror = type(handle)
+    kind = _peer_of(handle).find_library_class(mirror.__module__, mirror.__name__)
+    return kind if isinstance(kind, type) else mirror
 
 
 def _call(handle: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -156,6 +164,7 @@ _HANDLE_MEMBERS = {
     "__getattr__": _get_attribute,
     "__setattr__": _set_attribute,
     "__delattr__": _delete_attribute,
+    "__class__": property(_find_class),
     "__doc__": _ForwardedAttribute("__doc__"),
     "__dict__": property(lambda handle: _get_attribute(handle, "__dict__")),
     "__copy__": lambda handle: _peer_of(handle).request("copy", handle),
@@ -216,6 +225,9 @@ class Peer(Channel):
 
     def get_attribute(self, handle: Any, name: str) -> Any:
         return self.request("getattr", handle, name)
+
+    def set_attribute(self, handle: Any, name: str, value: Any) -> None:
+        self.request("setattr", handle, name, value)
 
     def call(self, handle: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
         return self.request("call", handle, args, keywords)
@@ -303,6 +315,10 @@ class Peer(Channel):
     def _find_error_class(self, module: str, name: str) -> type | None:
         """Return this side's copy of a library's exception class, or None if it is to be mirrored."""
 
+    @abc.abstractmethod
+    def find_library_class(self, module: str, name: str) -> Any:
+        """Return this side's copy of a class whose instance a handle may claim to be, or None."""
+
     def _may_extend(self, kind: Any) -> bool:
         """Return whether the other side may have this side create instances of a class."""
         return isinstance(kind, type)
@@ -375,10 +391,12 @@ def _create_error(
         base.__init__(error, *args)
     except TypeError:  # it takes only certain arguments
         object.__setattr__(error, "args", args)
-    if not isinstance(kind, Mirror):
-        for name, value in map(_require_tuple, _require_tuple(attributes)):
-            if type(name) is str and name[:1] != "_" and not callable(getattr(kind, name, None)):
-                setattr(error, name, check_attribute(name, value))
+    for name, value in map(_require_tuple, _require_tuple(attributes)):
+        is_copied = type(name) is str and (
+            name in _ERROR_ATTRIBUTES or (name[:1] != "_" and not isinstance(kind, Mirror))
+        )
+        if is_copied and not callable(getattr(kind, name, None)):
+            setattr(error, name, check_attribute(name, value))
     object.__setattr__(error, "__context__", context)
     if cause is not None:
         object.__setattr__(error, "__cause__", cause)

@@ -154,6 +154,5 @@ def _read_settings() -> tuple[tuple[Any, ...], ...]:
         directory = "/"
     return (
         ("call", "posix", "chdir", directory),
-        ("call", "sys", "setrecursionlimit", sys.getrecursionlimit()),
         ("patch", sys, "argv", list(sys.argv)),
     )

@@ -39,6 +39,7 @@ _ERROR_FIELDS = ("name", "path", "code", "value")
 _MAX_VARIED_DEPTH = 4
 _MISSING = object()
 _FUNCTION_TYPE: Any = type(lambda: None)
+_GENERATOR_TYPE = type(item for item in ())
 
 
 def _preload_modules() -> frozenset[str]:
@@ -77,14 +78,17 @@ class Server(objects.Peer):
         super().__init__(sign=-1)
         self._loader, self._directories = Loader(), list_writable_dirs()
         self._files: SharedFiles | None = None
-        self._writes: list[tuple[Any, ...]] = []
+        self._changes: list[tuple[Any, ...]] = []
         self._originals: dict[tuple[int, str], Any] = {}
         """What the tests have patched, by the owner's id and the attribute's name."""
+        self._private_attributes: dict[tuple[int, str], Any] = {}
+        """Those that the program has given to the tests' objects, likewise. The tests refuse them."""
         self._last_error: BaseException | None = None
         self._main: Any = None
         self._record_classes: set[type] = set()
         self._operations: dict[str, Callable[..., Any]] = {
             **objects.OPERATIONS,
+            "call": self._call,
             "import": self._import,
             "exit": lambda with_traceback: _exit(self._last_error if with_traceback else None),
             "exports": lambda module: tuple(getattr(module, "__all__", None) or vars(module)),
@@ -105,6 +109,22 @@ class Server(objects.Peer):
             self._last_error = error
             raise
 
+    def _call(self, function: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
+        result = function(*args, **dict(keywords))
+        if type(result) in (tuple, frozenset, str, bytes):  # a copy would fail ``f(x) is x``
+            self._changes += [("returned_argument", n) for n, a in enumerate(args) if a is result]
+        return result
+
+    def get_attribute(self, handle: Any, name: str) -> Any:
+        value = self._private_attributes.get((id(handle), name), _MISSING)
+        return super().get_attribute(handle, name) if value is _MISSING else value
+
+    def set_attribute(self, handle: Any, name: str, value: Any) -> None:
+        if name.startswith("_") and not name.endswith("__"):
+            self._private_attributes[id(handle), name] = value
+        else:
+            super().set_attribute(handle, name, value)
+
     def _import(self, name: str, may_be_main: bool) -> Any:
         module = self._loader.load(name, may_be_main)
         self._main = self._main or module
@@ -114,11 +134,17 @@ class Server(objects.Peer):
 
     def _describe_error(self, error: BaseException, base: Any) -> tuple[Any, ...]:
         fields = {n: getattr(error, n) for n in _ERROR_FIELDS if n in vars(base)}
+        fields["__suppress_context__"] = error.__suppress_context__
         attributes = tuple({**fields, **vars(error)}.items())
         chain = error.__cause__, error.__context__
         if any(value is error for value in (*chain, *dict(attributes).values())):
             attributes, chain = (), (None, None)
         return super()._describe_error(error, base)[0], attributes, *chain
+
+    def find_library_class(self, module: str, name: str) -> Any:
+        if module == "builtins":
+            return _GENERATOR_TYPE if name == "generator" else getattr(builtins, name, None)
+        return None if module == "__main__" else objects.find_by_name(module, name)
 
     def _find_error_class(self, module: str, name: str) -> type | None:
         return _find_library_object(module, name) if module else None
@@ -175,15 +201,16 @@ class Server(objects.Peer):
             )
             if fields:
                 __import__("dataclasses").dataclass(kind, init=False, repr=False, eq=False)
+            globals().setdefault(name, kind)  # where pickle looks for it
         self._record_classes.add(kind)
         return kind
 
     # -- changes -----------------------------------------------------------------------------
 
     def _collect_changes(self) -> tuple[Any, ...]:
-        count = len(self._writes)  # other threads may be printing
-        writes, self._writes[:count] = self._writes[:count], []
-        return (*writes, *(self._files.collect_changes() if self._files else ()))
+        count = len(self._changes)  # other threads may be printing
+        changes, self._changes[:count] = self._changes[:count], []
+        return (*changes, *(self._files.collect_changes() if self._files else ()))
 
     def _apply_change(self, *change: Any) -> None:
         kind, *args = change
@@ -193,11 +220,13 @@ class Server(objects.Peer):
             self._files.apply(*args)
         elif kind == "capture":
             stream = io.TextIOWrapper(  # type: ignore[type-var,unused-ignore]  # it needs no buffer
-                _CapturedOutput(args[0], self._writes), "utf-8", "replace", write_through=True
+                _CapturedOutput(args[0], self._changes), "utf-8", "replace", write_through=True
             )
             self._patch(sys, args[0], stream)
         elif kind == "patch":
             self._patch(self._main if args[0] is None else args[0], *args[1:])
+        elif kind == "limits":
+            self._set_limits(*args)
         elif kind == "setenv":
             os.environ[args[0]] = args[1]
         elif kind == "unsetenv":

@@ -235,7 +235,9 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
         container[...] = flat.reshape(container.shape)
         return
-    kind.clear(container)
+    # Clearing would end a loop over the dictionary, while the other side has only replaced values.
+    if not (issubclass(kind, dict) and _starts_with_keys(items[::2], list(kind.keys(container)))):
+        kind.clear(container)
     if issubclass(kind, dict):
         for index in range(0, len(items), 2):
             kind.__setitem__(container, items[index], items[index + 1])
@@ -243,6 +245,13 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
         set.update(container, items)
     else:
         kind.extend(container, items[0] if kind is bytearray else items)
+
+
+def _starts_with_keys(keys: Sequence[Any], start: Sequence[Any]) -> bool:
+    return len(start) <= len(keys) and all(
+        a is b or (type(a) is type(b) and is_literal(a) and is_literal(b) and a == b)
+        for a, b in zip(start, keys)  # noqa: B905 - Python 3.9 has no strict
+    )
 
 
 def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
