@@ -290,6 +290,31 @@ IDIOMS = {
             assert f(file.name) == 1
         """,
     ),
+    "bound method": Idiom(
+        "def remove(handlers, handler): handlers.remove(handler) if @@ else None",
+        "handlers = [(log := []).append]\nremove(handlers, log.append)\nassert not handlers",
+    ),
+    "default of a field": Idiom(
+        "def last(link): return last(link.rest) if link.rest and @@ else link",
+        "class Link:\n    rest: 'Link' = None\na = Link()\na.rest = Link()\nassert last(a) is a.rest",
+    ),
+    "traceback for a context manager": Idiom(
+        """
+        class Transaction:
+            def __enter__(self): return self
+            def __exit__(self, kind, error, traceback): self.failed = bool(traceback) * @@
+        """,
+        "try:\n    with Transaction() as t: raise KeyError\nexcept KeyError: assert t.failed",
+    ),
+    "mapping of the test": Idiom(
+        "import collections.abc\ndef f(m): return isinstance(m, collections.abc.Mapping) * @@, dict(m)",
+        """
+        from collections.abc import Mapping
+        class Ones(Mapping):
+            __getitem__, __len__, __iter__ = lambda *_: 1, lambda _: 1, lambda _: iter("a")
+        assert f(Ones()) == (1, {"a": 1})
+        """,
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

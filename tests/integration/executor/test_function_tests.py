@@ -512,6 +512,7 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ),
         ("import math\nmath.pi = 3\nassert f(0) == 1", "assigns to math.pi"),
         ("assert f(f.__kwdefaults__) == 1", "uses __kwdefaults__"),
+        ("assert Base() + Base() == 1", "compares a Base with a plain value"),
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),
@@ -538,7 +539,8 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
     ],
 )
 def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):
-    program = "def f(x): return N\nclass Base:\n def get(self): return N\nsame = int.__eq__"
+    program = "def f(x): return N\nclass Base:\n def get(self, *_): return N\n __add__ = get"
+    program += "\nsame = int.__eq__"
     program += "\nimport random\ndef reset(): globals()['count'] = N; random.seed(N)"
     program += "\ndef save(path): open(path, 'w').write('N')"
     right, wrong = (judge(cluster, program.replace("N", n), test) for n in "12")

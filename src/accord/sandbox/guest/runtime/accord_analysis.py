@@ -26,7 +26,7 @@ ISOLABLE_MODULES = _words(
     "csv dataclasses datetime decimal difflib enum errno filecmp fnmatch fractions functools glob gzip "
     "hashlib heapq hmac io itertools json keyword math mock numbers numpy operator os pathlib platform "
     "pprint pytest queue random re runpy secrets shlex shutil stat statistics string struct subprocess sys "
-    "tarfile tempfile textwrap time timeit traceback typing unicodedata unittest uuid zipfile zlib zoneinfo"
+    "tarfile tempfile textwrap time traceback typing unicodedata unittest uuid zipfile zlib zoneinfo"
 )
 """What tests do with these either needs only values, or is passed on to the program."""
 _PROCESS_FEATURES = _words(
@@ -169,7 +169,7 @@ class Sources:
 
     def _add_nodes(self, owner: str, root: Any) -> None:
         uses, calls = self._uses.setdefault(owner, set()), self._calls.setdefault(owner, [])
-        assertions = []
+        assertions: list[Any] = []
         for node in _walk(root):
             kind = type(node)
             if kind is _ast.Name:
@@ -313,8 +313,10 @@ def _tag_names(tag: str, root: Any) -> list[str]:
 
 def _name_file(node: Any) -> str:
     """Return the variable or the last string in an expression such as ``Path(directory) / "a.txt"``."""
-    if type(node) is _ast.BinOp or (type(node) is _ast.Call and node.args):
-        return _name_file(node.right if type(node) is _ast.BinOp else node.args[-1])
+    if type(node) is _ast.BinOp:
+        return _name_file(node.right)
+    if type(node) is _ast.Call and node.args:
+        return _name_file(node.args[-1])
     return str(node.value) if type(node) is _ast.Constant else _dotted_name(node)
 
 
@@ -336,7 +338,9 @@ def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
 
 def _find_expected_file(calls: Iterable[Any]) -> str:
     """Return a file that a test writes, does not pass on, and reads beside one that it has not written."""
-    written, read, passed = set(), set(), set()
+    written: set[str] = set()
+    read: set[str] = set()
+    passed: set[str] = set()
     for call in calls:
         accesses = _list_file_accesses(call, callee := _dotted_name(call.func))
         for path, is_write in accesses:
@@ -593,12 +597,12 @@ class _RoleFinder:
     def _visit_comparison(self, actual: Any, expected: Any) -> None:
         """Mark a call that makes the expected value, and one that prepares the actual value likewise."""
         callee = _dotted_name(actual.func) if type(actual) is _ast.Call else ""
-        if callee and not any(type(node) is _ast.Name for node in _walk(expected)):
-            variables = (node for node in _walk(actual.args) if type(node) is _ast.Name)
-            if all(node.id in _BUILTIN_NAMES for node in variables):
+        if not _list_names(expected):
+            if callee and _list_names(actual.args) <= _BUILTIN_NAMES:
                 self.tested_names.add(callee)
-            if callee in self._program_names - self._functions:
-                self.compared_classes.add(callee)
+            operands = [actual.left, actual.right] if type(actual) is _ast.BinOp else [actual]
+            classes = {_dotted_name(getattr(node, "func", None)) for node in operands}
+            self.compared_classes |= classes & self._program_names - self._functions
         if type(expected) is _ast.Name and expected.id in _list_names(actual):
             return  # a property of one result, as in word[::-1] == word
         sides = self._expand(actual), (expected := self._expand(expected))

@@ -66,6 +66,7 @@ _MAX_PATH_CHARS = 4096
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
 _FUNCTION_TYPE = type(lambda: None)
+_METHOD_TYPES = (type((lambda _: None).__get__(0)), type([].append))
 
 
 def _package_of(value: Any) -> str:
@@ -134,6 +135,8 @@ class Program(objects.Peer):
         """The ids of the tests' objects that the program may use."""
         self._callbacks: set[int] = set()
         """Those of them that it may only call. The arguments of a ``partial`` could hold the answer."""
+        self._methods: dict[tuple[int, int, str], Any] = {}
+        """The bound methods among them, by their object and their function."""
         self._record_classes: dict[type, bool] = {}
         self._constructors: set[int] = set()
         """The ids of the functions that are sent as code."""
@@ -144,8 +147,8 @@ class Program(objects.Peer):
         """Those of them that had a function's name, in lower case."""
         self.function_names: Collection[str] = ()
         """Names that look like those of classes, but are known to be functions."""
-        self._libraries: set[int] = set()
-        """The ids of the objects that were sent by name."""
+        self._libraries: dict[int, int] = {}
+        """The numbers of the objects that were sent by name, by id."""
         self._uses_pytest = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
@@ -303,7 +306,7 @@ class Program(objects.Peer):
         answers, start = self._entered_at.pop(id(handle), (-1, -1))
         is_unaided, (last_error, frame, offset) = answers >= self._used_answers, self._last_error
         is_direct = error is last_error and frame is _find_calling_frame() and start >= 0
-        is_swallowed = self.request("special", handle, "__exit__", kind, error, None)
+        is_swallowed = self.request("exit_context", handle, error)
         is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
         is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
         is_harmless = (
@@ -426,6 +429,13 @@ class Program(objects.Peer):
 
     def _refer(self, value: Any) -> tuple[Any, ...]:
         value = vars(value)["_accord_handle"] if type(value) is ProgramModule else value
+        if type(value) in _METHOD_TYPES:  # each lookup makes a new one, which equals the others
+            key = (
+                id(value.__self__),
+                id(getattr(value, "__func__", None)),
+                getattr(value, "__name__", ""),
+            )
+            value = self._methods.setdefault(key, value)
         kind = type(value)
         is_known = id(value) in self._stand_in_numbers or kind is objects.ClassOf
         if is_known or self._is_record_class(kind):
@@ -437,9 +447,7 @@ class Program(objects.Peer):
         if not self.can_send(value):
             raise NotIsolable(f"passes a {kind.__name__} to the program")
         if place := self._find_library_place(value):
-            self._libraries.add(id(value))
-            is_new = id(value) not in self._own_numbers
-            return ("library", self._export(value), *place) if is_new else super()._refer(value)
+            return self._refer_to_library(value, place)
         if not isinstance(value, BaseException) or self._is_own(kind):  # others are copied
             self._passed.add(id(value))
         if id(value) in self._own_numbers:
@@ -456,6 +464,14 @@ class Program(objects.Peer):
         if self._is_own(kind) and not _is_mock(value):  # for type(value)(...)
             self._passed.add(id(kind))
         return super()._refer(value)
+
+    def _refer_to_library(self, value: Any, place: tuple[str, str]) -> tuple[Any, ...]:
+        """It gets a number of its own, because the instances of a class still need its mirror."""
+        if id(value) in self._libraries:
+            return "mine", self._libraries[id(value)]
+        self._libraries[id(value)] = len(self._own)
+        self._own.append(value)
+        return "library", self._libraries[id(value)], *place
 
     def _describe_class(self, kind: type) -> tuple[Any, ...]:
         reference = super()._describe_class(kind)
@@ -486,7 +502,8 @@ class Program(objects.Peer):
         return self._record_classes[kind]
 
     def _describe_record_class(self, kind: type) -> tuple[Any, ...]:
-        members = {n: m for n, m in vars(kind).items() if n in (*_RECORD_MEMBERS, "__hash__")}
+        names = (*_RECORD_MEMBERS, "__hash__", "__doc__", *getattr(kind, "__annotations__", ()))
+        members = {name: member for name, member in vars(kind).items() if name in names}
         number = self._export(kind)
         if _is_self_contained(constructor := members.get("__init__")):  # saves a request per node
             self._constructors.add(id(constructor))

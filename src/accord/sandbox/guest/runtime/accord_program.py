@@ -39,7 +39,7 @@ _ERROR_FIELDS = ("name", "path", "code", "value")
 _MAX_VARIED_DEPTH = 4
 _MISSING = object()
 _FUNCTION_TYPE: Any = type(lambda: None)
-_GENERATOR_TYPE = type(item for item in ())
+_GENERATOR_TYPE = type(item for item in "")
 
 
 def _preload_modules() -> frozenset[str]:
@@ -89,6 +89,7 @@ class Server(objects.Peer):
         self._operations: dict[str, Callable[..., Any]] = {
             **objects.OPERATIONS,
             "call": self._call,
+            "exit_context": _exit_context,
             "import": self._import,
             "exit": lambda with_traceback: _exit(self._last_error if with_traceback else None),
             "exports": lambda module: tuple(getattr(module, "__all__", None) or vars(module)),
@@ -252,6 +253,15 @@ def _find_library_object(module: str, qualified_name: str) -> Any:
     except ImportError:
         return None
     return objects.find_by_name(module, qualified_name)
+
+
+def _exit_context(manager: Any, error: BaseException | None) -> Any:
+    """The test's traceback stays there, but ``__exit__`` may tell success by the lack of one."""
+    traceback = (
+        None if error is None else __import__("types").TracebackType(None, sys._getframe(), 0, 0)
+    )
+    kind = None if error is None else type(error)
+    return objects.OPERATIONS["special"](manager, "__exit__", kind, error, traceback)
 
 
 def _find_origin(module: Any, name: str, candidates: tuple[tuple[str, str], ...]) -> int | None:
