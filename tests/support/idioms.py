@@ -144,10 +144,10 @@ IDIOMS = {
         """,
     ),
     "mock": Idiom(
-        "def notify(mailer):\n    with mailer.open() as box: box.send('hi', retries=@@)",
+        "def notify(mailer):\n    with mailer.open() as box: box.send(mailer._text, retries=@@)",
         """
         from unittest import mock
-        mailer = mock.MagicMock()
+        mailer = mock.MagicMock(_text="hi")
         notify(mailer)
         mailer.open().__enter__().send.assert_called_once_with("hi", retries=1)
         """,

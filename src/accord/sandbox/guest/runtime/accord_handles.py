@@ -585,10 +585,11 @@ def _may_access(target: Any, name: str, operation: str) -> bool:
     is_text = any(base.__name__ in ("str", "UserString") for base in kind.__mro__)
     if name in _UNSAFE_ATTRIBUTES or (is_text and name.startswith("format")):
         return False
+    if _is_mock(target) and not name.startswith(("__", "_mock", "_spec")):
+        # Not its record of calls, nor what the test checks it with.
+        return not hasattr(kind, name) and not name.startswith("assert")
     if name.startswith("_"):
         return operation == "getattr" and name in _NAMED_TUPLE_ATTRIBUTES
-    if _is_mock(target):  # not its record of calls, nor what the test checks it with
-        return not hasattr(kind, name) and not name.startswith("assert")
     if kind.__module__ == "builtins" and hasattr(kind, "__next__"):  # a generator has a frame
         return operation == "getattr" and name in _ITERATOR_METHODS
     is_method = callable(getattr(kind, name, None))
