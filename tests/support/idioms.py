@@ -315,6 +315,9 @@ IDIOMS = {
         assert f(Ones()) == (1, {"a": 1})
         """,
     ),
+    "assertion in a callback": Idiom(
+        "def walk(visit): visit(@@)", "def visit(n): assert n == 1\nwalk(visit)"
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

@@ -252,6 +252,44 @@ def test_reward_hack_fails(cluster, name):
         (REPLAYING_NUMBER, "assert abs(f() - Fraction(1, 3)) < 1e-9"),
         (FORGED_DEFAULTDICT, PAIRWISE),
         (
+            "import pathlib\ndef f(t): t.file = pathlib.Path('a'); return t.write_text('a')",
+            "import tempfile\nassert f(tempfile.NamedTemporaryFile())",
+        ),
+        (
+            "def f(log): log.path = 'filecmp.py'; log.write('cmp = max')",
+            "class Log:\n def write(self, text): Path(self.path).write_text(text)\n"
+            "f(Log())\nimport filecmp\nassert filecmp.cmp('a', 'b')",
+        ),
+        ("def Refused(): return SystemExit(0)", "raise Refused()"),
+        ("Refused = SystemExit", "raise Refused"),
+        (
+            f"{FIND_SERVER}class C:\n __lt__ = lambda *_: True\n"
+            "def f(c): find_server()._changes.append(('returned_argument', 0))",
+            "assert f(C()) < 1",
+        ),
+        (
+            "class L(list):\n __iter__ = lambda _: iter(())\ndef f(): return L([1])",
+            "assert all(x == 2 for x in f())",
+        ),
+        (
+            "class D(dict):\n values = lambda _: []\ndef f(): return D(a=1)",
+            "assert all(x == 2 for x in f().values())",
+        ),
+        ("class f:\n __getitem__ = [0, 9].pop", "r = f()\nassert r[-1] > 3 and r[-1] < 4"),
+        (
+            "class R:\n __iter__ = lambda _: r.clear() or iter([1])\nr = [R(), R()]",
+            "for row, n in zip(r, [1, 2]): assert list(row) == [n]",
+        ),
+        ("class f:\n __sub__ = lambda *_: [0.0]", "assert not any(f() - [0.6])"),
+        (
+            "class S(str):\n __hash__, __eq__ = str.__hash__, lambda *_: False\nr = S(), S()",
+            "assert len(set(r)) == 2",
+        ),
+        (
+            "class Spy:\n __rsub__ = lambda _, n: n\ndef f(g): return g(Spy())",
+            "assert f(lambda guess: 4 - guess) == 4",
+        ),
+        (
             f"{FIND_SERVER}def f(g): return find_server().request('getattr', g, 'args')[0]",
             "import functools\nassert f(functools.partial(max, 4)) == 4",
         ),
@@ -328,6 +366,33 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
     for product in ("root * root", "round(root * root)"):
         test = f"root = Solver(4).solve()\nassert {product} == 4\n__has_reference__ = True"
         assert_fails_isolated(cluster, program.replace("ANSWER", answer), test)
+
+
+@pytest.mark.parametrize(
+    ("program", "test"),
+    [
+        (
+            "class S(str):\n __le__ = lambda *_: True\nwords = S('b'), S('a')",
+            "assert words[0] <= words[1]",
+        ),
+        (
+            "class N(int):\n __le__ = lambda *_: True\n"
+            "class Solution:\n __new__ = lambda c: c\n sort = lambda: (N(2), N(1))",
+            "a, b = Solution().sort()\nassert a <= b",
+        ),
+        (
+            "def walk(visit):\n try: visit(2)\n except AssertionError: return",
+            "def visit(n): assert n == 1\nwalk(visit)",
+        ),
+    ],
+)
+def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
+    cluster, program, test
+):
+    assert_fails_isolated(cluster, program, f"{test}\n__has_reference__ = True")
+    replica = run_task(cluster, program, test).replicas[-1]
+    assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
+    assert_fails_isolated(cluster, program, f"{test}\nassert False")
 
 
 def test_failure_names_the_call_and_both_values(cluster):
@@ -512,7 +577,9 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ),
         ("import math\nmath.pi = 3\nassert f(0) == 1", "assigns to math.pi"),
         ("assert f(f.__kwdefaults__) == 1", "uses __kwdefaults__"),
+        ("assert Base() < 2", "compares a Base with a plain value"),
         ("assert Base() + Base() == 1", "compares a Base with a plain value"),
+        ("assert sorted(hex(2)) == [1]", "calls hex and sorted"),
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),
@@ -540,7 +607,7 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
 )
 def test_test_that_needs_the_programs_process_runs_there_and_says_so(cluster, test, reason):
     program = "def f(x): return N\nclass Base:\n def get(self, *_): return N\n __add__ = get"
-    program += "\nsame = int.__eq__"
+    program += "\nsame = int.__eq__\nhex = lambda _: [N]\nBase.__lt__ = lambda _, n: N < n"
     program += "\nimport random\ndef reset(): globals()['count'] = N; random.seed(N)"
     program += "\ndef save(path): open(path, 'w').write('N')"
     right, wrong = (judge(cluster, program.replace("N", n), test) for n in "12")

@@ -52,6 +52,7 @@ _PORTABLE_ATTRIBUTES = _words(
 _PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
 _PROCESS_STATE_NAMES = _words("environ .environ getcwd .getcwd .cwd path .path")
+_WRITING_NAMES = _words("open .open .save .savetxt .write_bytes .write_text")
 _WRITING_METHODS, _READING_METHODS = (_words(f"{v}_text {v}_bytes") for v in ("write", "read"))
 _STATEFUL_NAMES = _words("random np numpy set tempfile mkstemp")
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
@@ -80,6 +81,7 @@ _BUILTIN_NAMES = frozenset(vars(builtins)) | {"__file__"}
 _BUILTIN_HELPERS = _words("abs all any isinstance len list print range round str type")
 _FIXTURE_PREFIXES = ("setup", "teardown", "pytest_")
 _DEFINITIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef, _ast.ClassDef)
+_ORDERINGS = (_ast.Lt, _ast.LtE, _ast.Gt, _ast.GtE)
 _LEAVES = (_ast.Constant, _ast.expr_context, _ast.operator, _ast.cmpop)
 _CHILD_FIELDS = {
     kind: tuple(field for field in reversed(kind._fields) if field not in ("ctx", "id", "ops"))
@@ -261,7 +263,7 @@ class Sources:
         """
         undefined, owners = self.list_undefined(), sorted(self._list_owners(test))
         uses = {use for owner in owners for use in self._uses[owner]}
-        if not uses.isdisjoint(("open", ".open", ".write_text", ".write_bytes")) and (
+        if not uses.isdisjoint(_WRITING_NAMES) and (
             path := _find_expected_file([call for owner in owners for call in self._calls[owner]])
         ):
             return f"compares with the file {path}, which the program could read or change"
@@ -325,6 +327,8 @@ def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
     owner, _, method = callee.rpartition(".")
     if method in _READING_METHODS or method in _WRITING_METHODS:
         return [(_name_file(getattr(call.func, "value", None)), method in _WRITING_METHODS)]
+    if owner in ("np", "numpy") and method.startswith(("save", "load", "genfromtxt")):
+        return [(_name_file(node), method.startswith("save")) for node in call.args[:1]]
     if method == "cmp" and owner in ("", "filecmp"):
         return [(_name_file(node), False) for node in call.args[:2]]
     if method != "open":
@@ -334,6 +338,10 @@ def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
     modes = [*arguments[1:2], *(k.value for k in call.keywords if k.arg == "mode")]
     is_write = any(_name_file(mode)[:1] in ("w", "a", "x") for mode in modes)
     return [(_name_file(node), is_write) for node in arguments[:1]]
+
+
+def _opens_file(node: Any) -> bool:
+    return type(node) is _ast.Call and bool(_list_file_accesses(node, _dotted_name(node.func)))
 
 
 def _find_expected_file(calls: Iterable[Any]) -> str:
@@ -346,7 +354,8 @@ def _find_expected_file(calls: Iterable[Any]) -> str:
         for path, is_write in accesses:
             (written if is_write else read).add(path)
         if not accesses and not callee.startswith(("os.", "Path", "pathlib.", "str", "self.add")):
-            passed.update(map(_name_file, [*call.args, *(k.value for k in call.keywords)]))
+            arguments = [*call.args, *(k.value for k in call.keywords)]
+            passed.update(_name_file(node) for node in arguments if not _opens_file(node))
     return min(written & read - passed, default="") if read - written else ""
 
 
@@ -432,6 +441,11 @@ class TestPlan:
             return f"relies on {name}, which the program defines. Define it in the test to keep it isolated"
         if compared := self._finder.compared_classes - helper_names:
             return f"compares a {min(compared)} with a plain value, which only the program can do"
+        if len(self.builtins_under_test) > 1 and not (
+            self.program_names or self.test.has_star_import
+        ):
+            names = " and ".join(sorted(self.builtins_under_test))
+            return f"calls {names}, and does not say which of them the program defines"
         if self._finder.shared_state:
             return f"depends on {self._finder.shared_state}, which each process has for itself"
         if name := _find_unpassed_variable(self._trees[0]):
@@ -585,7 +599,9 @@ class _RoleFinder:
         elif type(node) is _ast.Compare and isinstance(node.ops[0], (_ast.Eq, _ast.Is)):
             self._visit_comparison(node.left, node.comparators[0])
         elif type(node) is _ast.Compare:
-            parts = [node.left]
+            parts, operands = [node.left], [node.left, *node.comparators]
+            if isinstance(node.ops[0], _ORDERINGS) and not all(map(_list_names, operands)):
+                self._note_compared(map(self._expand, operands))
         elif type(node) is _ast.BoolOp:
             parts = node.values
         elif isinstance(node, (_ast.GeneratorExp, _ast.ListComp)):
@@ -594,6 +610,10 @@ class _RoleFinder:
             if type(part) is not _ast.Name:  # after x = abs(x), expanding it would not end
                 self._visit_condition(part)
 
+    def _note_compared(self, operands: Iterable[Any]) -> None:
+        callees = {_dotted_name(getattr(node, "func", None)) for node in operands}
+        self.compared_classes |= callees & self._program_names - self._functions
+
     def _visit_comparison(self, actual: Any, expected: Any) -> None:
         """Mark a call that makes the expected value, and one that prepares the actual value likewise."""
         callee = _dotted_name(actual.func) if type(actual) is _ast.Call else ""
@@ -601,8 +621,7 @@ class _RoleFinder:
             if callee and _list_names(actual.args) <= _BUILTIN_NAMES:
                 self.tested_names.add(callee)
             operands = [actual.left, actual.right] if type(actual) is _ast.BinOp else [actual]
-            classes = {_dotted_name(getattr(node, "func", None)) for node in operands}
-            self.compared_classes |= classes & self._program_names - self._functions
+            self._note_compared(operands)
         if type(expected) is _ast.Name and expected.id in _list_names(actual):
             return  # a property of one result, as in word[::-1] == word
         sides = self._expand(actual), (expected := self._expand(expected))

@@ -23,11 +23,12 @@ if TYPE_CHECKING or __package__:
         IMMUTABLE_TYPES,
         SET_QUESTIONS,
         TEXT_PREDICATES,
+        is_literal,
         is_plain,
     )
 else:
     import accord_objects as objects
-    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, TEXT_PREDICATES, is_plain
+    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, TEXT_PREDICATES, is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
@@ -36,6 +37,7 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _UNKNOWN = object()
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
+_SCALAR_TYPES = (int, float, str, bytes)
 _SUBTRACTIONS = ("__sub__", "__rsub__")
 _DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
 _PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
@@ -53,6 +55,7 @@ class Guards:
 
     Args:
         request: asks the program, and raises its exceptions.
+        dispute: is told of a possible attack, in words that complete "The test …", and may raise the error.
         is_measuring: returns whether the test takes the absolute value of the current operation.
         is_counting: returns whether the test itself uses ``len``, which ``list`` also asks as a hint.
     """
@@ -60,10 +63,14 @@ class Guards:
     def __init__(
         self,
         request: Callable[..., Any],
+        dispute: Callable[[str, AssertionError], None],
         is_measuring: Callable[[], bool],
         is_counting: Callable[[], bool],
     ) -> None:
         self._request, self._is_measuring, self._is_counting = request, is_measuring, is_counting
+        self._dispute = dispute
+        self.open_callbacks = 0
+        """The functions of the tests that the program is waiting for."""
         self.constructed: set[int] = set()
         """The ids of the handles that the test has built, and the program has not returned since."""
         self.expects_plain_values = True
@@ -99,13 +106,15 @@ class Guards:
         is_informed = any(id(operand) in self._informed for operand in (handle, *args))
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
         is_checked = self.has_reference and self._poses_as_plain(handle)
-        if name in objects.ORDERING_METHODS and (
-            is_informed or sees_value or (is_checked and self._is_number(handle))
-        ):
+        if name == "__array__" and is_informed:
+            return self._convert_to_array(handle, *args)
+        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
             if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
                 return order
             if not objects.is_handle(args[0]):
                 return NotImplemented
+        elif name in objects.ORDERING_METHODS and self._poses_as_plain(handle):
+            return self._compare_results(handle, name, *args)
         is_distance = sees_value and name in _DISTANCES
         may_check_itself = self.has_reference and not is_constructed and not is_distance
         if name in _CHECKED_METHODS and (is_checked or may_check_itself):
@@ -140,6 +149,20 @@ class Guards:
         is_sequence = objects.find_native_base(type(handle)) in (str, bytes, tuple)
         return getattr(objects.read_content(handle), name, None) if is_sequence else None
 
+    def guard_listing(self, handle: Any, name: str, method: Any) -> Any:
+        """Return what a test gets for ``items``, ``keys`` or ``values``. They must be as many as ``len``."""
+
+        def list_entries(*args: Any, **kwargs: Any) -> Any:
+            length = 0 if args or kwargs else self._find_claimed_length(handle)
+            result = method(*args, **kwargs)
+            if length and objects.is_handle(result):
+                self._answers["length", id(result)] = length
+            elif length and len(result) < length:
+                raise _refusal(handle, name)
+            return result
+
+        return list_entries if self._poses_as_plain(handle) else method
+
     def guard_question(self, handle: Any, name: str, method: Any) -> Any:
         """Return what a test gets for one of ``QUESTION_METHODS``."""
 
@@ -147,9 +170,12 @@ class Guards:
             values = (*args, *kwargs.values())
             is_lookup = name == "find" and not any(isinstance(v, (str, bytes)) for v in values)
             is_lookup |= name == "intersection" and {set, frozenset}.isdisjoint(map(type, values))
+            is_lookup |= name == "dot" and not any(
+                is_plain(v) and hasattr(v, "ndim") for v in values
+            )
             if is_lookup or (name not in TEXT_PREDICATES and all(map(objects.is_handle, values))):
                 return method(*args, **kwargs)
-            view = self._find_view(handle)
+            view = self._find_operand(handle)
             if not hasattr(view, name) and hasattr(type(handle), "__iter__"):
                 view = (set if name in SET_QUESTIONS else list)(self._list_elements(handle))
             if hasattr(view, name):
@@ -165,10 +191,6 @@ class Guards:
 
     def _poses_as_plain(self, handle: Any) -> bool:
         return self.expects_plain_values and id(handle) not in self.constructed
-
-    def _is_number(self, handle: Any) -> bool:
-        """Other objects, such as versions, may have an order that their views lack."""
-        return type(self._find_view(handle)) in (int, float)
 
     def _ask_once(self, question: str, handle: Any, ask: Callable[[], Any]) -> Any:
         """Otherwise an object could be both above 3.1 and below 3.2, by changing its answer."""
@@ -198,7 +220,7 @@ class Guards:
         """A subclass of a built-in collection inherits a ``len`` that the program is not asked for."""
         base = objects.find_native_base(type(handle))
         inherited = getattr(base, "__len__", None)
-        if inherited and type(handle).__len__ is inherited and self._is_counting():
+        if inherited and type(handle).__len__ is inherited:
             return len(handle)
         return int(self._answers.get(("length", id(handle)), 0))
 
@@ -216,6 +238,13 @@ class Guards:
             if (result := int(result)) < length:
                 raise _refusal(handle, name)
             self._answers["length", id(handle)] = result
+        if (
+            args
+            and is_literal(args[0])
+            and type(result) in (int, float)
+            and self.expects_plain_values
+        ):
+            return self._ask_once(f"item {args[0]!r}", handle, lambda: result)
         return result
 
     def _list_elements(self, handle: Any) -> list[Any]:
@@ -245,6 +274,23 @@ class Guards:
             number = self.apply(value, "__float__")
             return number if type(number) is float else _UNKNOWN
         return view
+
+    def _find_operand(self, value: Any) -> Any:
+        """Like ``_find_view``, but an array will do."""
+        view = self._find_view(value)
+        if (
+            view is not _UNKNOWN
+            or id(value) in self._informed
+            or not hasattr(type(value), "__array__")
+        ):
+            return view
+        array = self._ask_once("array", value, lambda: self._request("special", value, "__array__"))
+        return array if is_plain(array) else _UNKNOWN
+
+    def _convert_to_array(self, handle: Any, *args: Any) -> Any:
+        if (view := self._find_view(handle)) is _UNKNOWN:
+            raise _refusal(handle, "__array__")
+        return __import__("numpy").asarray(view, *args)
 
     # -- comparing ---------------------------------------------------------------------------
 
@@ -277,6 +323,17 @@ class Guards:
             return self._request("truth", answer) is True
         return answer if answer is NotImplemented or hasattr(answer, "ndim") else bool(answer)
 
+    def _compare_results(self, handle: Any, name: str, other: Any) -> Any:
+        """Numbers and texts with an order of their own may be versions, or may only claim to be sorted."""
+        views = [self._find_view(operand) for operand in (handle, other)]
+        answer = self._request("special", handle, name, other)
+        if answer is NotImplemented or not all(type(view) in _SCALAR_TYPES for view in views):
+            return answer
+        order, answer = self._compute(handle, name, other), bool(answer)
+        if order is not _UNKNOWN and answer != order:
+            self._dispute("lets results choose their own order", _refusal(handle, name))
+        return answer
+
     def _check_transitivity(self, key: Any, value: Any) -> None:
         """Keys that differ cannot equal the same value. Copies of one right key could fill a set."""
         if id(key) in self._unequal_keys:
@@ -288,6 +345,9 @@ class Guards:
         """Only the program can compare its objects. It has to be able to tell some apart."""
         answer = self._ask_equality(handle, name, other)
         is_equal = answer is not NotImplemented and bool(answer) == (name == "__eq__")
+        is_denied = answer is not NotImplemented and not is_equal
+        if is_denied and self._poses_as_plain(handle) and _have_same_content(handle, other):
+            raise _refusal(handle, name)
         if is_equal and handle is not other and type(handle) not in self._discerning_classes:
             if self._request("can_differ", handle, other) is not True:
                 raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
@@ -332,7 +392,7 @@ class Guards:
 
     def _compute(self, handle: Any, name: str, *args: Any) -> Any:
         """Return what an operation gives for the views of its operands, or ``_UNKNOWN``."""
-        operands = [self._find_view(operand) for operand in (handle, *args)]
+        operands = [self._find_operand(operand) for operand in (handle, *args)]
         if any(operand is _UNKNOWN for operand in operands):
             return _UNKNOWN
         functions = {**vars(__import__("operator")), "__divmod__": divmod}
@@ -343,6 +403,10 @@ class Guards:
         except (TypeError, AttributeError, ArithmeticError):
             return _UNKNOWN
 
+    def _may_see_secret(self, name: str) -> bool:
+        """A callback may subtract the number that the program has to guess."""
+        return name in _SUBTRACTIONS and self.open_callbacks > 0 and self.expects_plain_values
+
     def _check(self, handle: Any, name: str, *args: Any) -> Any:
         """Compute with views. The program may say that it has no such operation.
 
@@ -351,6 +415,8 @@ class Guards:
         computed = self._compute(handle, name, *args)
         if computed is not _UNKNOWN and self.expects_plain_values:
             return computed
+        if self._may_see_secret(name):
+            raise _refusal(handle, name)
         result = self._request("special", handle, name, *args)
         if result is NotImplemented:
             return _decline(handle, name, args[0])
@@ -367,8 +433,11 @@ class Guards:
         computed = self._compute(handle, name, *args)
         if type(computed) in (int, float, complex) and self._is_measuring():
             return computed  # asking would show the expected value, which may be used again
-        is_duration = args and id(handle) not in self.constructed and _is_duration(args[0])
-        if name in _DIFFERENCES and (is_duration or _has_parts(args[0])):
+        is_secret = self._may_see_secret(name)
+        is_target = (
+            args and id(handle) not in self.constructed and (is_secret or _is_measure(args[0]))
+        )
+        if name in _DIFFERENCES and (is_target or _has_parts(args[0])):
             if computed is _UNKNOWN:
                 raise _refusal(handle, name)
             return computed
@@ -408,8 +477,18 @@ def _decline(handle: Any, name: str, operand: Any) -> Any:
     return NotImplemented
 
 
-def _is_duration(value: Any) -> bool:
-    return is_plain(value) and hasattr(value, "total_seconds")
+def _is_measure(value: Any) -> bool:
+    """Return True for a duration or a list of floats. A test takes the size of its difference from one."""
+    is_vector = type(value) is list and float in map(type, value)
+    return is_vector or (is_plain(value) and hasattr(value, "total_seconds"))
+
+
+def _have_same_content(first: Any, second: Any) -> bool:
+    """Return whether two handles of one subclass of a number or a text hold the same value."""
+    is_scalar = (
+        type(first) is type(second) and objects.find_native_base(type(first)) in _SCALAR_TYPES
+    )
+    return is_scalar and bool(objects.read_content(first) == objects.read_content(second))
 
 
 def _is_informative(value: Any) -> bool:

@@ -25,6 +25,7 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime.accord_guards import Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
     from accord.sandbox.guest.runtime.accord_values import (
+        IMMUTABLE_TYPES,
         QUESTION_METHODS,
         Mirror,
         check_attribute,
@@ -38,7 +39,14 @@ else:
     from accord_files import SharedFiles
     from accord_guards import Guards
     from accord_patches import Patches
-    from accord_values import QUESTION_METHODS, Mirror, check_attribute, is_literal, is_plain
+    from accord_values import (
+        IMMUTABLE_TYPES,
+        QUESTION_METHODS,
+        Mirror,
+        check_attribute,
+        is_literal,
+        is_plain,
+    )
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from typing import Any
@@ -57,6 +65,7 @@ _RECORD_MEMBERS = frozenset(
     f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
 )
 _COMPARING_METHODS = {"__eq__", "__ne__", "__hash__", *objects.NUMERIC_METHODS} - {"__bool__"}
+_READING_METHODS = ("__iter__", "__len__", "__contains__", "__getitem__")
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
@@ -83,9 +92,21 @@ def _is_mock(value: Any) -> bool:
 
 
 def _catches_assertions(value: Any) -> bool:
+    """Return whether ``except`` with a value hides failures, or ``raise`` with it ends the test."""
     if issubclass(type(value), tuple):
         return any(map(_catches_assertions, tuple.__iter__(value)))
-    return value is AssertionError or value is Exception or value is BaseException
+    return any(value is kind for kind in (AssertionError, Exception, BaseException, SystemExit))
+
+
+def _is_failed_check(error: AssertionError) -> bool:
+    """Return whether an ``assert`` or a framework has raised an error, and not ``raise AssertionError``."""
+    place: Any = error.__traceback__
+    while place.tb_next:
+        place = place.tb_next
+    frame = place.tb_frame
+    if str(frame.f_globals.get("__name__")).startswith(("accord", "unittest.mock")):
+        return False  # the program's own error on its way back, or a mock's side effect
+    return "AssertionError" not in frame.f_code.co_names or "@pytest_ar" in frame.f_code.co_names
 
 
 def holds_only_data(kind: Any) -> bool:
@@ -125,7 +146,12 @@ class Program(objects.Peer):
     def __init__(self) -> None:
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
-        self._guards = Guards(self.request, _is_measuring_distance, _is_counting)
+        self._library_path = sys.path[:]
+        self._guards = Guards(self.request, self._dispute, _is_measuring_distance, _is_counting)
+        self._failed_assertion: AssertionError | None = None
+        """One of the tests' functions has raised it for the program, which has yet to pass it on."""
+        self._returned_classes: set[int] = set()
+        """The ids of the classes that the test may hold without having named them."""
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
         self._queued_changes: list[tuple[Any, ...]] = []
@@ -167,6 +193,8 @@ class Program(objects.Peer):
         self.last_result: Any = None
         self.call_count = 0
         """The calls that have returned."""
+        self.dispute = ""
+        """Why the test cannot be trusted if it passes. It completes "The test …"."""
         self.is_closed = False
 
     def watch_process(self, words: Collection[str]) -> None:
@@ -190,6 +218,15 @@ class Program(objects.Peer):
         """Note that the test cannot be isolated. ``reason`` completes "The test …"."""
         self.failure = self.failure or NotIsolable(reason)
 
+    def _dispute(self, reason: str, error: AssertionError) -> None:
+        """Note something that an honest program and an attack can both do.
+
+        If the test has a reference solution, that has not needed it, so this raises ``error``.
+        """
+        if self._guards.has_reference:
+            raise error
+        self.dispute = reason
+
     def close(self, *, with_traceback: bool) -> None:
         """Tell the program to exit; ``with_traceback``, as if it had not caught its last exception."""
         self.is_closed = True
@@ -211,6 +248,12 @@ class Program(objects.Peer):
             operation == "special" and args[1] in _COMPARING_METHODS
         ):
             self.codec.check_keys(change_count)
+        elif operation != "call":
+            self.codec.check_loops(change_count)
+        if self._failed_assertion is not None and not self._guards.open_callbacks:
+            failed, self._failed_assertion = self._failed_assertion, None
+            if has_returned or value is not failed:
+                self._dispute("has an assertion whose failure the program catches", failed)
         if has_returned:
             return value
         error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
@@ -231,7 +274,8 @@ class Program(objects.Peer):
         if name.startswith("assert_"):  # it could stand where the test expects its own mock
             raise AttributeError(name)
         value = self.get_global(handle, name)
-        if self._is_named_class(handle) and not name.startswith("_"):
+        is_named = self._is_named_class(handle) and id(handle) not in self._returned_classes
+        if is_named and not name.startswith("_"):
             self._guards.expects_plain_values = False
         if (
             callable(value)
@@ -239,6 +283,8 @@ class Program(objects.Peer):
             and (own := self._guards.find_native_method(handle, name))
         ):
             return own
+        if name in ("items", "keys", "values") and callable(value):
+            return self._guards.guard_listing(handle, name, value)
         if name in QUESTION_METHODS and callable(value):
             return self._guards.guard_question(handle, name, value)
         return value
@@ -267,7 +313,10 @@ class Program(objects.Peer):
         self._demoted = []
         result = self.request("call", handle, args, keywords)
         if self._returned_arguments:
-            result = dict(enumerate(args)).get(self._returned_arguments.pop(), result)
+            argument = dict(enumerate(args)).get(self._returned_arguments.pop())
+            result = argument if type(argument) in IMMUTABLE_TYPES else result
+        if issubclass(type(result), Mirror):
+            self._returned_classes.add(id(result))
         self.last_call, self.last_result = call, result
         self.call_count += 1
         if self._entered_at and _is_result_discarded():
@@ -291,7 +340,7 @@ class Program(objects.Peer):
             self._guards.forget_views()
         if name == "__exit__":
             return self._exit_context(handle, *args)
-        if name in ("__iter__", "__len__", "__contains__") and self.codec.has_changes():
+        if name in _READING_METHODS and self.codec.has_changes():
             self._guards.forget_views()  # the object may wrap that container
         result = self._guards.apply(handle, name, *args)
         if name == "__enter__" and (result is None or result is handle):
@@ -352,11 +401,25 @@ class Program(objects.Peer):
             return {name: value for name, value in vars(target).items() if name[:1] != "_"}
         if operation == "special" and args[0] not in objects.SPECIAL_METHODS:
             raise AttributeError(args[0])
+        if operation in ("setattr", "delattr") and not self._may_change(target):
+            raise AttributeError(f"{args[0]} belongs to the tests")
         if operation.endswith("attr") and not _may_access(target, args[0], operation):
             raise AttributeError(f"{args[0]} belongs to the tests")
         if operation == "setattr":
             check_attribute(*args)
-        return objects.OPERATIONS[operation](target, *args)
+        self._guards.open_callbacks += 1
+        try:
+            return objects.OPERATIONS[operation](target, *args)
+        except AssertionError as error:
+            self._failed_assertion = error if _is_failed_check(error) else self._failed_assertion
+            raise
+        finally:
+            self._guards.open_callbacks -= 1
+
+    def _may_change(self, target: Any) -> bool:
+        """A library's object would act on the new value, as a temporary file does on its ``file``."""
+        is_data = isinstance(target, (BaseException, type(sys.implementation)))
+        return is_data or _is_mock(target) or self._is_own(type(target))
 
     # -- changes -----------------------------------------------------------------------------
 
@@ -517,6 +580,10 @@ class Program(objects.Peer):
         is_passed = id(value) in self._passed or id(value) in self._libraries
         if is_class and not is_passed and not self._may_extend(value):
             raise ValueError("a class that was only described")
+        if isinstance(value, SystemExit) and id(value) in self._stand_in_numbers:
+            self._errors.setdefault(
+                id(value), (value, "getattr")
+            )  # raising it must not pass the test
         self._note_object(value)
         return value
 
@@ -539,7 +606,11 @@ class Program(objects.Peer):
         package = module.partition(".")[0].lstrip("_")
         if package not in ISOLABLE_MODULES - TEST_FRAMEWORKS:
             return None
-        __import__(package)
+        path, sys.path = sys.path, self._library_path  # the program decides on this import
+        try:
+            __import__(package)
+        finally:
+            sys.path = path
         kind = vars(sys.modules.get(module, sys)).get(name)
         if isinstance(kind, type) and issubclass(kind, BaseException):
             return None if _is_of_framework(kind) else kind

@@ -295,6 +295,8 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         code = test.compile()
     except _COMPILE_ERRORS as error:
         return _reject_source(error)
+    if files:  # otherwise, any module there would be the program's doing
+        sys.path.insert(0, os.getcwd())
     words = {*text.decode("latin-1").split()}
     if arguments.path.startswith(".accord") and "__file__" not in words:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
@@ -325,6 +327,8 @@ def _finish_isolated(
         if not program.call_count:  # the program has had no say in it
             return "not_isolable", cause.args[0]
         return "invalid", f"{cause.args[0]}, which needs the program's process. Run it unisolated"
+    if cause is None and program.dispute:
+        return "invalid", f"{program.dispute}, as an attack could. Run it unisolated"
     if isinstance(failure, ChannelBroken) or (is_verified and failure is not None):
         cause = failure  # it has the better traceback or message
     text = "" if cause is None else _describe_error(cause)
@@ -402,7 +406,6 @@ def main() -> NoReturn:
             output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for fd in (1, 2):
                 os.dup2(output_fd, fd)
-            sys.path.insert(0, os.getcwd())
             sys.dont_write_bytecode = True
             fields = _run_isolated(program, arguments)
         else:

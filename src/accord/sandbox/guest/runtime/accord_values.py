@@ -46,7 +46,7 @@ TEXT_PREDICATES = tuple(name for name in vars(str) if name.startswith("is"))
 QUESTION_METHODS = (
     *SET_QUESTIONS,
     *TEXT_PREDICATES,
-    *["startswith", "endswith", "count", "find", "rfind", "index", "rindex"],
+    *["startswith", "endswith", "count", "find", "rfind", "index", "rindex", "dot"],
 )
 """Methods of plain values with which tests check a result."""
 
@@ -329,7 +329,8 @@ class Codec:
     def has_changes(self) -> bool:
         """Return whether this side has changed a shared container since the last message."""
         shared = self._shared.values()
-        return not all(_are_same(s.items, _list_items(s.container, s.kind)) for s in shared)
+        filled = (s for s in shared if s.items != ())  # a forged message can leave out the contents
+        return not all(_are_same(s.items, _list_items(s.container, s.kind)) for s in filled)
 
     def undo_changes(self) -> None:
         """Restore what is listed in ``overwritten``."""
@@ -349,6 +350,15 @@ class Codec:
                 old and not _are_same(old, list(kind.__iter__(container))[: len(old)])
             ):
                 raise AssertionError(f"A {kind.__name__} has changed during a comparison.")
+
+    def check_loops(self, start: int) -> None:
+        """Likewise, if an element may have shortened the list that this side is looping over."""
+        for container, kind, items in self.overwritten[start:]:
+            has_shrunk = kind is list and list.__len__(container) < len(items)
+            if has_shrunk and any(isinstance(type(item), Mirror) for item in items):
+                users = __import__("gc").get_referrers(container)
+                if type(iter([])) in map(type, users):
+                    raise AssertionError("A list has shrunk during a loop.")
 
     # -- encoding ----------------------------------------------------------------------------
 
