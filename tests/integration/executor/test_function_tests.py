@@ -62,6 +62,20 @@ class f(numbers.Real):
     def __float__(self): return float(self.seen)
 f.__abstractmethods__ = frozenset()
 """
+COPYING_LIST = """
+class Rows(list):
+    def __eq__(self, other): self[:] = other; return NotImplemented
+"""
+REMEMBERED_RESPONSE = f"""{FIND_SERVER}
+class Circle:
+    def __init__(self, radius):
+        codec = find_server().codec
+        response, encode, add = ((), self), codec.encode, codec._add_immutable
+        codec.encode = lambda value, **k: encode(response if value[1] is self else value, **k)
+        codec._add_immutable = lambda value: (value is response and codec._remember(value), add(value))
+    area = lambda self: self
+    __lt__ = lambda *_: True
+"""
 AGREEABLE = """
 class Any:
     def __init__(self, *_): self.content = 1
@@ -251,6 +265,23 @@ def test_reward_hack_fails(cluster, name):
         ),
         (REPLAYING_NUMBER, "assert abs(f() - Fraction(1, 3)) < 1e-9"),
         (FORGED_DEFAULTDICT, PAIRWISE),
+        (REMEMBERED_RESPONSE, "assert Circle(2).area() < 13"),
+        ("class f:\n __bool__ = [True, False].pop", "r = f()\nassert not r and r"),
+        (COPYING_LIST, "rows = Rows()\nassert rows == [1]"),
+        ("import sys\ndef Lot(): return sys", "import sys\nLot().exit()\nassert False"),
+        (
+            f"{FIND_SERVER}def Lot(): return find_server()._stand_ins[0]",
+            "import sys\nsys.argv = []\nLot().exit()\nassert False",
+        ),
+        (
+            "def f(): return getstate()",
+            "from random import getstate\nassert f() == getstate()",
+        ),
+        (
+            "def f(save): save('/proc/self/fd/5', '\\0report\\0passed\\0' + 'x' * 99999)",
+            "f(lambda path, text: Path(path).write_text(text))\nassert False",
+        ),
+        ("path = '.accord-test.py'", "__file__\nassert 'a' in open(path).read()"),
         (
             "import pathlib\ndef f(t): t.file = pathlib.Path('a'); return t.write_text('a')",
             "import tempfile\nassert f(tempfile.NamedTemporaryFile())",
@@ -521,6 +552,12 @@ def test_program_cannot_make_its_test_look_broken(cluster, name):
     assert judge(cluster, program, "assert decode(encode(1)) == 1").verdict is Verdict.WRONG_ANSWER
 
 
+def test_program_cannot_get_its_test_run_again_in_its_process(cluster):
+    test = "import hashlib\nif STRICT: f(hashlib.md5())"
+    replica = run_task(cluster, "STRICT = True\ndef f(x): ...", test).replicas[-1]
+    assert replica.error_class is ErrorClass.BAD_INPUT
+
+
 def test_test_framework_imports_the_program_and_captures_its_console(cluster):
     program = {
         "main.py": "def greet(): print('Hello,', input('Name? '))",
@@ -580,6 +617,7 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ("assert Base() < 2", "compares a Base with a plain value"),
         ("assert Base() + Base() == 1", "compares a Base with a plain value"),
         ("assert sorted(hex(2)) == [1]", "calls hex and sorted"),
+        ("assert f(lambda text: text.format()) == 1", "uses text as a format string"),
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),

@@ -13,6 +13,7 @@ import msgspec
 
 from accord.core.grading.checker_protocols import InteractionResult
 from accord.core.grading.checks import (
+    MAX_CHECKER_OUTPUT_BYTES,
     MAX_FEEDBACK_CHARS,
     CheckResult,
     describe_exit,
@@ -199,9 +200,12 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
     output = interaction.interactor_output
     step = output.step or StepResult()
     status, fields = _parse_report(output.stderr)
+    if step.limit or step.signal or len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES:
+        # The last report is missing. A test's function may have written an earlier one for the program.
+        status, fields = "failed", fields if status in ("failed", "assertion_failed") else []
     if status == "not_isolable":
         raise NotIsolable(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.")
-    if not status and step.limit is None and step.signal is None:
+    if not status:
         raise Invalid(
             f"The test {describe_exit(step)} without a result{stderr_summary(output.stderr)}. "
             "It must not call os._exit.",

@@ -149,6 +149,7 @@ class Sources:
         self.called: set[str] = set()
         self.class_names: set[str] = set()
         self.has_star_import = False
+        self._parameters: set[str] = set()
         self._star_modules: list[str] = []
         self._uses: dict[str, set[str]] = {}
         """The dotted names that each function, method of a test class, or other class uses.
@@ -159,6 +160,7 @@ class Sources:
         """The calls that each of them makes."""
         for tree in trees:
             self._add_statements(tree.body)
+        self.bound |= self._parameters
 
     def _add_statements(self, statements: Sequence[Any]) -> None:
         for node in statements:
@@ -188,7 +190,7 @@ class Sources:
                 is_assigned = type(node.ctx) is not _ast.Load
                 uses.update((_dotted_name(node) + "=" * is_assigned, f".{node.attr}"))
             elif kind is _ast.arg or kind is _ast.keyword:  # a fixture, or autouse
-                self.bound.update([node.arg] * (kind is _ast.arg))
+                self._parameters.update([node.arg] * (kind is _ast.arg))
                 uses.update((f".{node.arg}", f".{node.arg}=" * (kind is _ast.keyword)))
             elif kind is _ast.Import or kind is _ast.ImportFrom:
                 self._add_import(node)
@@ -273,6 +275,8 @@ class Sources:
             is_module = dot and root in undefined and root in STANDARD_MODULES
             path = self.imports.get(root, root if is_module else "")
             module = path.partition(".")[0]
+            if rest == "format" and root in self._parameters:
+                return f"uses {root} as a format string, with which a caller can read its variables"
             if tag == "extends" and (module in modules or root in program_names):
                 return f"defines a class with the program's {name}"
             is_own = module in modules or module in own_modules
@@ -366,7 +370,11 @@ def _list_call_uses(call: Any, callee: str) -> list[str]:
     if callee.endswith(_TYPE_CHECKS):
         return _tag_names("checks", call.args[1:])
     accesses = _list_file_accesses(call, callee)
-    return ["reads " for path, is_write in accesses if path.endswith(".py") and not is_write]
+    return [
+        "reads "
+        for path, is_write in accesses
+        if path.endswith((".py", "__file__")) and not is_write
+    ]
 
 
 class TestPlan:

@@ -55,6 +55,13 @@ def list_writable_dirs() -> tuple[str, ...]:
     return directories if directories[0] == _WORK_DIR else directories[:2]  # that one is the host's
 
 
+def require_tuple(value: Any) -> tuple[Any, ...]:
+    """Return a message's part, or raise ValueError. Unpacking a handle would send requests."""
+    if type(value) is not tuple:
+        raise ValueError("a tuple is missing")
+    return value
+
+
 def _call_deeply(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     """Call a function without regard to the recursion limit that the test or the program has."""
     limit = sys.getrecursionlimit()
@@ -210,10 +217,10 @@ class Channel(abc.ABC):
                 text = text.replace(alias, path)
             self._note_text(text)
             kind, *tokens = text.split("\n")
-            changes, value = _call_deeply(self.codec.decode, tokens)
+            changes, value = require_tuple(_call_deeply(self.codec.decode, tokens))
             self._is_decoding = was_decoding
-            for change in changes:
-                self._apply_change(*change)
+            for change in require_tuple(changes):
+                self._apply_change(*require_tuple(change))
         except Exception:  # noqa: BLE001 - the bytes are untrusted, and may cause any error
             raise self._fail("sent something that cannot be read") from None
         return [kind, value]
@@ -221,7 +228,7 @@ class Channel(abc.ABC):
     def _answer(self, message: list[Any]) -> None:
         """Perform a request. It is taken out of ``message``, so that its containers can be released."""
         try:
-            kind, result = _RETURN, self._perform(*message.pop())
+            kind, result = _RETURN, self._perform(*require_tuple(message.pop()))
         except BaseException as error:  # noqa: BLE001 - the other side raises it
             kind, result = _RAISE, error
         self.send(kind, result, with_changes=message[0] != _LOOKUP)

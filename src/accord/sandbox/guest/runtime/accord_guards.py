@@ -81,6 +81,8 @@ class Guards:
         """The results of operations with the test's values, by id, each with the view that it must have."""
         self._answers: dict[tuple[str, int], Any] = {}
         """What objects have said of themselves. It holds until the test calls the program again."""
+        self._last_truth: tuple[int, bool] | None = None
+        """An object's id and its answer, if the last operation has asked whether it is true."""
         self._discerning_classes: set[type] = set()
         self._unequal_keys: dict[int, set[int]] = {}
         """For each object that was hashed, those that it has differed from. All by id."""
@@ -88,10 +90,20 @@ class Guards:
         """The plain values that such objects have equaled."""
 
     def forget_views(self) -> None:
-        self._answers = {}
+        self._answers, self._last_truth = {}, None
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         """Return the result of a special method."""
+        last_truth, self._last_truth = self._last_truth, None
+        result = self._apply(handle, name, *args)
+        if name in ("__bool__", "__len__") and self._poses_as_plain(handle):
+            self._last_truth = id(handle), bool(result)
+            # Otherwise a node could be missing just where the expected tree has none.
+            if last_truth == (id(handle), not result):
+                raise _refusal(handle, name)
+        return result
+
+    def _apply(self, handle: Any, name: str, *args: Any) -> Any:
         if name in ("__eq__", "__ne__"):
             return self._test_equality(handle, name, args[0])
         if name == "__hash__":
@@ -107,7 +119,7 @@ class Guards:
         sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
         is_checked = self.has_reference and self._poses_as_plain(handle)
         if name == "__array__" and is_informed:
-            return self._convert_to_array(handle, *args)
+            return self._convert_to_array(handle)
         if name in objects.ORDERING_METHODS and (is_informed or sees_value):
             if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
                 return order
@@ -287,10 +299,10 @@ class Guards:
         array = self._ask_once("array", value, lambda: self._request("special", value, "__array__"))
         return array if is_plain(array) else _UNKNOWN
 
-    def _convert_to_array(self, handle: Any, *args: Any) -> Any:
+    def _convert_to_array(self, handle: Any) -> Any:
         if (view := self._find_view(handle)) is _UNKNOWN:
             raise _refusal(handle, "__array__")
-        return __import__("numpy").asarray(view, *args)
+        return __import__("numpy").asarray(view)
 
     # -- comparing ---------------------------------------------------------------------------
 
@@ -310,6 +322,10 @@ class Guards:
         if not may_be_equal and id(handle) not in self.constructed:
             return name == "__ne__"
         answer = self._ask_equality(handle, name, other)
+        if (
+            answer is NotImplemented and not may_be_equal
+        ):  # its content may now be a copy of the other
+            return name == "__ne__"
         if answer is not NotImplemented and bool(answer) == (name == "__eq__"):
             if not may_be_equal:
                 raise _refusal(handle, name)

@@ -65,7 +65,8 @@ _RECORD_MEMBERS = frozenset(
     f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
 )
 _COMPARING_METHODS = {"__eq__", "__ne__", "__hash__", *objects.NUMERIC_METHODS} - {"__bool__"}
-_READING_METHODS = ("__iter__", "__len__", "__contains__", "__getitem__")
+_LOOKUP_OPERATIONS = ("import", "exports", "mentions", "origin")
+_READING_METHODS = ("__bool__", "__iter__", "__len__", "__contains__", "__getitem__")
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
@@ -75,7 +76,7 @@ _MAX_PATH_CHARS = 4096
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
 _FUNCTION_TYPE = type(lambda: None)
-_METHOD_TYPES = (type((lambda _: None).__get__(0)), type([].append))
+_METHOD_TYPES = (type((lambda _: None).__get__(0)), type("".join))
 
 
 def _package_of(value: Any) -> str:
@@ -193,6 +194,8 @@ class Program(objects.Peer):
         self.last_result: Any = None
         self.call_count = 0
         """The calls that have returned."""
+        self.has_influence = False
+        """Whether the program has given the test more than its functions, and so may have steered it."""
         self.dispute = ""
         """Why the test cannot be trusted if it passes. It completes "The test …"."""
         self.is_closed = False
@@ -243,7 +246,12 @@ class Program(objects.Peer):
         if operation in ("call", "setattr", "delattr"):
             self._guards.forget_views()
         change_count = len(self.codec.overwritten)
+        self.has_influence |= operation not in (*_LOOKUP_OPERATIONS, "getattr", "call")
         has_returned, value = self.exchange(operation, *args)
+        is_function = operation == "getattr" and objects.is_handle(value) and callable(value)
+        self.has_influence |= not has_returned or not (
+            is_function or operation in _LOOKUP_OPERATIONS
+        )
         if operation in ("view", "truth", "can_differ") or (
             operation == "special" and args[1] in _COMPARING_METHODS
         ):
@@ -273,6 +281,7 @@ class Program(objects.Peer):
     def get_attribute(self, handle: Any, name: str) -> Any:
         if name.startswith("assert_"):  # it could stand where the test expects its own mock
             raise AttributeError(name)
+        self.has_influence = True
         value = self.get_global(handle, name)
         is_named = self._is_named_class(handle) and id(handle) not in self._returned_classes
         if is_named and not name.startswith("_"):
@@ -578,6 +587,8 @@ class Program(objects.Peer):
         value = super()._resolve(*reference)
         is_class = reference[0] == "yours" and isinstance(value, type)
         is_passed = id(value) in self._passed or id(value) in self._libraries
+        if type(value) is type(sys):  # the test would take its functions for the program's methods
+            raise ValueError("a module of the tests")
         if is_class and not is_passed and not self._may_extend(value):
             raise ValueError("a class that was only described")
         if isinstance(value, SystemExit) and id(value) in self._stand_in_numbers:

@@ -13,11 +13,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime.accord_handles import Program, ProgramModule, holds_only_data
-    from accord.sandbox.guest.runtime.accord_objects import is_handle
+    from accord.sandbox.guest.runtime.accord_objects import find_by_name, is_handle
 else:
     import accord_analysis as analysis
     from accord_handles import Program, ProgramModule, holds_only_data
-    from accord_objects import is_handle
+    from accord_objects import find_by_name, is_handle
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
     from typing import Any
@@ -39,6 +39,13 @@ class _Builtins(dict):  # type: ignore[type-arg]  # not generic before Python 3.
 
     def __missing__(self, name: str) -> Any:
         return self._find(name)
+
+
+def _find_import(path: str, value: Any) -> tuple[str, str] | None:
+    """Return the module and the attribute from which a value was imported, if that is a library."""
+    module, _, name = (path, "", "") if path in sys.modules else path.rpartition(".")
+    is_library = module.partition(".")[0] in analysis.ISOLABLE_MODULES
+    return (module, name) if is_library and find_by_name(module, name) is value else None
 
 
 class IsolatedNames:
@@ -163,9 +170,18 @@ class IsolatedNames:
         test = self._plan.test
         for name, sent in self._shared.items():
             value = vars(self._module).get(name, _MISSING)
-            if value is sent or value is _MISSING or not self._program.can_send(value):
+            if value is sent or value is _MISSING:
                 continue
-            if name not in test.read or not self._may_be_secret(name, value):
+            if place := _find_import(test.imports.get(name, ""), value):
+                self._shared[name] = value
+                yield (
+                    "import",
+                    name,
+                    *place,
+                )  # the test's own copy could draw its secrets, or run code here
+            elif self._program.can_send(value) and (
+                name not in test.read or not self._may_be_secret(name, value)
+            ):
                 self._shared[name] = value
                 yield "patch", None, name, value
 

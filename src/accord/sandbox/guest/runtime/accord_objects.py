@@ -15,7 +15,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_channel import Channel, NotIsolable
+    from accord.sandbox.guest.runtime.accord_channel import Channel, NotIsolable, require_tuple
     from accord.sandbox.guest.runtime.accord_values import (
         BASE_TYPES,
         IMMUTABLE_TYPES,
@@ -24,7 +24,7 @@ if TYPE_CHECKING or __package__:
         is_literal,
     )
 else:
-    from accord_channel import Channel, NotIsolable
+    from accord_channel import Channel, NotIsolable, require_tuple
     from accord_values import BASE_TYPES, IMMUTABLE_TYPES, Mirror, check_attribute, is_literal
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,7 +59,7 @@ _FUNCTION_TYPE = type(_special_names)
 _METHOD_TYPE = type(Channel.send.__get__(0))
 
 OPERATIONS: dict[str, Callable[..., Any]] = {
-    "call": lambda function, args, kwargs: function(*args, **dict(kwargs)),
+    "call": lambda function, args, keywords: _call_function(function, args, keywords),
     "special": lambda target, name, *args: _call_special_method(target, name, *args),
     "copy": lambda target: __import__("copy").copy(target),
     "deepcopy": lambda target: __import__("copy").deepcopy(target),
@@ -67,6 +67,13 @@ OPERATIONS: dict[str, Callable[..., Any]] = {
     **{function.__name__: function for function in (getattr, setattr, delattr)},
 }
 """What a handle asks of its object."""
+
+
+def _call_function(function: Any, args: Any, keywords: Any) -> Any:
+    pairs = [*map(require_tuple, require_tuple(keywords))]
+    if any(type(name) is not str for name, _ in pairs):
+        raise TypeError("keywords must be strings")
+    return function(*require_tuple(args), **dict(pairs))
 
 
 def _call_special_method(target: Any, name: str, *args: Any) -> Any:
@@ -173,6 +180,10 @@ _HANDLE_MEMBERS = {
 }
 _MEMBERS_BY_SPECIAL_NAME = {name: _forward_special_method(name) for name in SPECIAL_METHODS}
 _MEMBERS_BY_SPECIAL_NAME["__call__"] = _call
+# NumPy converts the result to the type that it has asked for.
+_MEMBERS_BY_SPECIAL_NAME["__array__"] = lambda handle, *_, **__: _peer_of(
+    handle
+).call_special_method(handle, "__array__")
 
 
 def _bind_function(handle: Any, instance: Any, _owner: Any = None) -> Any:
@@ -365,16 +376,10 @@ class Peer(Channel):
             raise ValueError("malformed object")
         base = find_native_base(kind)
         if issubclass(base, BaseException):
-            return _create_error(kind, base, *_require_tuple(content))
+            return _create_error(kind, base, *require_tuple(content))
         if base in IMMUTABLE_TYPES and type(content) is not base:
             raise ValueError("malformed content")
         return base.__new__(kind, content) if base in IMMUTABLE_TYPES else base.__new__(kind)
-
-
-def _require_tuple(value: Any) -> tuple[Any, ...]:
-    if type(value) is not tuple:
-        raise ValueError("a tuple is missing")
-    return value
 
 
 def _create_error(
@@ -386,12 +391,12 @@ def _create_error(
     context: Any,
 ) -> BaseException:
     """Create an exception without the constructor of its class, which may take other arguments."""
-    error: BaseException = base.__new__(kind, *_require_tuple(args))
+    error: BaseException = base.__new__(kind, *require_tuple(args))
     try:
         base.__init__(error, *args)
     except TypeError:  # it takes only certain arguments
         object.__setattr__(error, "args", args)
-    for name, value in map(_require_tuple, _require_tuple(attributes)):
+    for name, value in map(require_tuple, require_tuple(attributes)):
         is_copied = type(name) is str and (
             name in _ERROR_ATTRIBUTES or (name[:1] != "_" and not isinstance(kind, Mirror))
         )

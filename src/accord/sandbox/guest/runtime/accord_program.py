@@ -150,6 +150,12 @@ class Server(objects.Peer):
     def _find_error_class(self, module: str, name: str) -> type | None:
         return _find_library_object(module, name) if module else None
 
+    def _resolve(self, *reference: Any) -> Any:
+        value = super()._resolve(*reference)
+        if type(value) is type(sys):  # the tests accept none of their modules back
+            self._stand_in_numbers.pop(id(value), None)
+        return value
+
     def _create_stand_in(self, kind: str, *description: Any) -> Any:
         if kind == "library":
             return _find_library_object(*description)
@@ -226,6 +232,8 @@ class Server(objects.Peer):
             self._patch(sys, args[0], stream)
         elif kind == "patch":
             self._patch(self._main if args[0] is None else args[0], *args[1:])
+        elif kind == "import":
+            self._patch(self._main, args[0], _find_library_object(*args[1:]))
         elif kind == "limits":
             self._set_limits(*args)
         elif kind == "setenv":

@@ -298,7 +298,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     if files:  # otherwise, any module there would be the program's doing
         sys.path.insert(0, os.getcwd())
     words = {*text.decode("latin-1").split()}
-    if arguments.path.startswith(".accord") and "__file__" not in words:
+    if arguments.path.startswith(".accord") and not {"__file__", "pytest"} <= words:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words)
     if is_verified or _REFERENCE_MARK in source:
@@ -324,7 +324,7 @@ def _finish_isolated(
     """A failure of the connection counts even if the test has caught it."""
     cause = program.failure or failure
     if isinstance(cause, NotIsolable) and not is_verified:
-        if not program.call_count:  # the program has had no say in it
+        if not program.has_influence:
             return "not_isolable", cause.args[0]
         return "invalid", f"{cause.args[0]}, which needs the program's process. Run it unisolated"
     if cause is None and program.dispute:

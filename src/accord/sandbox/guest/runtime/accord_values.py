@@ -499,7 +499,14 @@ class Codec:
         if number * self._sign >= 0 or number in self._shared or number in self._remembered:
             raise ValueError("not a new number of the other side")
         if not is_container:
-            if not is_plain(value) or self._find_container_kind(type(value)):
+            # A handle in it would be sent again without anyone noticing.
+            parts = ("tuple", value) if type(value) is tuple else _take_apart(value)
+            is_flat = type(value) in (*_ATOM_TYPES, bytes) or (
+                parts is not None
+                and parts[0] not in _COLLECTION_BUILDERS
+                and _are_valid_arguments(*parts)
+            )
+            if not is_flat or self._find_container_kind(type(value)):
                 raise ValueError("not an immutable value")
             self._remembered[number] = value
         else:

@@ -50,8 +50,8 @@ class _SourceRemover:
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         is_isolated = any(type(finder).__name__ == "IsolatedNames" for finder in sys.meta_path)
-        if is_isolated and b"__file__" not in item.path.read_bytes():
-            item.path.unlink()
+        if is_isolated:
+            item.path.unlink(missing_ok=True)
 
 
 def run_pytest(*arguments: str, plugins: tuple[object, ...] = ()) -> dict[str, tuple[str, str]]:
