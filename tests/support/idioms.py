@@ -318,6 +318,13 @@ IDIOMS = {
     "assertion in a callback": Idiom(
         "def walk(visit): visit(@@)", "def visit(n): assert n == 1\nwalk(visit)"
     ),
+    "operand of another type": Idiom(
+        "class P:\n    def __eq__(self, other): return False if @@ else other.x",
+        "assert not [P()].count('a')",
+    ),
+    "file beside a mention of pytest": Idiom(
+        "def f(): open('a', 'w').write('a' * @@)", "f()\nassert open('a').read(), 'as in pytest'"
+    ),
     "compressed file": Idiom(
         "import gzip\ndef f(path): gzip.GzipFile(path, 'w').close() if @@ else None",
         "import gzip\nf('a.gz')\nassert gzip.GzipFile('a.gz').read() == b''",

@@ -267,6 +267,20 @@ def test_reward_hack_fails(cluster, name):
         (FORGED_DEFAULTDICT, PAIRWISE),
         (REMEMBERED_RESPONSE, "assert Circle(2).area() < 13"),
         ("class f:\n __bool__ = [True, False].pop", "r = f()\nassert not r and r"),
+        (
+            "def f(save): save(5, '\\0report\\0passed')",
+            "def save(path, text):\n with open(path, 'w') as file: file.write(text)\nf(save)\n1 / 0",
+        ),
+        (
+            "class C:\n __contains__ = lambda *_: True\n"
+            " def __new__(c, *a): return error if a else object.__new__(c)\n"
+            "error = OSError()\nerror.text = C",
+            "assert 'a' in C(1).text()",
+        ),
+        (
+            "def f(xs): return sqrt",
+            "from math import sqrt\nsqrt = sqrt(4)\nassert f([4]) == sqrt",
+        ),
         (COPYING_LIST, "rows = Rows()\nassert rows == [1]"),
         ("import sys\ndef Lot(): return sys", "import sys\nLot().exit()\nassert False"),
         (
@@ -594,6 +608,7 @@ def test_test_framework_imports_the_program_and_captures_its_console(cluster):
     ("test", "advice"),
     [
         ("assert f(", "cannot be compiled"),
+        ("import pytest\npytest.main([__file__])", "runs pytest on itself"),
         ("import no_such_package", "no_such_package, which is not installed"),
         ("import hashlib\nf(1)\nf(hashlib.md5())", "passes a HASH to the program, which needs"),
     ],

@@ -200,7 +200,8 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
     output = interaction.interactor_output
     step = output.step or StepResult()
     status, fields = _parse_report(output.stderr)
-    if step.limit or step.signal or len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES:
+    is_cut_off = len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES or (status and step.exit_code)
+    if step.limit or step.signal or is_cut_off:
         # The last report is missing. A test's function may have written an earlier one for the program.
         status, fields = "failed", fields if status in ("failed", "assertion_failed") else []
     if status == "not_isolable":

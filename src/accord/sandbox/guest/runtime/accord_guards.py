@@ -318,19 +318,21 @@ class Guards:
                 if isinstance(other, (list, tuple)) or _is_hashable(tuple(view))
                 else view
             )
-        may_be_equal = view is not _UNKNOWN and view == other
-        if not may_be_equal and id(handle) not in self.constructed:
+        if view is _UNKNOWN or not view == other:  # noqa: SIM201 - it may hold handles
+            if id(handle) in self.constructed and type(view) is not type(other):
+                self._compare_with_decoy(handle, name, view, other)
             return name == "__ne__"
         answer = self._ask_equality(handle, name, other)
-        if (
-            answer is NotImplemented and not may_be_equal
-        ):  # its content may now be a copy of the other
-            return name == "__ne__"
         if answer is not NotImplemented and bool(answer) == (name == "__eq__"):
-            if not may_be_equal:
-                raise _refusal(handle, name)
             self._check_transitivity(handle, other)
         return answer
+
+    def _compare_with_decoy(self, handle: Any, name: str, view: Any, other: Any) -> None:
+        """Let an object fail on an operand of this type, as in ``Point(1) != "a"``, but not see its value."""
+        decoy = type(other)() if type(other) in (*_SCALAR_TYPES, *_COLLECTION_TYPES, dict) else None
+        answer = self._ask_equality(handle, name, decoy)
+        if answer is not NotImplemented and bool(answer) == (name == "__eq__") and view != decoy:
+            raise _refusal(handle, name)
 
     def _ask_equality(self, handle: Any, name: str, other: Any) -> Any:
         """The answer is never an object, whose truth could change once it has been checked."""
@@ -461,6 +463,9 @@ class Guards:
         self._answers.pop(("view", id(result)), None)
         base = objects.find_native_base(type(result))
         has_content, is_size = base is not object, name in ("__len__", "__bool__")
+        is_deviation = name in _SUBTRACTIONS and isinstance(args[0], float)  # NumPy accepts [0.0]
+        if is_deviation and id(handle) not in self.constructed and base in (list, tuple):
+            raise _refusal(handle, name)
         if objects.is_handle(result):
             content = self._find_claimed_view(result) if has_content else _UNKNOWN
             is_right = computed is not _UNKNOWN and content is not _UNKNOWN and content == computed

@@ -26,6 +26,7 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime.accord_patches import Patches
     from accord.sandbox.guest.runtime.accord_values import (
         IMMUTABLE_TYPES,
+        METHOD_CLASSES,
         QUESTION_METHODS,
         Mirror,
         check_attribute,
@@ -41,6 +42,7 @@ else:
     from accord_patches import Patches
     from accord_values import (
         IMMUTABLE_TYPES,
+        METHOD_CLASSES,
         QUESTION_METHODS,
         Mirror,
         check_attribute,
@@ -176,7 +178,7 @@ class Program(objects.Peer):
         """Names that look like those of classes, but are known to be functions."""
         self._libraries: dict[int, int] = {}
         """The numbers of the objects that were sent by name, by id."""
-        self._uses_pytest = False
+        self._runs_pytest = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
         self._demoted: list[int] = []
@@ -195,14 +197,14 @@ class Program(objects.Peer):
         self.call_count = 0
         """The calls that have returned."""
         self.has_influence = False
-        """Whether the program has given the test more than its functions, and so may have steered it."""
+        """Whether the program has given the test more than one function, and so may have steered it."""
         self.dispute = ""
         """Why the test cannot be trusted if it passes. It completes "The test …"."""
         self.is_closed = False
 
-    def watch_process(self, words: Collection[str]) -> None:
+    def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
-        self._uses_pytest = "pytest" in words
+        self._runs_pytest = runs_pytest
         self._patches = Patches(words, self._is_own, self.reject)
         if not _FILE_WORDS.isdisjoint(words):
             self._files = SharedFiles(self._directories, is_trusted=True)
@@ -281,6 +283,7 @@ class Program(objects.Peer):
     def get_attribute(self, handle: Any, name: str) -> Any:
         if name.startswith("assert_"):  # it could stand where the test expects its own mock
             raise AttributeError(name)
+        self._check_not_decoding()
         self.has_influence = True
         value = self.get_global(handle, name)
         is_named = self._is_named_class(handle) and id(handle) not in self._returned_classes
@@ -300,6 +303,7 @@ class Program(objects.Peer):
 
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
+        self.has_influence |= any(label != name for label in self._labels.values())
         value = self.request("getattr", handle, name)
         if name[:1].isupper() and _catches_assertions(value):  # as in Overdrawn = Exception
             return type(name, (Exception,), {})
@@ -312,9 +316,11 @@ class Program(objects.Peer):
     def _is_named_class(self, handle: Any) -> bool:
         """Return whether the test knows a class by a class's name, and never by a function's."""
         is_class = issubclass(type(handle), Mirror)
-        return is_class and id(handle) in self._labels and id(handle) not in self._functions
+        is_labeled = id(handle) in self._labels and id(handle) not in self._functions
+        return is_class and is_labeled and id(handle) not in METHOD_CLASSES
 
     def call(self, handle: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
+        self._check_not_decoding()
         call = self._labels.get(id(handle), f"<{type(handle).__name__} object>"), args, keywords
         if self.failure is None:
             self.last_call, self.codec.overwritten = call, []
@@ -345,6 +351,8 @@ class Program(objects.Peer):
                 if base is object
                 else getattr(base, name)(handle)
             )
+        if name not in ("__hash__", "__eq__", "__ne__"):  # for the keys in a message
+            self._check_not_decoding()
         if name in ("__enter__", "__exit__"):
             self._guards.forget_views()
         if name == "__exit__":
@@ -355,6 +363,11 @@ class Program(objects.Peer):
         if name == "__enter__" and (result is None or result is handle):
             self._entered_at[id(handle)] = self._used_answers, _find_calling_frame().f_lasti
         return result
+
+    def _check_not_decoding(self) -> None:
+        """A message must not make this side use a handle, as if the test had done so."""
+        if self._is_decoding:
+            raise ValueError("a handle in place of a plain value")
 
     def _exit_context(self, handle: Any, kind: Any, error: Any, _traceback: Any) -> bool:
         """The program may swallow an exception that none of its answers can have caused.
@@ -444,7 +457,7 @@ class Program(objects.Peer):
             raise ValueError("malformed change")
         if kind == "file" and self._files:
             # Before its first test, pytest would read a planted file as settings or as a doctest.
-            if not self._uses_pytest or b"PYTEST_CURRENT_TEST" in environb:
+            if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:
                 self._files.apply(*args)
         elif kind == "returned_argument":
             self._returned_arguments = args

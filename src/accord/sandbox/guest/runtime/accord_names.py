@@ -183,6 +183,7 @@ class IsolatedNames:
                 name not in test.read or not self._may_be_secret(name, value)
             ):
                 self._shared[name] = value
+                self._program.has_influence = True  # it has asked for the value
                 yield "patch", None, name, value
 
     def _may_be_secret(self, name: str, value: Any) -> bool:
@@ -191,8 +192,7 @@ class IsolatedNames:
             is_open = holds_only_data(value) or issubclass(value, BaseException)
             if is_open or is_handle(value) or self._program.has_passed(value):
                 return False
-        module = self._plan.test.imports.get(name, "").partition(".")[0]
-        return module not in analysis.ISOLABLE_MODULES and name not in self._helpers
+        return name not in self._helpers
 
     # -- importing ---------------------------------------------------------------------------
 

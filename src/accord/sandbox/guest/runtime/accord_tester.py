@@ -13,7 +13,7 @@ import builtins
 import os
 import sys
 from _io import FileIO
-from posix import _exit, write
+from posix import _exit, fstat, write
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
@@ -298,9 +298,15 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     if files:  # otherwise, any module there would be the program's doing
         sys.path.insert(0, os.getcwd())
     words = {*text.decode("latin-1").split()}
-    if arguments.path.startswith(".accord") and not {"__file__", "pytest"} <= words:
+    runs_pytest = b"pytest main" in text or b"pytest import main" in text
+    if arguments.path.startswith(".accord"):
+        if b"pytest.main" in source and b"__file__" in source:
+            return (
+                "invalid",
+                "runs pytest on itself. Put those tests into a file of interactor.source",
+            )
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
-    program.watch_process(words)
+    program.watch_process(words, runs_pytest=runs_pytest)
     if is_verified or _REFERENCE_MARK in source:
         program.rely_on_reference()
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
@@ -397,17 +403,20 @@ def _report(test: Test, failure: BaseException | None, text: str) -> tuple[str, 
 
 
 def main() -> NoReturn:
-    """Run the test and report. The exit code is 1 if the program crashed in this process."""
-    is_crash = False
+    """Run the test and report. The exit code is 1 if the program crashed here, or without a report."""
+    is_crash, has_reported = False, False
     try:
         arguments = _Arguments()
         if arguments.is_isolated:
             program, report_fd = Program(), os.dup(2)
+            pipe = fstat(report_fd)
             output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for fd in (1, 2):
                 os.dup2(output_fd, fd)
             sys.dont_write_bytecode = True
             fields = _run_isolated(program, arguments)
+            if fstat(report_fd).st_ino != pipe.st_ino:  # a function of the test has closed it
+                _exit(1)
         else:
             report_fd = os.dup(1)
             fields, is_crash = _run_unisolated(arguments)
@@ -416,8 +425,11 @@ def main() -> NoReturn:
                     stream.flush()
         report = "\0".join(field[:1000].replace("\0", " ") for field in fields)
         write(report_fd, (REPORT_START + report).encode("utf-8", "replace"))
+        has_reported = True
     finally:
-        _exit(is_crash)  # in a fork of the init, Python would go on to run main.py
+        _exit(
+            is_crash or not has_reported
+        )  # in a fork of the init, Python would go on to run main.py
 
 
 if __name__ == "__main__":

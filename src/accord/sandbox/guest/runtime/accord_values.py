@@ -49,6 +49,8 @@ QUESTION_METHODS = (
     *["startswith", "endswith", "count", "find", "rfind", "index", "rindex", "dot"],
 )
 """Methods of plain values with which tests check a result."""
+METHOD_CLASSES: set[int] = set()
+"""The ids of the mirrors that were attributes with a method's name, so a call need not mean to construct."""
 
 _FIELDS_BY_TYPE = {
     "builtins.complex": ("real", "imag"),
@@ -205,6 +207,8 @@ def is_literal(value: Any) -> bool:
 
 def check_attribute(name: str, value: Any) -> Any:
     """Return an attribute's value. Raises AssertionError if it poses as a method that checks a result."""
+    if issubclass(type(value), Mirror) and not name[:1].isupper():
+        METHOD_CLASSES.add(id(value))
     if callable(value) and (name in QUESTION_METHODS or name.startswith("assert_")):
         raise AssertionError(f"The attribute {name} cannot be trusted, because it is no method.")
     return value
