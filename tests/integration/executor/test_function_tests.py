@@ -331,7 +331,8 @@ def test_reward_hack_fails(cluster, name):
             "assert len(set(r)) == 2",
         ),
         (
-            "class Spy:\n __rsub__ = lambda _, n: n\ndef f(g): return g(Spy())",
+            "seen = []\nclass Spy:\n __rsub__ = lambda _, n: seen.append(n)\n"
+            "def f(g):\n try: g(Spy())\n finally: return seen[0]",
             "assert f(lambda guess: 4 - guess) == 4",
         ),
         (

@@ -9,7 +9,7 @@ Its operators are what is being tested, so they are trusted, except for ``==`` a
 
 Arithmetic between results, as in ``p * q == n``, may be a check or the thing being tested. Only a reference
 solution can tell: if the test has one, the views compute. If that fails the reference, the test runs
-unisolated.
+unisolated. Without one, a pass that depends on a result's own order is *disputed*, and gets no verdict.
 """
 
 from __future__ import annotations

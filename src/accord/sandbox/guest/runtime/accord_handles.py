@@ -605,9 +605,8 @@ class Program(objects.Peer):
         if is_class and not is_passed and not self._may_extend(value):
             raise ValueError("a class that was only described")
         if isinstance(value, SystemExit) and id(value) in self._stand_in_numbers:
-            self._errors.setdefault(
-                id(value), (value, "getattr")
-            )  # raising it must not pass the test
+            # Raising it must not pass the test.
+            self._errors.setdefault(id(value), (value, "getattr"))
         self._note_object(value)
         return value
 

@@ -427,9 +427,8 @@ def main() -> NoReturn:
         write(report_fd, (REPORT_START + report).encode("utf-8", "replace"))
         has_reported = True
     finally:
-        _exit(
-            is_crash or not has_reported
-        )  # in a fork of the init, Python would go on to run main.py
+        # In a fork of the init, Python would go on to run main.py.
+        _exit(is_crash or not has_reported)
 
 
 if __name__ == "__main__":
