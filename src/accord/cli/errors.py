@@ -103,6 +103,10 @@ def report_error(error: Exception) -> int:
         return EXIT_FAILURE
     if isinstance(error, OSError) and error.strerror:
         print_error(f"{error.filename}: {error.strerror}" if error.filename else error.strerror)
+        try:
+            sys.stdout.flush()
+        except OSError:  # it was the output that failed
+            _discard_stdout()
         return EXIT_FAILURE
     print_error(
         f"Unexpected {type(error).__name__}: {error}. The details are in {_save_traceback(error)}"

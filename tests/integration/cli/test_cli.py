@@ -75,7 +75,7 @@ def test_closed_standard_stream_is_not_an_error(closed):
 
 
 def test_write_failure_prints_a_one_line_error():
-    command = 'exec "$0" -m accord --version >/dev/full'
+    command = 'unset PYTHONUNBUFFERED; exec "$0" -m accord --version >/dev/full'
     completed = subprocess.run(
         ["/bin/sh", "-c", command, sys.executable], check=False, capture_output=True, text=True
     )
