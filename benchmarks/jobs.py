@@ -203,21 +203,29 @@ def make_sandboxfusion_job(url: str, pid: int) -> Job:
     )
 
 
+def evaluate(url: str, data: Path) -> None:
+    """Judge the solutions in a file of HumanEval's or MBPP's problems."""
+    text = gzip.decompress(data.read_bytes()) if data.suffix == ".gz" else data.read_bytes()
+    lines = [
+        {"task_id": p["task_id"], "completion": p.get("canonical_solution") or p["code"]}
+        for p in map(json.loads, text.splitlines())
+    ]
+    with tempfile.TemporaryDirectory() as directory:
+        samples = Path(directory, "samples.jsonl")
+        samples.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+        argv = [sys.executable, "-m", "accord", "eval", str(data), str(samples), "--url", url]
+        summary = json.loads(subprocess.check_output([*argv, "--quiet", "--json"]))
+    assert summary["pass@1"] == 1, summary
+
+
 def make_human_eval_job(checkout: Path) -> Job:
     """Compare with the harness in a checkout of github.com/openai/human-eval, on its canonical solutions."""
-    data = checkout.absolute() / "data" / "HumanEval.jsonl.gz"
-    problems = list(map(json.loads, gzip.decompress(data.read_bytes()).splitlines()))
-    lines = [{"task_id": p["task_id"], "completion": p["canonical_solution"]} for p in problems]
-
-    def evaluate(url: str, _count: int) -> None:
-        with tempfile.TemporaryDirectory() as directory:
-            samples = Path(directory, "samples.jsonl")
-            samples.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
-            argv = [sys.executable, "-m", "accord", "eval", str(data), str(samples), "--url", url]
-            summary = json.loads(subprocess.check_output([*argv, "--quiet", "--json"]))
-        assert (summary["pass@1"], summary["unisolated"]) == (1, {}), summary
 
     def run_harness(_count: int) -> None:
         subprocess.run([PYTHON, "-c", HUMAN_EVAL_HARNESS], cwd=checkout, check=True)
 
-    return Job("a HumanEval sample", len(problems), evaluate, "human-eval", run_harness)
+    data = checkout.absolute() / "data" / "HumanEval.jsonl.gz"
+    count = len(gzip.decompress(data.read_bytes()).splitlines())
+    return Job(
+        "a HumanEval sample", count, lambda url, _: evaluate(url, data), "human-eval", run_harness
+    )

@@ -4,6 +4,8 @@ OTHER_PYTHON is the interpreter of an environment with the other version, such a
 A shared machine's speed drifts within seconds, by more than most changes gain or lose. So both servers stay
 up, and take short turns in random order. Each is measured with its own version of the client.
 
+A JOB may also be a file of HumanEval's or MBPP's problems, whose solutions ``accord eval`` judges.
+
 CPU time includes the client, the server and the sandboxes. Wall time means little unless the machine is idle.
 """
 
@@ -18,8 +20,9 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
-from benchmarks.jobs import JOBS
+from benchmarks.jobs import JOBS, evaluate
 from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
 
 TURNS = 9
@@ -32,8 +35,10 @@ def serve_turns() -> None:
     with start_server("--compat") as url:
         for line in sys.stdin:
             cpu, started = read_cpu_seconds(), time.monotonic()
-            job = JOBS[line.strip()]
-            job.run(url, job.count)
+            if job := JOBS.get(line.strip()):
+                job.run(url, job.count)
+            else:
+                evaluate(url, Path(line.strip()))
             wall = time.monotonic() - started
             print(json.dumps({"CPU": read_cpu_seconds() - cpu, "wall": wall}), flush=True)
 
@@ -71,7 +76,7 @@ def main() -> None:
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=", ".join(JOBS))
     parser.add_argument("--turns", type=int, default=TURNS, help="of each version, for each job")
     options = parser.parse_args()
-    if unknown := set(options.jobs) - JOBS.keys():
+    if unknown := {job for job in options.jobs if not Path(job).is_file()} - JOBS.keys():
         parser.error(f"There is no job {min(unknown)}. Choose from {', '.join(JOBS)}.")
     argv = ["-c", "from benchmarks.paired import serve_turns; serve_turns()"]
     with ExitStack() as stack:
