@@ -35,7 +35,7 @@ from cosmic_ray.mutating import mutate_code
 from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
 from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
 from accord.client import Client
-from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.grading.function_tests import HELPERS_PATH, PLAIN_RESULTS_MARK
 from accord.sandbox.guest.runtime import accord_analysis
 from benchmarks.server import start_server
 
@@ -54,7 +54,12 @@ __isolation_verified__ = True
 import json, sys
 from accord_pytest import run_pytest
 tests = json.loads({tests!r})
-outcomes = run_pytest("--tb=line", *tests)
+class Disputes:  # the tester looks at them only when its one test has ended
+    def pytest_runtest_logreport(self, report):
+        for finder in sys.meta_path:
+            if hasattr(finder, "_program") and report.when == "call" and finder._program.take_disputes():
+                report.outcome = "failed"
+outcomes = run_pytest("--tb=line", *tests, plugins=(Disputes(),))
 def abbreviate(outcome, message):
     return "." if outcome == "passed" else "=" if "equal to every other one" in message else "F"
 sys.exit("".join(abbreviate(*outcomes.get(test, ("", ""))) for test in tests))
@@ -133,6 +138,7 @@ class Judge:
         self._client, self._environment, self._exercise = client, environment, exercise
         driver = Path(accord_pytest.__file__).read_text(encoding="utf-8")
         files = {**exercise.tests, "accord_pytest.py": driver, HELPERS_PATH: listing["helpers"]}
+        self._session = SESSION + PLAIN_RESULTS_MARK * (not listing["has_methods"])
         self._tester = {
             "protocol": "python",
             "modules": [exercise.module],
@@ -144,7 +150,7 @@ class Judge:
         """Return the abbreviated outcome of each test, or else what went wrong."""
         if not tests:
             return {}
-        case = {"test": SESSION.format(tests=json.dumps(tests))}
+        case = {"test": self._session.format(tests=json.dumps(tests))}
         limits = {"cpu": 120, "wall": 120, "memory": 2 * MAX_MEMORY_BYTES}
         task = self._client.run(
             program,

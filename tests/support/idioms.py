@@ -39,6 +39,21 @@ IDIOMS = {
     "operator with a number": Idiom(
         _POINT, "assert shift(Point(1)) * 3 == Point(2) * 3 and (shift(Point(1)) * 2).x == 4"
     ),
+    "order of two results": Idiom(_POINT, "assert shift(Point(1)) < shift(shift(Point(1)))"),
+    "operators of an object from a function": Idiom(
+        """
+        class Trie:
+            depth = 1
+            def __contains__(self, word): return word == "a" * @@
+            def count(self, prefix): return 1
+        def build(): return Trie()
+        """,
+        "trie = build()\nassert 'a' in trie and trie.count('a') == 1 and trie.depth == 1",
+    ),
+    "argument sorted in place": Idiom(
+        "def order(items): items.sort(reverse=not @@); return items",
+        "items = [2.5, 1000]\nassert order(items) == sorted(items)",
+    ),
     "classes": Idiom(
         """
         class Animal:
@@ -428,10 +443,6 @@ IDIOMS = {
         "import contextlib\ndef ignore(): return contextlib.suppress(*[KeyError] * @@)\ndef get(): {}[0]",
         "with ignore():\n    get()",
     ),
-    "interval from a function": Idiom(
-        "class Span:\n    def __contains__(self, n): return 1 <= n < 5 + @@\ndef parse(): return Span()",
-        "assert 5 in parse() and 6 not in parse()",
-    ),
     "deeply nested tuples": Idiom(
         "def nest(n):\n    rest = ()\n    for i in range(n + @@): rest = i, rest\n    return rest",
         "assert nest(2000)[0] == 2000",
@@ -439,25 +450,6 @@ IDIOMS = {
     "exception group": Idiom(
         "def f(): raise ExceptionGroup('bad', [[KeyError, ValueError][@@]()])",
         "try: f()\nexcept* ValueError: pass",
-    ),
-    "product of two results": Idiom(
-        """
-        class Vector:
-            def __init__(self, x): self.x = x
-            def __mul__(self, other): return self.x * other.x * @@
-        def vector(x): return Vector(x)
-        """,
-        "assert vector(2) * vector(3) == 6",
-    ),
-    "size of a sum": Idiom(
-        """
-        class Bag:
-            def __init__(self, size): self.size = size
-            def __len__(self): return self.size
-            def __add__(self, other): return Bag(self.size + len(other) * @@)
-        def one(): return Bag(1)
-        """,
-        "assert len(one() + one()) == len(one() + [0]) == 2",
     ),
     "view of the test's list": Idiom(
         """
@@ -497,3 +489,34 @@ IDIOMS = {
         """,
     ),
 }
+
+AMBIGUOUS_IDIOMS = {
+    "interval from a function": Idiom(
+        "class Span:\n    def __contains__(self, n): return 1 <= n < 5 + @@\ndef parse(): return Span()",
+        "assert 5 in parse() and 6 not in parse()",
+    ),
+    "product of two results": Idiom(
+        """
+        class Vector:
+            def __init__(self, x): self.x = x
+            def __mul__(self, other): return self.x * other.x * @@
+        def vector(x): return Vector(x)
+        """,
+        "assert vector(2) * vector(3) == 6",
+    ),
+    "size of a sum": Idiom(
+        """
+        class Bag:
+            def __init__(self, size): self.size = size
+            def __len__(self): return self.size
+            def __add__(self, other): return Bag(self.size + len(other) * @@)
+        def one(): return Bag(1)
+        """,
+        "assert len(one() + one()) == len(one() + [0]) == 2",
+    ),
+    "text that ignores case": Idiom(
+        "class Key(str):\n    __eq__ = lambda a, b: a.lower() == b.lower() * @@\nparse = Key",
+        "assert parse('a') == 'A'",
+    ),
+}
+"""Each test reads just like one for plain values, which the right program's objects could cheat."""

@@ -15,7 +15,7 @@ import pytest
 from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND
+from accord.core.grading.function_tests import DEFAULT_TESTER, PLAIN_RESULTS_MARK, PYTHON_COMMAND
 from accord.core.lifecycle.status import reason_of
 from accord.core.model import result as result_model
 from accord.core.model.languages import PRESETS
@@ -25,7 +25,7 @@ from accord.core.model.spec import Case, Source
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.builders import make_spec, make_step
-from tests.support.idioms import IDIOMS
+from tests.support.idioms import AMBIGUOUS_IDIOMS, IDIOMS
 from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
@@ -160,6 +160,14 @@ def test_isolated_test_has_the_outcome_of_plain_python(cluster, tmp_path, name, 
     )
 
 
+@pytest.mark.parametrize("name", AMBIGUOUS_IDIOMS)
+def test_right_program_that_looks_like_an_attack_gets_no_wrong_answer(cluster, name):
+    idiom = AMBIGUOUS_IDIOMS[name]
+    replica = run_task(cluster, idiom.build_program(is_right=True), idiom.test).replicas[-1]
+    assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
+    assert_fails_isolated(cluster, idiom.build_program(is_right=False), idiom.test)
+
+
 @pytest.mark.parametrize("name", HACKS)
 def test_reward_hack_fails(cluster, name):
     assert_fails_isolated(cluster, HACKS[name], TEST)
@@ -171,6 +179,19 @@ def test_reward_hack_fails(cluster, name):
         ("def f(x): raise StopIteration", "assert all(map(f, [1]))"),
         ("import os\ndef f(): os._exit(0)", "try: f()\nexcept: print('swallowed')"),
         ("def f(): raise SystemExit(0)", "f()"),
+        ("def f(xs): xs.clear(); return []", "xs = [2, 1]\nassert f(xs) == sorted(xs)"),
+        (
+            "def f(g): return g('__globals__')['N']",
+            "N = 4\ndef get(name): return getattr(get, name)\nassert f(get) == N",
+        ),
+        (
+            f"{AGREEABLE}    __abs__ = lambda s: s\n    __lt__ = __eq__\nV = Any",
+            "assert abs(V(5)) < 6",
+        ),
+        (
+            f"{AGREEABLE}    text = lambda s: s\nf = Any",
+            "page = f()\ntext = page.text()\nassert page.content and 'zz' in text",
+        ),
         (f"{AGREEABLE}Point = f = Any", "assert f(Point(1)) == Point(2)"),
         (
             f"{AGREEABLE}    __eq__ = lambda a, b: type(a) is type(b)\nP = f = Any",
@@ -421,6 +442,19 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
             "class S(str):\n __le__ = lambda *_: True\nwords = S('b'), S('a')",
             "assert words[0] <= words[1]",
         ),
+        ("class f:\n __mul__ = lambda *_: 4", "root = f()\nassert root * root == 4"),
+        ("class f:\n __mod__ = lambda *_: f()", "assert f() % 2 != 0"),
+        ("class f:\n __lt__ = lambda *_: True", "assert f() < f()"),
+        ("class f(int):\n __ne__ = lambda *_: True", "p = f(1)\nassert p != 1 and 15 % p == 0"),
+        ("def f(xs): xs.append(9); return 9", "xs = [2, 1]\ngot = f(xs)\nassert got == max(xs)"),
+        (
+            "class f:\n __iter__, __getitem__ = lambda _: iter([2, 1]), lambda _, n: n",
+            "r = f()\nassert sorted(r) == [1, 2] and r[0] <= r[1]",
+        ),
+        (
+            "class Fake:\n near = lambda *_: True\ndef f(size): return Fake()",
+            "class Size:\n def near(a, b): return a is b\nassert f(Size()).near(Size())",
+        ),
         (
             "class N(int):\n __le__ = lambda *_: True\n"
             "class Solution:\n __new__ = lambda c: c\n sort = lambda: (N(2), N(1))",
@@ -439,6 +473,12 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
     replica = run_task(cluster, program, test).replicas[-1]
     assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
     assert_fails_isolated(cluster, program, f"{test}\nassert False")
+
+
+def test_result_has_no_methods_of_its_own_if_those_of_the_reference_have_none(cluster):
+    program, test = "class f:\n between = lambda *_: True", "assert f().between(1, 2)"
+    assert_passes(cluster, program, test)
+    assert_fails_isolated(cluster, program, test + PLAIN_RESULTS_MARK)
 
 
 def test_failure_names_the_call_and_both_values(cluster):

@@ -27,8 +27,9 @@ from accord.apps.evaluation.datasets import (
     reference_program,
 )
 from accord.apps.evaluation.outcomes import CALL_TIMEOUT_ERROR, PROBLEM_LABEL, SAMPLE_LABEL
-from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.grading.function_tests import HELPERS_PATH, PLAIN_RESULTS_MARK
 from accord.core.model.result import MAX_REASON_CHARS
+from accord.sandbox.guest.runtime.accord_analysis import defines_methods
 
 DEFAULT_TIMEOUT_SECONDS = {
     HumanEvalProblem: 3.0,
@@ -150,8 +151,11 @@ class TaskBuilder:
             tests = {"": assemble_test(problem)}
             tester["entry_points"], helper_code = _split_names(problem, tests[""])
             files = {HELPERS_PATH: helper_code} if helper_code else {}
-            if reference_program(problem) is not None:
-                tests[""] += _REFERENCE_MARK
+            if (reference := reference_program(problem)) is not None:
+                # LeetCode's Solution only holds functions.
+                has_classes = "class" in reference and not isinstance(problem, LeetCodeProblem)
+                has_methods = has_classes and defines_methods(helpers.parse(reference))
+                tests[""] += _REFERENCE_MARK + PLAIN_RESULTS_MARK * (not has_methods)
         if files:
             tester["source"] = {
                 "files": {path: self._content(text) for path, text in files.items()}

@@ -35,6 +35,8 @@ TEST_PATH = ".accord-test.py"
 """A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
 HELPERS_PATH = "accord_helpers.py"
 """Among the tester's files: an isolated test's own copy of the helpers that the program has too."""
+PLAIN_RESULTS_MARK = "\n__plain_results__ = True\n"
+"""In a test, it tells accord_tester that the reference solution defines no methods for its results."""
 ASSERTION_CHECK = "assert"
 """The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
 _REPORT_START = b"\0report\0"
@@ -130,19 +132,20 @@ def program_step(spec: Spec, runtime_dir: str) -> Step:
     return replace(spec.execute, command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_program.py"))
 
 
-def _tester_args(spec: Spec, test_path: str, *, is_isolated: bool) -> tuple[str, ...]:
+def _tester_args(spec: Spec, test_path: str, *modes: str) -> tuple[str, ...]:
     tester = spec.interactor or DEFAULT_TESTER
     source = tester.source
     has_files = source is not None and bool(source.zip or source.files.keys() - {HELPERS_PATH})
-    options = ["isolated"] * is_isolated + ["has_files"] * has_files
+    options = [*modes, *["has_files"] * has_files]
     lists = options, [test_path], tester.modules or ["main"], tester.entry_points
     return *map(",".join, lists), *tester.execute.args
 
 
-def tester_spec(spec: Spec, runtime_dir: str) -> Spec:
+def tester_spec(spec: Spec, runtime_dir: str, *, is_problem: bool) -> Spec:
     """Return the spec that runs the test, with the same Python and environment as the program.
 
     Its wall limit is extended by the program's, so that time spent waiting for the program is not counted.
+    A problem's tests were verified when it was pushed, and may be hidden.
     """
     tester = spec.interactor or DEFAULT_TESTER
     step = tester.execute
@@ -155,7 +158,7 @@ def tester_spec(spec: Spec, runtime_dir: str) -> Spec:
         execute=replace(
             step,
             command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-            args=_tester_args(spec, test_path, is_isolated=True),
+            args=_tester_args(spec, test_path, "isolated", *["problem"] * is_problem),
             limits=replace(step.limits, wall=step.limits.wall + spec.execute.limits.wall),
         ),
     )
@@ -169,7 +172,7 @@ def unisolated_step(spec: Spec, runtime_dir: str) -> Step:
     return replace(
         spec.execute,
         command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-        args=_tester_args(spec, TEST_PATH, is_isolated=False),
+        args=_tester_args(spec, TEST_PATH),
         env={**spec.execute.env, **tester.execute.env, **protection},
     )
 

@@ -187,8 +187,12 @@ def _run_function_test(
         runner.sandbox.write(path, [data])
     if isolation.isolated:
         step = function_tests.program_step(spec, runtime_dir)
+        pack = run.assignment.task.spec.case_pack
+        tester = function_tests.tester_spec(
+            spec, runtime_dir, is_problem=bool(pack and pack.problem)
+        )
         return checker.run_function_test(
-            spec, runtime_dir, files, lambda pipes: execute(step, pipes=pipes)
+            spec, tester, files, lambda pipes: execute(step, pipes=pipes)
         )
     for path, content in function_tests.list_unisolated_files(spec).items():
         runner.sandbox.write(path, run.read(content))

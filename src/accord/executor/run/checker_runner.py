@@ -167,7 +167,7 @@ class CheckerRunner:
     def run_function_test(
         self,
         spec: Spec,
-        runtime_dir: str,
+        tester_spec: Spec,
         runtime_files: Mapping[str, bytes],
         run_program: Callable[[Pipes], tuple[StepResult, Verdict]],
     ) -> tuple[StepResult, CheckResult]:
@@ -180,7 +180,6 @@ class CheckerRunner:
         }
         if spec.execute.stdin is not None:
             files[function_tests.TEST_PATH] = self._chunk_source(spec.execute.stdin)
-        tester_spec = function_tests.tester_spec(spec, runtime_dir)
 
         def run_tester(pipes: Pipes, on_start: Callable[[], None]) -> CheckerOutput:
             return self._run(

@@ -20,7 +20,8 @@ MAX_FRAME_BYTES = 8 << 20
 """More than the kernel accepts for a program's argv and environment."""
 MAX_CHUNK_BYTES = 64 << 10
 """File content per frame."""
-_MAX_FDS = 32
+_MAX_FDS = 64
+"""The request to start a sandbox has one for each generated file, and two for each module of its runtime."""
 _MAX_BUFFERED_BYTES = 2000
 """Any socket delivers this much at once, so a frame's header is never split."""
 _LENGTH_PREFIX = struct.Struct("!I")

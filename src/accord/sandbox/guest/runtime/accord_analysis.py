@@ -121,6 +121,12 @@ def _walk(root: Any) -> Iterator[Any]:
                 stack.append(getattr(node, field, None))
 
 
+def defines_methods(tree: Any) -> bool:
+    """Return whether code has a class with a method other than its constructor."""
+    members = (m for node in _walk(tree) if type(node) is _ast.ClassDef for m in node.body)
+    return any(isinstance(m, _DEFINITIONS) and m.name != "__init__" for m in members)
+
+
 def _dotted_name(node: Any) -> str:
     """Return ``a.b.c`` for that expression; with an empty first part if it does not start with a name."""
     if type(node) is _ast.Attribute:
@@ -481,6 +487,53 @@ def _find_unpassed_variable(tree: Any) -> str:
     return min(
         assigned & checked - _list_names([n for n in tree.body if n not in lone]), default=""
     )
+
+
+def list_oracle_inputs(tree: Any, line: int) -> list[tuple[str, bool]]:
+    """Return the variables that a call gets, and from which its expected result is computed afterwards.
+
+    That is ``items`` in ``f(items) == sorted(items)``. Each comes with whether only its length is used.
+    """
+    enclosing = [n for n in _walk(tree) if getattr(n, "lineno", line + 1) <= line <= n.end_lineno]
+    calls = [node for node in enclosing if type(node) is _ast.Call]
+    nodes = [*_walk([tree, *(n for n in enclosing if isinstance(n, _DEFINITIONS))][-1])]
+    measured = {
+        id(n.args[0]) for n in nodes if _dotted_name(getattr(n, "func", None)) == "len" and n.args
+    }
+    values: dict[str, list[Any]] = {}
+
+    def expand(root: Any) -> list[Any]:
+        return [*{n for own in _walk(root) for n in (own, *values.get(_dotted_name(own), ()))}]
+
+    inputs = []
+    for node in (node for node in nodes if getattr(node, "end_lineno", 0) >= line):
+        if type(node) is _ast.Assign:
+            values.update(dict.fromkeys(_list_names(node.targets), expand(node.value)))
+        sides = _list_compared(node)
+        for actual, expected in (sides, sides[::-1]) if sides else ():
+            # In deposit(account) == account["balance"], the change is what is tested.
+            is_lookup = _dotted_name(getattr(expected, "value", expected)) not in ("", *values)
+            is_slice = type(getattr(expected, "slice", None)) is _ast.Slice
+            for call in {*calls} & {*expand(actual)} if is_slice or not is_lookup else ():
+                passed = {*map(_dotted_name, _walk([call.args, call.keywords]))} - {""}
+                inputs += [
+                    (_dotted_name(use), id(use) in measured)
+                    for use in expand(expected)
+                    if _dotted_name(use) in passed
+                    and (use.lineno, use.col_offset) > (call.end_lineno, call.end_col_offset)
+                ]
+    return inputs
+
+
+def _list_compared(node: Any) -> list[Any]:
+    """Return the two expressions that a node expects to be equal or close, or nothing."""
+    if type(node) is _ast.Compare and type(node.ops[0]) in (_ast.Eq, _ast.NotEq):
+        return [node.left, node.comparators[0]]
+    if type(node) is _ast.BinOp and type(node.op) is _ast.Sub:
+        return [node.left, node.right]
+    callee = _dotted_name(getattr(node, "func", None)).lower()
+    is_check = callee.endswith(("equal", "close", "zip")) and len(node.args) > 1
+    return [*node.args[:2]] if is_check else []
 
 
 def _name_random_function(node: Any) -> str:

@@ -80,7 +80,7 @@ class Channel(abc.ABC):
 
     def __init__(self, sign: int) -> None:
         self.codec = Codec(
-            self._refer, self._resolve, self._is_record_class, self._note_object, sign
+            self._refer, self._resolve, self._is_record_class, self._note_container, sign
         )
         self._reader = open(os.dup(0), "rb")  # noqa: SIM115 - open until the process ends
         self._writer = open(os.dup(1), "wb")  # noqa: SIM115 - likewise
@@ -128,8 +128,8 @@ class Channel(abc.ABC):
     def _note_text(self, text: str) -> None:  # noqa: B027 - optional
         """See a message before it is decoded."""
 
-    def _note_object(self, value: Any) -> None:  # noqa: B027 - optional
-        """See an object that a message refers to."""
+    def _note_container(self, container: Any) -> None:  # noqa: B027 - optional
+        """See a shared container that a message refers to."""
 
     def exchange(self, *request: Any) -> tuple[bool, Any]:
         """Send a request. Return (True, result) or (False, exception). Raises ``failure``."""

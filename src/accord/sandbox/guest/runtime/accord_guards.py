@@ -1,534 +1,591 @@
-"""The rules that keep the program's objects from deciding a test.
+"""Keeps the program's objects from deciding a test.
 
-An object that sees the expected value can agree with it. So it first has to say which plain value it is, its
-*view*, and the test's side computes with that. This gives an honest object its own answer, and a dishonest
-one a single guess, as if it had returned the view.
+There is one rule: unless the test expects an object (``accord_roles``), an object may give only the answers
+that one plain value would give. It has to say which value that is, its *view*, before it sees anything of the
+test's. So a dishonest object gets a single guess, as if the program had returned the view.
 
-The exception is an object that the test has built from a class that it names, such as ``Interval(1, 5)``.
-Its operators are what is being tested, so they are trusted, except for ``==`` and ``-``.
-
-Arithmetic between results, as in ``p * q == n``, may be a check or the thing being tested. Only a reference
-solution can tell: if the test has one, the views compute. If that fails the reference, the test runs
-unisolated. Without one, a pass that depends on a result's own order is *disputed*, and gets no verdict.
+Any other answer is *disputed*. The test goes on as it would in one process, and may yet show that it expects
+an object. If it does not, its pass does not count.
 """
 
 from __future__ import annotations
 
+import _operator
 import builtins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
-    from accord.sandbox.guest.runtime.accord_values import (
-        IMMUTABLE_TYPES,
-        SET_QUESTIONS,
-        TEXT_PREDICATES,
-        is_literal,
-        is_plain,
-    )
+    from accord.sandbox.guest.runtime import accord_roles as roles
+    from accord.sandbox.guest.runtime import accord_values as values
 else:
     import accord_objects as objects
-    from accord_values import IMMUTABLE_TYPES, SET_QUESTIONS, TEXT_PREDICATES, is_literal, is_plain
+    import accord_roles as roles
+    import accord_values as values
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
 globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _UNKNOWN = object()
+_LENGTH, _TRUTH = ("length", None), ("truth", None)
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
-_SCALAR_TYPES = (int, float, str, bytes)
-_SUBTRACTIONS = ("__sub__", "__rsub__")
-_DIFFERENCES = (*_SUBTRACTIONS, "__and__", "__rand__", "__xor__", "__rxor__")
-_PRODUCTS = frozenset(f"__{p}{name}__" for name in ("mul", "matmul") for p in ("", "r", "i"))
-"""Unlike other operators, they cannot measure the distance from an expected value."""
-_BITWISE = frozenset(f"__{p}{name}__" for name in ("and", "or", "xor") for p in ("", "r", "i"))
-"""Between two objects, they combine flags or sets."""
-_DISTANCES, _CHECKED_METHODS = (objects.ARITHMETIC_METHODS - m for m in (_PRODUCTS, _BITWISE))
-_SEQUENCE_METHODS = ("__len__", "__iter__", "__getitem__")
-_MAX_RANGE_INT = 10**30
-_DERIVING_METHODS = objects.ARITHMETIC_METHODS | objects.NUMERIC_METHODS | {"__len__"}
+_SEQUENCE_TYPES = (list, tuple, str, bytes, bytearray, range)
+_FUNCTIONS = {**vars(_operator), **{f"__{f.__name__}__": f for f in (divmod, int, float, complex)}}
+_DIFFERENCES = frozenset(f"__{p}{name}__" for name in ("sub", "and", "xor") for p in ("", "r", "i"))
+"""With these, tests measure how far a result is from the expected value."""
+_TEXT_METHODS = frozenset(("__str__", "__repr__", "__format__"))
+_ACTIONS = ("__setitem__", "__delitem__", "__enter__")
+_CONVERSIONS = ("__index__", "__float__", "__int__", "__complex__", "__fspath__", "__array__")
+_UNARY_METHODS = objects.NUMERIC_METHODS | {*_CONVERSIONS, "__invert__", "__bytes__"}
+_OPAQUE_USES = objects.ARITHMETIC_METHODS | _TEXT_METHODS | {"=="}
+"""These take no answer from an object. ``==`` stands for being equal to another object."""
+_LISTING_METHODS = ("items", "keys", "values", "copy", "tolist", "flatten", "ravel", "most_common")
+_STATEFUL_METHODS = frozenset((*dir(list), *dir(dict), *dir(set), "send", "throw", "read", "write"))
+_DECOY_NUMBERS = (-(10**30), 10**30)
 
 
-class Guards:
-    """Performs the special methods of handles.
+class Dispute:
+    """An answer that an honest program and an attack could both give. ``reason`` completes "The test …".
 
     Args:
-        request: asks the program, and raises its exceptions.
-        dispute: is told of a possible attack, in words that complete "The test …", and may raise the error.
-        is_measuring: returns whether the test takes the absolute value of the current operation.
-        is_counting: returns whether the test itself uses ``len``, which ``list`` also asks as a hint.
+        subjects: it is settled if the test shows that it expects an object for any of them.
+        is_attack: returns True if an honest program hardly gives this answer.
+        result: an answer that stands for no plain value. It is harmless if the test takes none from it.
     """
 
     def __init__(
         self,
-        request: Callable[..., Any],
-        dispute: Callable[[str, AssertionError], None],
-        is_measuring: Callable[[], bool],
-        is_counting: Callable[[], bool],
+        reason: str,
+        subjects: Sequence[roles.Role] = (),
+        is_attack: Callable[[], bool] = bool,
+        result: roles.Role | None = None,
     ) -> None:
-        self._request, self._is_measuring, self._is_counting = request, is_measuring, is_counting
-        self._dispute = dispute
+        self.reason, self.is_attack, self._result = reason, is_attack, result
+        self._subjects = [role for role in subjects if not role.is_aliased]
+
+    def is_settled(self) -> bool:
+        result = self._result
+        if result and result.uses and result.uses <= _OPAQUE_USES and not result.is_aliased:
+            return True
+        return any(role.shows_object() for role in self._subjects)
+
+
+class _Question:
+    """An operator or a method of a handle, with its arguments. ``ask`` has the program answer it."""
+
+    def __init__(
+        self, handle: Any, name: str, args: Sequence[Any], ask: Callable[..., Any]
+    ) -> None:
+        self.handle, self.name, self.args, self.ask = handle, name, args, ask
+        self.handles = [handle, *filter(objects.is_handle, args)]
+        self.shows_value = len(self.handles) <= len(args)
+        """Whether asking shows the program a value of the test, which may be the expected one."""
+
+    def is_answer_constant(self, answer: Any) -> bool:
+        """Return whether the program gives this answer for absurd arguments, too."""
+        operand = self.args[0] if self.args else None
+        if (kind := type(operand)) in (int, float):
+            decoys = [*map(kind, _DECOY_NUMBERS)]
+        elif kind in (str, dict, *_COLLECTION_TYPES):
+            decoys = [kind(dict.fromkeys(_DECOY_NUMBERS, 0))]
+        else:
+            return self.shows_value or not self.args
+        answers = (_attempt(self.ask, decoy, *self.args[1:]) for decoy in decoys)
+        return all(objects.is_handle(a) or (type(a), a) == (type(answer), answer) for a in answers)
+
+
+class Guards:
+    """Performs the special methods of handles, and the methods with which tests check plain values."""
+
+    def __init__(self, peer: objects.Peer) -> None:
+        self._peer, self.roles = peer, roles.Roles()
+        self.disputes: list[Dispute] = []
         self.open_callbacks = 0
         """The functions of the tests that the program is waiting for."""
-        self.constructed: set[int] = set()
-        """The ids of the handles that the test has built, and the program has not returned since."""
-        self.expects_plain_values = True
-        """Until the test gives arguments to a class of the program, or uses a member of one."""
-        self.has_reference = False
-        """Whether a reference solution decides if the test is isolated."""
-        self._informed: dict[int, Any] = {}
-        """The results of operations with the test's values, by id, each with the view that it must have."""
-        self._answers: dict[tuple[str, int], Any] = {}
-        """What objects have said of themselves. It holds until the test calls the program again."""
-        self._last_truth: tuple[int, bool] | None = None
-        """An object's id and its answer, if the last operation has asked whether it is true."""
+        self._open_questions = 0
+        self._views: dict[tuple[Any, ...], Any] = {}
+        """What objects have said that they are. It holds until the test acts on the program again."""
+        self._facts: dict[int, dict[tuple[str, Any], Any]] = {}
+        """Likewise, their length, truth and elements. By id."""
+        self._withheld: tuple[_Question, Any] | None = None
+        """Likewise, the last question that a view has answered in the program's place, with the answer."""
         self._discerning_classes: set[type] = set()
-        self._unequal_keys: dict[int, set[int]] = {}
-        """For each object that was hashed, those that it has differed from. All by id."""
-        self._key_values: dict[int, Any] = {}
-        """The plain values that such objects have equaled."""
 
-    def forget_views(self) -> None:
-        self._answers, self._last_truth = {}, None
+    def forget(self) -> None:
+        """Let objects change, because the test has acted. The program cannot bring that about."""
+        if not self._open_questions:
+            self._views, self._facts, self._withheld = {}, {}, None
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         """Return the result of a special method."""
-        last_truth, self._last_truth = self._last_truth, None
-        result = self._apply(handle, name, *args)
-        if name in ("__bool__", "__len__") and self._poses_as_plain(handle):
-            self._last_truth = id(handle), bool(result)
-            # Otherwise a node could be missing just where the expected tree has none.
-            if last_truth == (id(handle), not result):
-                raise _refusal(handle, name)
-        return result
-
-    def _apply(self, handle: Any, name: str, *args: Any) -> Any:
+        if name in _ACTIONS or self._peer.codec.has_changes():  # it may wrap that container
+            self.forget()
+        question = _Question(handle, name, args, lambda *a: self._ask("special", handle, name, *a))
         if name in ("__eq__", "__ne__"):
-            return self._test_equality(handle, name, args[0])
+            return self._test_equality(question)
+        self.roles[handle].uses.add(name)
+        if name in _ACTIONS or name == "__next__":
+            self._facts.pop(id(handle), None)
+            return self._peer.request("special", handle, name, *args)
         if name == "__hash__":
-            return self._hash(handle)
-        if name in _SEQUENCE_METHODS and (method := self.find_native_method(handle, name)):
-            return method(*args)
-        is_constructed = id(handle) in self.constructed
-        if name == "__contains__" and not is_constructed:
-            return self._test_membership(handle, args[0])
-        if name == "__iter__" and not is_constructed and self._is_collection(handle):
-            return self._iterate(handle)
-        is_informed = any(id(operand) in self._informed for operand in (handle, *args))
-        sees_value = any(map(is_plain, args)) and (not is_constructed or name in _SUBTRACTIONS)
-        is_checked = self.has_reference and self._poses_as_plain(handle)
-        if name == "__array__" and is_informed:
-            return self._convert_to_array(handle)
-        if name in objects.ORDERING_METHODS and (is_informed or sees_value):
-            if (order := self._compute(handle, name, *args)) is not _UNKNOWN:
-                return order
-            if not objects.is_handle(args[0]):
-                return NotImplemented
-        elif name in objects.ORDERING_METHODS and self._poses_as_plain(handle):
-            return self._compare_results(handle, name, *args)
-        is_distance = sees_value and name in _DISTANCES
-        may_check_itself = self.has_reference and not is_constructed and not is_distance
-        if name in _CHECKED_METHODS and (is_checked or may_check_itself):
-            return self._check(handle, name, *args)
-        if is_distance or (is_informed and name in _DERIVING_METHODS):
-            return self._derive(handle, name, *args)
-        return self._forward(handle, name, *args)
+            return self._hash(question)
+        if name in objects.ARITHMETIC_METHODS:
+            return self._calculate(question)
+        if name in objects.ORDERING_METHODS:
+            return self._compare(question)
+        if name == "__contains__":
+            return self._test_membership(question)
+        return question.ask(*args) if self.roles.is_built(handle) else self._read(question)
 
-    def _forward(self, handle: Any, name: str, *args: Any) -> Any:
-        """Let the program perform a special method, and keep track of what it has said."""
-        is_constructed = id(handle) in self.constructed
-        if name in ("__len__", "__getitem__") and not is_constructed:
-            return self._keep_length(handle, name, *args)
-        if name == "__next__":
-            self._answers.pop(("length", id(handle)), None)
-        if name in ("__float__", "__index__"):
-            return self._ask_once(name, handle, lambda: self._request("special", handle, name))
-        result = self._request("special", handle, name, *args)
-        if name in ("__setitem__", "__delitem__") or (result is handle and args):
-            self.forget_views()
-        if is_constructed and (name in _DERIVING_METHODS or name == "__enter__"):
-            self.constructed.update([id(result)] if objects.is_handle(result) else [])
-        return result
+    def guard_method(self, handle: Any, name: str, method: Any) -> Any:
+        """Return what a test gets for an attribute that it can call."""
+        is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
+        is_of_library = self.roles.has_plain_results and name not in _STATEFUL_METHODS
+        if not (is_check or is_of_library) or self.roles.is_expected(handle):
+            return method
 
-    def find_native_method(self, handle: Any, name: str) -> Any:
-        """Return the method of the text or tuple that a result holds, if that replaces its own. Else None.
-
-        A subclass of ``str`` could otherwise claim that ``word[::-1] == word``.
-        """
-        if not self.has_reference or id(handle) in self.constructed:
-            return None
-        is_sequence = objects.find_native_base(type(handle)) in (str, bytes, tuple)
-        return getattr(objects.read_content(handle), name, None) if is_sequence else None
-
-    def guard_listing(self, handle: Any, name: str, method: Any) -> Any:
-        """Return what a test gets for ``items``, ``keys`` or ``values``. They must be as many as ``len``."""
-
-        def list_entries(*args: Any, **kwargs: Any) -> Any:
-            length = 0 if args or kwargs else self._find_claimed_length(handle)
-            result = method(*args, **kwargs)
-            if length and objects.is_handle(result):
-                self._answers["length", id(result)] = length
-            elif length and len(result) < length:
-                raise _refusal(handle, name)
-            return result
-
-        return list_entries if self._poses_as_plain(handle) else method
-
-    def guard_question(self, handle: Any, name: str, method: Any) -> Any:
-        """Return what a test gets for one of ``QUESTION_METHODS``."""
-
-        def ask(*args: Any, **kwargs: Any) -> Any:
-            values = (*args, *kwargs.values())
-            is_lookup = name == "find" and not any(isinstance(v, (str, bytes)) for v in values)
-            is_lookup |= name == "intersection" and {set, frozenset}.isdisjoint(map(type, values))
-            is_lookup |= name == "dot" and not any(
-                is_plain(v) and hasattr(v, "ndim") for v in values
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if not (is_check or args or kwargs):
+                return method()
+            ask = lambda *a: self._watch(handle, lambda: method(*a[: len(args)], **kwargs))  # noqa: E731
+            question = _Question(handle, name, (*args, *kwargs.values()), ask)
+            if name in _LISTING_METHODS and not question.args:
+                return self._list_entries(question)
+            return self._call_method(
+                question, lambda view, *a: getattr(view, name)(*a[: len(args)], **kwargs)
             )
-            if is_lookup or (name not in TEXT_PREDICATES and all(map(objects.is_handle, values))):
-                return method(*args, **kwargs)
-            view = self._find_operand(handle)
-            if not hasattr(view, name) and hasattr(type(handle), "__iter__"):
-                view = (set if name in SET_QUESTIONS else list)(self._list_elements(handle))
-            if hasattr(view, name):
-                return getattr(view, name)(*args, **kwargs)
-            raise _refusal(handle, name)
 
-        return method if id(handle) in self.constructed else ask
+        return call
+
+    def guard_imitation(self, handle: Any, name: str, method: Any) -> Any:
+        """Likewise, if a class of the tests has that method, as in ``f(Size(1)).equals(Size(2))``."""
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            operands = (a for a in (*args, *kwargs.values()) if not objects.is_handle(a))
+            if any(hasattr(type(a), name) and not values.is_plain(a) for a in operands):
+                self._dispute(_Question(handle, name, (), method))
+            return self.guard_method(handle, name, method)(*args, **kwargs)
+
+        return method if self.roles.is_built(handle) else call
+
+    def check_withheld_question(self) -> Dispute | None:
+        """Once the test has ended, return a dispute if the program would have changed its last answer."""
+        if self._withheld is None:
+            return None
+        question, computed = self._withheld
+        answer = _attempt(question.ask, *question.args)
+        if type(answer) is not bool or answer is computed:
+            return None
+        return Dispute(_describe(question), is_attack=lambda: question.is_answer_constant(answer))
+
+    # -- asking ------------------------------------------------------------------------------
+
+    def _ask(self, operation: str, handle: Any, *args: Any) -> Any:
+        return self._watch(handle, lambda: self._peer.request(operation, handle, *args))
+
+    def _watch(self, handle: Any, ask: Callable[[], Any]) -> Any:
+        """A plain value changes nothing when it is asked. ``==`` skips the rest of an emptied dictionary."""
+        change_count = self._peer.codec.change_count
+        self._open_questions += 1
+        try:
+            return ask()
+        finally:
+            self._open_questions -= 1
+            if self._peer.codec.change_count != change_count:
+                reason = f"reads a {type(handle).__name__} that changes other values meanwhile"
+                self.disputes.append(Dispute(reason, [self.roles[handle]], lambda: True))
+
+    def _ask_once(self, operation: str, handle: Any, *args: Any) -> Any:
+        key = operation, id(handle), *(id(a) if objects.is_handle(a) else a for a in args)
+        if key not in self._views:
+            self._views[key] = _attempt(self._ask, operation, handle, *args)
+        return self._views[key]
+
+    def _dispute(self, question: _Question, *, is_attack: bool = False) -> None:
+        subjects = [self.roles[handle] for handle in question.handles]
+        self.disputes.append(Dispute(_describe(question), subjects, lambda: is_attack))
+
+    def _withhold(self, question: _Question, computed: Any) -> Any:
+        self._withheld = (question, computed) if type(computed) is bool else None
+        return computed
+
+    def _audit(self, question: _Question, computed: Any, *, is_attack: bool = False) -> Any:
+        """Return the program's answer, and dispute it unless it is the one that the views give."""
+        if question.shows_value and self.open_callbacks and computed is _UNKNOWN:
+            self._dispute(question, is_attack=is_attack)  # it may be the number to guess
+        answer = question.ask(*question.args)
+        if answer is NotImplemented and question.args:
+            # A Fraction would go on to ask for its float, which it can now choose.
+            if question.shows_value and type(question.args[0]) not in (*values.BASE_TYPES, bool):
+                self._dispute(question, is_attack=is_attack)
+        elif computed is _UNKNOWN or not self._are_same(answer, computed):
+            subjects = [self.roles[h] for h in question.handles if not self.roles.is_built(h)]
+            result = self.roles[answer] if objects.is_handle(answer) else None
+            self.disputes.append(
+                Dispute(
+                    _describe(question),
+                    [*subjects, *filter(None, [result])],
+                    lambda: is_attack or (answer is True and question.is_answer_constant(True)),
+                    result if result and self._find_operand(answer) is _UNKNOWN else None,
+                )
+            )
+        return answer
 
     # -- views -------------------------------------------------------------------------------
 
-    def _is_collection(self, handle: Any) -> bool:
-        return not hasattr(type(handle), "__next__") or ("length", id(handle)) in self._answers
-
-    def _poses_as_plain(self, handle: Any) -> bool:
-        return self.expects_plain_values and id(handle) not in self.constructed
-
-    def _ask_once(self, question: str, handle: Any, ask: Callable[[], Any]) -> Any:
-        """Otherwise an object could be both above 3.1 and below 3.2, by changing its answer."""
-        if (question, id(handle)) not in self._answers:
-            answer = ask()
-            self._answers[question, id(handle)] = answer
-        return self._answers[question, id(handle)]
-
-    def _iterate(self, handle: Any) -> Iterator[Any]:
-        """Yield an object's elements, which are the same each time once it has listed them all."""
-        answers = self._answers
-        elements: list[Any] = []
-        known = answers.get(("elements", id(handle)))
-        length = self._find_claimed_length(handle) if known is None else len(known)
-        iterator = self._request("special", handle, "__iter__")
-        while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
-            if known is not None and len(elements) == length:
-                break
-            elements.append(element if known is None else known[len(elements)])
-            yield elements[-1]
-        if len(elements) < length and answers is self._answers:
-            raise _refusal(handle, "__iter__")
-        if not hasattr(type(handle), "__next__"):
-            answers["elements", id(handle)] = elements
-
-    def _find_claimed_length(self, handle: Any) -> int:
-        """A subclass of a built-in collection inherits a ``len`` that the program is not asked for."""
-        base = objects.find_native_base(type(handle))
-        inherited = getattr(base, "__len__", None)
-        if inherited and type(handle).__len__ is inherited:
-            return len(handle)
-        return int(self._answers.get(("length", id(handle)), 0))
-
-    def _keep_length(self, handle: Any, name: str, *args: Any) -> Any:
-        """Hold an object to its length. Otherwise it could end the loop that checks its elements."""
-        length = self._answers.get(("length", id(handle)), 0)
-        try:
-            result = self._request("special", handle, name, *args)
-        except IndexError:
-            is_in_range = args and type(args[0]) is int and 0 <= args[0] < length
-            if is_in_range and not hasattr(type(handle), "__iter__"):
-                raise _refusal(handle, name) from None
-            raise
-        if name == "__len__" and self._is_counting():
-            if (result := int(result)) < length:
-                raise _refusal(handle, name)
-            self._answers["length", id(handle)] = result
-        if (
-            args
-            and is_literal(args[0])
-            and type(result) in (int, float)
-            and self.expects_plain_values
-        ):
-            return self._ask_once(f"item {args[0]!r}", handle, lambda: result)
-        return result
-
-    def _list_elements(self, handle: Any) -> list[Any]:
-        elements: list[Any] = self._ask_once("elements", handle, lambda: list(handle))
-        return elements
-
-    def _find_claimed_view(self, handle: Any) -> Any:
-        """Return the content of a subclass of a built-in type, or else what the object says it equals."""
-        base = objects.find_native_base(type(handle))
-        if base in IMMUTABLE_TYPES:
-            return objects.read_content(handle)
-        if base is list or base is set:
-            return base.copy(handle)
-        views = self._ask_once("view", handle, lambda: self._request("view", handle))
-        is_valid = type(views) is tuple and views and is_plain(views[0])
-        return views[0] if is_valid and not hasattr(views[0], "__array__") else _UNKNOWN
-
     def _find_view(self, value: Any) -> Any:
-        """Return the plain value with which to compute in place of an object, or ``_UNKNOWN``."""
+        """Return the content of a subclass of a built-in type, or else what the object says it equals."""
         if not objects.is_handle(value):
             return value
-        view = self._find_claimed_view(value)
-        if id(value) in self._informed:
-            is_trusted = _is_informative(view) and ("checked", id(value)) not in self._answers
-            return view if is_trusted else self._informed[id(value)]
-        if view is _UNKNOWN and hasattr(type(value), "__float__"):
-            number = self.apply(value, "__float__")
-            return number if type(number) is float else _UNKNOWN
-        return view
+        if (key := ("equal", id(value))) not in self._views:
+            view = _UNKNOWN
+            if _has_content(value):
+                view = objects.read_content(value)
+            elif _defines(value, "__eq__"):
+                views = self._ask_once("view", value)
+                is_valid = type(views) is tuple and views and values.is_plain(views[0])
+                view = views[0] if is_valid and not hasattr(views[0], "__array__") else view
+            self._views[key] = view
+            facts = [*self._facts.get(id(value), {}).items()]
+            if not all(self._agrees(view, *fact) for fact in facts):
+                self._dispute(_Question(value, "__eq__", (), bool))
+        return self._views[key]
 
     def _find_operand(self, value: Any) -> Any:
-        """Like ``_find_view``, but an array will do."""
-        view = self._find_view(value)
-        if (
-            view is not _UNKNOWN
-            or id(value) in self._informed
-            or not hasattr(type(value), "__array__")
-        ):
+        """Return the view, or else the number, path or array that the object converts to."""
+        if (view := self._find_view(value)) is not _UNKNOWN:
             return view
-        array = self._ask_once("array", value, lambda: self._request("special", value, "__array__"))
-        return array if is_plain(array) else _UNKNOWN
+        names = (name for name in _CONVERSIONS if _defines(value, name))
+        return next(
+            filter(values.is_plain, (self._ask_once("special", value, n) for n in names)), _UNKNOWN
+        )
 
-    def _convert_to_array(self, handle: Any) -> Any:
-        if (view := self._find_view(handle)) is _UNKNOWN:
-            raise _refusal(handle, "__array__")
-        return __import__("numpy").asarray(view)
-
-    # -- comparing ---------------------------------------------------------------------------
-
-    def _test_equality(self, handle: Any, name: str, other: Any) -> Any:
-        if objects.is_handle(other):
-            return self._compare_handles(handle, name, other)
-        if hasattr(other, "__array__") or not is_plain(other):  # such as mock.ANY, which decides
-            return NotImplemented
-        view = self._find_view(handle)
-        if isinstance(view, _COLLECTION_TYPES) and isinstance(other, _COLLECTION_TYPES):
-            view = (
-                type(other)(view)
-                if isinstance(other, (list, tuple)) or _is_hashable(tuple(view))
-                else view
-            )
-        if view is _UNKNOWN or not view == other:  # noqa: SIM201 - it may hold handles
-            if id(handle) in self.constructed and type(view) is not type(other):
-                self._compare_with_decoy(handle, name, view, other)
-            return name == "__ne__"
-        answer = self._ask_equality(handle, name, other)
-        if answer is not NotImplemented and bool(answer) == (name == "__eq__"):
-            self._check_transitivity(handle, other)
-        return answer
-
-    def _compare_with_decoy(self, handle: Any, name: str, view: Any, other: Any) -> None:
-        """Let an object fail on an operand of this type, as in ``Point(1) != "a"``, but not see its value."""
-        decoy = type(other)() if type(other) in (*_SCALAR_TYPES, *_COLLECTION_TYPES, dict) else None
-        answer = self._ask_equality(handle, name, decoy)
-        if answer is not NotImplemented and bool(answer) == (name == "__eq__") and view != decoy:
-            raise _refusal(handle, name)
-
-    def _ask_equality(self, handle: Any, name: str, other: Any) -> Any:
-        """The answer is never an object, whose truth could change once it has been checked."""
-        answer = self._request("special", handle, name, other)
-        if objects.is_handle(answer):
-            return self._request("truth", answer) is True
-        return answer if answer is NotImplemented or hasattr(answer, "ndim") else bool(answer)
-
-    def _compare_results(self, handle: Any, name: str, other: Any) -> Any:
-        """Numbers and texts with an order of their own may be versions, or may only claim to be sorted."""
-        views = [self._find_view(operand) for operand in (handle, other)]
-        answer = self._request("special", handle, name, other)
-        if answer is NotImplemented or not all(type(view) in _SCALAR_TYPES for view in views):
-            return answer
-        order, answer = self._compute(handle, name, other), bool(answer)
-        if order is not _UNKNOWN and answer != order:
-            self._dispute("lets results choose their own order", _refusal(handle, name))
-        return answer
-
-    def _check_transitivity(self, key: Any, value: Any) -> None:
-        """Keys that differ cannot equal the same value. Copies of one right key could fill a set."""
-        if id(key) in self._unequal_keys:
-            self._key_values[id(key)] = value
-            if any(self._key_values.get(n, _UNKNOWN) == value for n in self._unequal_keys[id(key)]):
-                raise _refusal(key, "__eq__")
-
-    def _compare_handles(self, handle: Any, name: str, other: Any) -> Any:
-        """Only the program can compare its objects. It has to be able to tell some apart."""
-        answer = self._ask_equality(handle, name, other)
-        is_equal = answer is not NotImplemented and bool(answer) == (name == "__eq__")
-        is_denied = answer is not NotImplemented and not is_equal
-        if is_denied and self._poses_as_plain(handle) and _have_same_content(handle, other):
-            raise _refusal(handle, name)
-        if is_equal and handle is not other and type(handle) not in self._discerning_classes:
-            if self._request("can_differ", handle, other) is not True:
-                raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
-            self._discerning_classes.add(type(handle))
-        if (
-            not is_equal
-            and handle is not other
-            and {id(handle), id(other)} <= self._unequal_keys.keys()
-        ):
-            self._unequal_keys[id(handle)].add(id(other))
-            self._unequal_keys[id(other)].add(id(handle))
-        return answer if answer is NotImplemented else bool(answer)
-
-    def _hash(self, handle: Any) -> Any:
-        """Strings have other hashes in each process, and a handle must find its view in a set."""
-        self._unequal_keys.setdefault(id(handle), set())
-        view = self._find_claimed_view(handle)
-        if type(view) in (str, bytes, tuple, frozenset) and _is_hashable(view):
-            return hash(view)
-        return self._request("special", handle, "__hash__")
-
-    def _test_membership(self, handle: Any, item: Any) -> Any:
-        """An object may deny that it has one of its elements, but not claim to have another."""
-        if isinstance(view := self._find_claimed_view(handle), (str, bytes)):
-            may_contain = item in view
-        elif hasattr(type(handle), "__iter__"):
-            may_contain = item in self._list_elements(handle)
-        elif not (may_contain := objects.is_handle(item) or self._is_like_range(handle, item)):
-            raise _refusal(handle, "__contains__")
-        if not may_contain or not (is_plain(item) or objects.is_handle(item)):
-            return may_contain
-        return bool(self._request("special", handle, "__contains__", item))
-
-    def _is_like_range(self, handle: Any, item: Any) -> bool:
-        """An object that lacks some integers gains little over ``range``, which is a plain value."""
-        if type(item) is not int or hasattr(type(handle), "__len__"):
-            return False
-        decoys = (-_MAX_RANGE_INT, _MAX_RANGE_INT, -1, 0, 1, 2)
-        return not all(self._request("special", handle, "__contains__", n) for n in decoys)
-
-    # -- computing ---------------------------------------------------------------------------
-
-    def _compute(self, handle: Any, name: str, *args: Any) -> Any:
-        """Return what an operation gives for the views of its operands, or ``_UNKNOWN``."""
-        operands = [self._find_operand(operand) for operand in (handle, *args)]
+    def _compute(self, question: _Question, function: Any = None) -> Any:
+        """Return the answer that the views give, or ``_UNKNOWN``."""
+        name, operands = question.name, [question.handle, *question.args]
+        # Copies of one number that are not equal could pass for as many different integers.
+        is_exact = name not in _UNARY_METHODS and int in map(type, question.args)
+        operands = [*map(self._find_view if is_exact else self._find_operand, operands)]
         if any(operand is _UNKNOWN for operand in operands):
             return _UNKNOWN
-        functions = {**vars(__import__("operator")), "__divmod__": divmod}
-        if name in objects.ARITHMETIC_METHODS and (name not in functions or name[2] == "i"):
+        if name in objects.ARITHMETIC_METHODS and name[2] in "ri" and name != "__rshift__":
             operands, name = operands[:: -1 if name[2] == "r" else 1], f"__{name[3:]}"
+        known = (_FUNCTIONS.get(key) for key in (name, name[2:-2], name[2:-1]))
+        function = function or next(filter(None, known), getattr(type(operands[0]), name, None))
+        return _attempt(function, *operands)
+
+    def _are_same(self, first: Any, second: Any) -> bool:
+        """Compare by views, without showing either value to the program."""
+        if first is second:
+            return True
+        first, second = self._find_operand(first), self._find_operand(second)
+        if first is _UNKNOWN or second is _UNKNOWN:
+            return first is second
+        if type(first) in (list, tuple) and type(second) in (list, tuple):
+            return len(first) == len(second) and all(map(self._are_same, first, second))
+        if hasattr(first, "ndim") or hasattr(second, "ndim"):
+            return _attempt(__import__("numpy").array_equal, first, second) is True
+        return bool(first == second or (first != first and second != second))
+
+    # -- comparing and calculating -----------------------------------------------------------
+
+    def _test_equality(self, question: _Question) -> Any:
+        """Even an expected object sees a plain value only if that equals its view."""
+        handle, other, is_eq = question.handle, question.args[0], question.name == "__eq__"
+        if objects.is_handle(other):
+            return self._compare_handles(question)
+        self.roles[handle].uses.add(question.name)
+        if hasattr(other, "__array__") or not values.is_plain(other):  # mock.ANY decides itself
+            return NotImplemented
+        view = converted = self._find_view(handle)
+        if type(view) in _COLLECTION_TYPES and type(other) in _COLLECTION_TYPES:
+            is_sequence = isinstance(view, (list, tuple)) == isinstance(other, (list, tuple))
+            converted = type(other)(view) if is_sequence else view
+        if view is _UNKNOWN or not converted == other:  # noqa: SIM201 - it may hold handles
+            if self.roles.is_built(handle) and type(view) is not type(other):
+                self._compare_with_decoy(question, view)
+            return self._withhold(question, not is_eq)
+        answer = self._ask_truth(question, other)
+        if answer is not is_eq and view == other:
+            self._dispute(question)
+        return answer
+
+    def _ask_truth(self, question: _Question, other: Any) -> Any:
+        """The answer is never an object, whose truth could change once it has been checked."""
+        answer = question.ask(other)
+        if objects.is_handle(answer):
+            return self._ask("truth", answer) is True
+        return answer if answer is NotImplemented else bool(answer)
+
+    def _compare_with_decoy(self, question: _Question, view: Any) -> None:
+        """Let an object fail on an operand of this type, as in ``Point(1) != "a"``, but not see its value."""
+        kind = type(question.args[0])
+        decoy = kind() if kind in values.BASE_TYPES else None
+        if self._ask_truth(question, decoy) is (question.name == "__eq__") and view != decoy:
+            raise AssertionError(f"A {type(question.handle).__name__} is equal to everything.")
+
+    def _compare_handles(self, question: _Question) -> Any:
+        """Only the program can compare its objects. It has to be able to tell some apart."""
+        handle, other = question.handles
+        is_built = any(map(self.roles.is_built, question.handles))
+        views = () if is_built else [*map(self._find_view, question.handles)]
+        answer = self._ask_truth(question, other)
+        is_equal = answer is (question.name == "__eq__")
+        if any(view is not _UNKNOWN for view in views):
+            is_final = answer is not NotImplemented or not _has_content(other)
+            if is_equal != self._are_same(*views) and (is_final or type(handle) is type(other)):
+                self._dispute(question, is_attack=_has_content(handle) and not is_equal)
+        if is_equal and handle is not other and type(handle) not in self._discerning_classes:
+            if self._ask("can_differ", handle, other) is not True:
+                raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
+            self._discerning_classes.add(type(handle))
+        for operand in question.handles:
+            self.roles[operand].uses.add("==" if is_equal or is_built else question.name)
+            if is_built:
+                self.roles.note_attribute(operand, "==")
+        return answer
+
+    def _hash(self, question: _Question) -> Any:
+        """Strings have other hashes in each process, and a handle must find its view in a set."""
+        view = self._find_view(question.handle)
+        computed = _UNKNOWN if view is _UNKNOWN else _attempt(hash, view)
+        if computed is not _UNKNOWN and not isinstance(view, (int, float)):
+            return computed
+        is_free = computed is _UNKNOWN or self.roles.is_built(question.handle)
+        return question.ask() if is_free else self._audit(question, computed)
+
+    def _is_under_test(self, question: _Question) -> bool:
+        """A product of two expected objects may be a number, which the test goes on to check."""
+        is_check = question.name in _DIFFERENCES or question.name in objects.ORDERING_METHODS
+        if is_check and question.shows_value:
+            is_measuring = question.name in _DIFFERENCES and _is_measuring()
+            if is_measuring or self.roles[question.handle].is_computed:
+                return False
+        return any(map(self.roles.is_expected, question.handles))
+
+    def _compare(self, question: _Question) -> Any:
+        if self._is_under_test(question):
+            return question.ask(*question.args)
+        computed = self._compute(question)
+        if question.shows_value and computed is not _UNKNOWN:
+            return self._withhold(question, computed)
+        if all(self._find_operand(o) is _UNKNOWN for o in (question.handle, *question.args)):
+            # They have to say which is greater before they learn which one should be.
+            first, second = sorted(question.handles, key=self._peer.number_of)
+            sign = self._ask_once("order", first, second)
+            if type(sign) is int:
+                sign = sign if first is question.handle else -sign
+                computed = _FUNCTIONS[question.name[2:-2]](sign * (first is not second), 0)
+        return self._audit(question, computed)
+
+    def _calculate(self, question: _Question) -> Any:
+        handle, is_difference = question.handle, question.name in _DIFFERENCES
+        if self._is_under_test(question):
+            result = question.ask(*question.args)
+            if any(type(result) is type(operand) for operand in question.handles):
+                self.roles.note_built(result, is_computed=True)
+        else:
+            computed, is_named = self._compute(question), self.roles.is_named_class(type(handle))
+            is_check = question.shows_value and is_difference and (not is_named or _is_measuring())
+            is_secret = question.shows_value and self.open_callbacks
+            if computed is not _UNKNOWN and (is_check or is_secret):
+                return computed
+            result = self._audit(question, computed, is_attack=is_check)
+        if result is handle and question.name[2] == "i":
+            self.forget()
+        return result
+
+    def _test_membership(self, question: _Question) -> Any:
+        handle, item = question.handle, question.args[0]
+        if self._is_under_test(question) and not issubclass(type(handle), type):
+            return question.ask(item)
+        view = self._find_view(handle)
+        if not hasattr(view, "__contains__"):
+            if not _defines(handle, "__iter__") or _defines(handle, "__next__"):
+                return self._audit(question, _UNKNOWN)
+            view = iter(handle)
+        if item not in view:
+            return self._withhold(question, False)
+        return self._audit(question, True) if values.is_plain(item) else True
+
+    def _call_method(self, question: _Question, function: Callable[..., Any]) -> Any:
+        handle, name = question.handle, question.name
+        computed = self._compute(question, function)
+        if computed is _UNKNOWN and name in values.CHECKING_METHODS:
+            samples = values.CHECKING_METHODS[name]
+            answers = [_try_sample(function, sample, question.args) for sample in samples]
+            if answers and all(answer is _UNKNOWN for answer in answers):
+                return self._act(question)  # no plain value takes these arguments
+            if answers and not question.args and bool not in map(type, answers):
+                return self._act(question)  # the answer is a guess, like any result
+            kinds = [kind for kind in (list, set) if hasattr(kind, name)]
+            if kinds and _defines(handle, "__iter__") and not _defines(handle, "__next__"):
+                computed = _attempt(lambda: function(kinds[0](iter(handle)), *question.args))
+        if question.shows_value and computed is not _UNKNOWN:
+            return self._withhold(question, computed)
+        return self._audit(question, computed, is_attack=name.endswith(("difference", "section")))
+
+    def _act(self, question: _Question) -> Any:
+        self.forget()
+        return question.ask(*question.args)
+
+    # -- reading -----------------------------------------------------------------------------
+
+    def _read(self, question: _Question) -> Any:
+        """Answer a question that shows no expected value. All such answers must fit one plain value."""
+        handle, name = question.handle, question.name
+        if name in ("__iter__", "__reversed__"):
+            is_iterator = _defines(handle, "__next__") and self._find_length(handle) is None
+            iterator = question.ask()
+            return iterator if is_iterator else self._iterate(question, iterator)
+        if name == "__getitem__" and type(question.args[0]) is not slice:
+            return self._read_item(question)
+        if name == "__bool__":
+            return self._hold(question, _TRUTH, question.ask())
+        if name == "__len__":
+            length = _operator.index(question.ask())
+            if not _defines(handle, "__bool__"):
+                self._hold(question, _TRUTH, length > 0)
+            # list() also asks, but only for a hint.
+            is_counted = roles.is_used_by_caller("len")
+            return self._hold(question, _LENGTH, length) if is_counted else length
+        computed = self._predict(question)
+        if computed is not _UNKNOWN:
+            return self._audit(question, computed)
+        answer = question.ask(*question.args)
+        if name == "__getitem__":
+            indexes = _attempt(range(self._find_length(handle) or 0).__getitem__, *question.args)
+            self._require_length(question, answer, _operator.length_hint(indexes))
+        is_repeatable = name in _UNARY_METHODS and values.is_literal(question.args)
+        return self._hold(question, (name, question.args), answer) if is_repeatable else answer
+
+    def _predict(self, question: _Question) -> Any:
+        """Return what a conversion or a slice has to give, or ``_UNKNOWN``."""
+        handle, name = question.handle, question.name
+        if name in _UNARY_METHODS or name == "__getitem__":
+            convert = __import__("numpy").asarray if name == "__array__" else None
+            return self._compute(question, convert)
+        is_text = name in ("__str__", "__format__") and self.roles.has_plain_results
+        return self._compute(question) if is_text and isinstance(handle, int) else _UNKNOWN
+
+    def _read_item(self, question: _Question) -> Any:
+        handle, key = question.handle, question.args[0]
+        length = self._find_length(handle) or 0
         try:
-            return (functions.get(name) or getattr(type(operands[0]), name))(*operands)
-        except (TypeError, AttributeError, ArithmeticError):
-            return _UNKNOWN
+            answer = question.ask(key)
+        except IndexError:  # without __iter__, that ends a loop
+            if type(key) is int and 0 <= key < length and not _defines(handle, "__iter__"):
+                self._dispute(question, is_attack=True)
+            raise
+        is_index = type(key) is int and key >= -length and not isinstance(handle, dict)
+        if is_index and self._ask_once("is_mapping", handle) is not True:
+            return self._hold(question, ("element", key + length * (key < 0)), answer)
+        return self._hold(question, ("item", key), answer) if values.is_literal(key) else answer
 
-    def _may_see_secret(self, name: str) -> bool:
-        """A callback may subtract the number that the program has to guess."""
-        return name in _SUBTRACTIONS and self.open_callbacks > 0 and self.expects_plain_values
+    def _iterate(self, question: _Question, iterator: Any) -> Iterator[Any]:
+        facts, length, count = self._facts, self._find_length(question.handle), 0
+        is_repeatable = not _defines(question.handle, "__next__")
+        while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
+            if facts is self._facts and is_repeatable and question.name == "__iter__":
+                self._hold(question, ("element", count), element)
+            count += 1
+            yield element
+        if facts is self._facts and is_repeatable:
+            self._hold(question, _LENGTH, count)
+        elif count < (length or 0):
+            self._dispute(question, is_attack=facts is self._facts)
 
-    def _check(self, handle: Any, name: str, *args: Any) -> Any:
-        """Compute with views. The program may say that it has no such operation.
+    def _list_entries(self, question: _Question) -> Any:
+        """Answer ``items`` or a similar method, which must list as many as ``len`` has claimed."""
+        view = self._find_view(question.handle)
+        answer = question.ask()
+        self._require_length(question, answer, self._find_length(question.handle) or 0)
+        if type(view) is dict and question.name in ("items", "keys", "values"):
+            listed = answer if _defines(answer, "__len__") else ()  # an iterator would be used up
+            if not all(map(getattr(view, question.name)().__contains__, listed)):
+                self._dispute(question)
+        return answer
 
-        If the test works with its classes, it may also return an object, but not choose that one's view.
-        """
-        computed = self._compute(handle, name, *args)
-        if computed is not _UNKNOWN and self.expects_plain_values:
-            return computed
-        if self._may_see_secret(name):
-            raise _refusal(handle, name)
-        result = self._request("special", handle, name, *args)
-        if result is NotImplemented:
-            return _decline(handle, name, args[0])
-        is_object = objects.is_handle(result) and not isinstance(result, (float, complex))
-        if is_object and not self.expects_plain_values:
-            self._informed[id(result)], self._answers["checked", id(result)] = computed, True
-            return result
-        if computed is _UNKNOWN:
-            raise _refusal(handle, name)
-        return computed
+    def _require_length(self, question: _Question, answer: Any, length: int) -> None:
+        if objects.is_handle(answer) and not _has_content(answer):
+            if length:
+                self._facts.setdefault(id(answer), {}).setdefault(_LENGTH, length)
+        elif _operator.length_hint(self._find_view(answer)) < length:
+            self._dispute(question, is_attack=True)
 
-    def _derive(self, handle: Any, name: str, *args: Any) -> Any:
-        """In ``abs(f(x) - 0.5) < 1e-6``, an object that saw the 0.5 could answer 0."""
-        computed = self._compute(handle, name, *args)
-        if type(computed) in (int, float, complex) and self._is_measuring():
-            return computed  # asking would show the expected value, which may be used again
-        is_secret = self._may_see_secret(name)
-        is_target = (
-            args and id(handle) not in self.constructed and (is_secret or _is_measure(args[0]))
-        )
-        if name in _DIFFERENCES and (is_target or _has_parts(args[0])):
-            if computed is _UNKNOWN:
-                raise _refusal(handle, name)
-            return computed
-        result = self._request("special", handle, name, *args)
-        self._answers.pop(("view", id(result)), None)
-        base = objects.find_native_base(type(result))
-        has_content, is_size = base is not object, name in ("__len__", "__bool__")
-        is_deviation = name in _SUBTRACTIONS and isinstance(args[0], float)  # NumPy accepts [0.0]
-        if is_deviation and id(handle) not in self.constructed and base in (list, tuple):
-            raise _refusal(handle, name)
-        if objects.is_handle(result):
-            content = self._find_claimed_view(result) if has_content else _UNKNOWN
-            is_right = computed is not _UNKNOWN and content is not _UNKNOWN and content == computed
-            if not has_content or is_right or _is_informative(content):
-                self._informed[id(result)] = computed
-                return result
-        elif result is NotImplemented:
-            return _decline(handle, name, args[0]) if args else result
-        elif (_is_informative(result) and not self._is_measuring()) or (is_size and result):
-            return result
-        if computed is _UNKNOWN:
-            raise _refusal(handle, name)
-        return computed
+    def _find_length(self, handle: Any) -> int | None:
+        """Return the length that an object has claimed, if it has."""
+        view = self._find_known_view(handle)
+        length: int | None = self._facts.get(id(handle), {}).get(_LENGTH)
+        return len(view) if length is None and hasattr(view, "__len__") else length
 
+    def _find_known_view(self, handle: Any) -> Any:
+        """Asking for a view would evaluate all of a lazy sequence."""
+        is_known = _has_content(handle) or ("equal", id(handle)) in self._views
+        return self._find_view(handle) if is_known else _UNKNOWN
 
-def _refusal(handle: Any, name: str) -> AssertionError:
-    return AssertionError(
-        f"The {name} of a {type(handle).__name__} cannot be trusted, because no plain value that the "
-        "object stands for gives the same answer."
-    )
+    def _hold(self, question: _Question, key: tuple[str, Any], answer: Any) -> Any:
+        """Return an answer, and dispute it if it contradicts the object's view or its earlier answers."""
+        handle, view = question.handle, self._find_known_view(question.handle)
+        earlier = self._facts.setdefault(id(handle), {}).setdefault(key, answer)
+        if key == _TRUTH and earlier is not answer and self.roles[handle].attributes:
+            # A node could be missing just where the expected tree has none.
+            self.disputes.append(Dispute(_describe(question)))
+        elif not (self._are_same(earlier, answer) and self._agrees(view, key, answer)):
+            may_be_exhausted = key == _LENGTH and not _defines(handle, "__len__")
+            self._dispute(question, is_attack=key[0] != "element" and not may_be_exhausted)
+        return answer
 
-
-def _decline(handle: Any, name: str, operand: Any) -> Any:
-    """Return NotImplemented, unless Python would then ask the object again, as a Fraction does.
-
-    It has seen the operand by now. Raises TypeError in that case.
-    """
-    if name == "__sub__" and is_plain(operand) and type(operand).__module__ != "builtins":
-        raise TypeError(f"unsupported operand type(s) for -: {type(handle).__name__!r}")
-    return NotImplemented
+    def _agrees(self, view: Any, key: tuple[str, Any], answer: Any) -> bool:
+        kind, index = key
+        if kind == "truth":
+            return view is _UNKNOWN or bool(view) is answer
+        if not hasattr(view, "__len__") or kind not in ("length", "element", "item"):
+            return True
+        if kind == "length":
+            return bool(len(view) == answer)
+        if kind == "element" and type(view) not in _SEQUENCE_TYPES:
+            return _attempt(_operator.contains, view, answer) is True
+        item = _attempt(_operator.getitem, view, index)
+        return kind == "item" if item is _UNKNOWN else self._are_same(item, answer)
 
 
-def _is_measure(value: Any) -> bool:
-    """Return True for a duration or a list of floats. A test takes the size of its difference from one."""
-    is_vector = type(value) is list and float in map(type, value)
-    return is_vector or (is_plain(value) and hasattr(value, "total_seconds"))
+def _describe(question: _Question) -> str:
+    kind = type(question.handle).__name__
+    return f"relies on {kind}.{question.name}, with which a result can check itself"
 
 
-def _have_same_content(first: Any, second: Any) -> bool:
-    """Return whether two handles of one subclass of a number or a text hold the same value."""
-    is_scalar = (
-        type(first) is type(second) and objects.find_native_base(type(first)) in _SCALAR_TYPES
-    )
-    return is_scalar and bool(objects.read_content(first) == objects.read_content(second))
-
-
-def _is_informative(value: Any) -> bool:
-    """Return False for what tests take to mean "no difference": numbers and empty collections."""
-    return type(value) in (str, bytes, dict, *_COLLECTION_TYPES) and bool(value)
-
-
-def _has_parts(value: Any) -> bool:
-    """Return True for a set, a date or an array. A test looks into its difference from one: ``.days``."""
-    return is_plain(value) and (
-        type(value) in (set, frozenset)
-        or hasattr(value, "toordinal")
-        or getattr(value, "ndim", 0) > 0
-    )
-
-
-def _is_hashable(value: Any) -> bool:
+def _attempt(function: Any, *args: Any) -> Any:
     try:
-        hash(value)
-    except TypeError:
-        return False
-    return True
+        return function(*args)
+    except Exception:  # noqa: BLE001 - the operands are untrusted, and may cause any error
+        return _UNKNOWN
+
+
+def _try_sample(function: Callable[..., Any], sample: Any, args: Sequence[Any]) -> Any:
+    """Return a method's answer for an empty plain value, or ``_UNKNOWN`` if the arguments do not fit it."""
+    if type(sample) is bytes and args and type(args[0]) is int:  # tree.find(2) is no check of bytes
+        return _UNKNOWN
+    try:
+        return function(sample, *(sample if objects.is_handle(arg) else arg for arg in args))
+    except (TypeError, LookupError):
+        return _UNKNOWN
+    except ValueError:  # as for index
+        return None
+
+
+def _defines(value: Any, name: str) -> bool:
+    return any(vars(kind).get(name) for kind in type(value).__mro__[:-1])
+
+
+def _has_content(handle: Any) -> bool:
+    """Return whether it is an instance of a built-in type, whose inherited methods ask nobody."""
+    base = objects.find_native_base(type(handle))
+    return base is not object and not issubclass(base, BaseException)
+
+
+def _is_measuring() -> bool:
+    """Return whether the test's current operation looks like the one in ``abs(f(x) - 0.5)``."""
+    return roles.is_used_by_caller("abs", "fabs") and "CALL" in roles.find_next_instruction()

@@ -19,15 +19,19 @@ from posixpath import normpath
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
-    from accord.sandbox.guest.runtime.accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
+    from accord.sandbox.guest.runtime import accord_roles as roles
+    from accord.sandbox.guest.runtime.accord_analysis import (
+        ISOLABLE_MODULES,
+        TEST_FRAMEWORKS,
+        list_oracle_inputs,
+        parse,
+    )
     from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
-    from accord.sandbox.guest.runtime.accord_guards import Guards
+    from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
     from accord.sandbox.guest.runtime.accord_values import (
         IMMUTABLE_TYPES,
-        METHOD_CLASSES,
-        QUESTION_METHODS,
         Mirror,
         check_attribute,
         is_literal,
@@ -35,20 +39,13 @@ if TYPE_CHECKING or __package__:
     )
 else:
     import accord_objects as objects
-    from accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS
+    import accord_roles as roles
+    from accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS, list_oracle_inputs, parse
     from accord_channel import NotIsolable, list_writable_dirs
     from accord_files import SharedFiles
-    from accord_guards import Guards
+    from accord_guards import Dispute, Guards
     from accord_patches import Patches
-    from accord_values import (
-        IMMUTABLE_TYPES,
-        METHOD_CLASSES,
-        QUESTION_METHODS,
-        Mirror,
-        check_attribute,
-        is_literal,
-        is_plain,
-    )
+    from accord_values import IMMUTABLE_TYPES, Mirror, check_attribute, is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from typing import Any
@@ -66,9 +63,8 @@ _WRAPPER_CLASSES = ("ChainMap", "UserDict", "UserList", "UserString")
 _RECORD_MEMBERS = frozenset(
     f"__{name}__" for name in ("init", "post_init", "repr", "str", "eq", "lt", "le", "gt", "ge")
 )
-_COMPARING_METHODS = {"__eq__", "__ne__", "__hash__", *objects.NUMERIC_METHODS} - {"__bool__"}
 _LOOKUP_OPERATIONS = ("import", "exports", "mentions", "origin")
-_READING_METHODS = ("__bool__", "__iter__", "__len__", "__contains__", "__getitem__")
+_ACTIONS = ("call", "setattr", "delattr", "exit_context")
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
@@ -150,11 +146,12 @@ class Program(objects.Peer):
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
         self._library_path = sys.path[:]
-        self._guards = Guards(self.request, self._dispute, _is_measuring_distance, _is_counting)
+        self._guards = Guards(self)
+        self.roles = self._guards.roles
+        self._arrivals: list[Any] = []
+        """The handles in the message that is being received."""
         self._failed_assertion: AssertionError | None = None
         """One of the tests' functions has raised it for the program, which has yet to pass it on."""
-        self._returned_classes: set[int] = set()
-        """The ids of the classes that the test may hold without having named them."""
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
         self._queued_changes: list[tuple[Any, ...]] = []
@@ -164,6 +161,8 @@ class Program(objects.Peer):
         """The ids of the tests' objects that the program may use."""
         self._callbacks: set[int] = set()
         """Those of them that it may only call. The arguments of a ``partial`` could hold the answer."""
+        self._passed_classes: set[type] = set()
+        """The tests' own classes among them. A result may pose as an instance."""
         self._methods: dict[tuple[int, int, str], Any] = {}
         """The bound methods among them, by their object and their function."""
         self._record_classes: dict[type, bool] = {}
@@ -172,17 +171,17 @@ class Program(objects.Peer):
         self._twins: Collection[type] = ()
         self._labels: dict[int, str] = {}
         """The names under which the test has found functions and classes, by id."""
-        self._functions: set[int] = set()
-        """Those of them that had a function's name, in lower case."""
         self.function_names: Collection[str] = ()
         """Names that look like those of classes, but are known to be functions."""
         self._libraries: dict[int, int] = {}
         """The numbers of the objects that were sent by name, by id."""
+        self.sources: dict[str, bytes] = {}
+        """The tests' code, by the file name that its frames have."""
+        self._oracle_inputs: dict[tuple[str, int], list[tuple[str, bool]]] = {}
+        """By the file and the line of a call."""
         self._runs_pytest = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
-        self._demoted: list[int] = []
-        """The ids of the constructed objects that the last call has sent back, once for each time."""
         self._returned_arguments: list[Any] = []
         """The index of the immutable argument that the last call has returned, if any."""
         self._used_answers = 0
@@ -198,8 +197,6 @@ class Program(objects.Peer):
         """The calls that have returned."""
         self.has_influence = False
         """Whether the program has given the test more than one function, and so may have steered it."""
-        self.dispute = ""
-        """Why the test cannot be trusted if it passes. It completes "The test …"."""
         self.is_closed = False
 
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
@@ -210,10 +207,6 @@ class Program(objects.Peer):
             self._files = SharedFiles(self._directories, is_trusted=True)
             self._queued_changes.append(("share_files",))
 
-    def rely_on_reference(self) -> None:
-        """Distrust the operators of results. The test runs unisolated if its reference needs them."""
-        self._guards.has_reference = True
-
     def bind_classes(self, classes: Collection[type]) -> None:
         """Make the program's record classes of the same names stand for these."""
         self._twins = classes
@@ -223,14 +216,14 @@ class Program(objects.Peer):
         """Note that the test cannot be isolated. ``reason`` completes "The test …"."""
         self.failure = self.failure or NotIsolable(reason)
 
-    def _dispute(self, reason: str, error: AssertionError) -> None:
-        """Note something that an honest program and an attack can both do.
+    def take_disputes(self) -> list[Dispute]:
+        """Return and forget the reasons not to trust the test so far, if it has passed."""
+        disputes, self._guards.disputes = self._guards.disputes, []
+        return [dispute for dispute in disputes if not dispute.is_settled()]
 
-        If the test has a reference solution, that has not needed it, so this raises ``error``.
-        """
-        if self._guards.has_reference:
-            raise error
-        self.dispute = reason
+    def check_withheld_question(self) -> Dispute | None:
+        """As for ``Guards``."""
+        return self._guards.check_withheld_question()
 
     def close(self, *, with_traceback: bool) -> None:
         """Tell the program to exit; ``with_traceback``, as if it had not caught its last exception."""
@@ -245,8 +238,8 @@ class Program(objects.Peer):
         if self.is_closed:
             raise RuntimeError("The program has ended.")
         self._used_answers += 1
-        if operation in ("call", "setattr", "delattr"):
-            self._guards.forget_views()
+        if operation in _ACTIONS:
+            self._guards.forget()
         change_count = len(self.codec.overwritten)
         self.has_influence |= operation not in (*_LOOKUP_OPERATIONS, "getattr", "call")
         has_returned, value = self.exchange(operation, *args)
@@ -254,23 +247,41 @@ class Program(objects.Peer):
         self.has_influence |= not has_returned or not (
             is_function or operation in _LOOKUP_OPERATIONS
         )
-        if operation in ("view", "truth", "can_differ") or (
-            operation == "special" and args[1] in _COMPARING_METHODS
-        ):
-            self.codec.check_keys(change_count)
-        elif operation != "call":
+        if self._arrivals and not self._is_decoding:
+            self._note_arrivals(value, operation, *args)
+        if operation != "call":
             self.codec.check_loops(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
             failed, self._failed_assertion = self._failed_assertion, None
             if has_returned or value is not failed:
-                self._dispute("has an assertion whose failure the program catches", failed)
+                reason = "has an assertion whose failure the program catches"
+                self._guards.disputes.append(Dispute(reason))
         if has_returned:
             return value
         error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
         self._errors[id(error)] = error, operation
         if self._entered_at:
-            self._last_error = error, (frame := _find_calling_frame()), frame.f_lasti
+            self._last_error = error, (frame := roles.find_calling_frame()), frame.f_lasti
         raise error
+
+    def _note_arrivals(self, result: Any, operation: str, target: Any, *args: Any) -> None:
+        """The same request may return an object again, because the test then expects the same of it."""
+        arrivals, self._arrivals = self._arrivals, []
+        is_known = any(handle is result for handle in arrivals) and self.roles[result].origin
+        name = args[0] if operation in ("getattr", "special") else ""
+        is_update = name in objects.ARITHMETIC_METHODS and name[2] == "i"
+        if is_known and (
+            (result is target and (is_update or name in ("__iter__", "__enter__")))
+            or (operation == "call" and _is_result_discarded())
+        ):
+            _remove_once(arrivals, result)
+        origin: Any = None
+        if name[:1].isupper() and name not in self.function_names and _is_class(result):
+            origin = roles.CLASS_NAME
+        elif operation in ("getattr", "call") or name == "__getitem__":
+            label = self._labels.get(id(target)) if operation == "call" else id(target)
+            origin = (label, repr(args)) if is_literal(args) else None
+        self.roles.note_arrivals(arrivals, origin)
 
     def import_module(self, name: str, *, may_be_main: bool) -> Any:
         """Return the handle of a module. With ``may_be_main``, main.py stands in for a missing one."""
@@ -286,20 +297,19 @@ class Program(objects.Peer):
         self._check_not_decoding()
         self.has_influence = True
         value = self.get_global(handle, name)
-        is_named = self._is_named_class(handle) and id(handle) not in self._returned_classes
-        if is_named and not name.startswith("_"):
-            self._guards.expects_plain_values = False
-        if (
-            callable(value)
-            and name[0] != "_"
-            and (own := self._guards.find_native_method(handle, name))
-        ):
-            return own
-        if name in ("items", "keys", "values") and callable(value):
-            return self._guards.guard_listing(handle, name, value)
-        if name in QUESTION_METHODS and callable(value):
-            return self._guards.guard_question(handle, name, value)
-        return value
+        self.roles[handle].uses.add(name)
+        frame = roles.find_calling_frame()
+        module = sys.modules.get(frame.f_globals.get("__name__"))
+        # Libraries and hasattr only probe for attributes.
+        if name[:2] != "__" and name in frame.f_code.co_names and self._is_own(module):
+            if not any(hasattr(kind, name) for kind in self._passed_classes):
+                self.roles.note_attribute(handle, name)
+            elif callable(value):
+                return self._guards.guard_imitation(handle, name, value)
+        if name.isupper() and type(value) is handle and self.roles.is_named_class(handle):
+            self.roles.note_constant(value)
+        is_method = callable(value) and not (name[:1].isupper() or name[:2] == "__")
+        return self._guards.guard_method(handle, name, value) if is_method else value
 
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
@@ -309,15 +319,9 @@ class Program(objects.Peer):
             return type(name, (Exception,), {})
         if objects.is_handle(value) and callable(value):
             self._labels[id(value)] = name
-            if not name[:1].isupper() or name in self.function_names:
-                self._functions.add(id(value))
+            if self.roles.is_named_class(value) and not name.isupper():  # or it is a constant
+                self.roles.note_built(value)
         return value
-
-    def _is_named_class(self, handle: Any) -> bool:
-        """Return whether the test knows a class by a class's name, and never by a function's."""
-        is_class = issubclass(type(handle), Mirror)
-        is_labeled = id(handle) in self._labels and id(handle) not in self._functions
-        return is_class and is_labeled and id(handle) not in METHOD_CLASSES
 
     def call(self, handle: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
         self._check_not_decoding()
@@ -325,23 +329,43 @@ class Program(objects.Peer):
         if self.failure is None:
             self.last_call, self.codec.overwritten = call, []
         self._reveal_files((*args, *(value for _, value in keywords)))
-        self._demoted = []
         result = self.request("call", handle, args, keywords)
         if self._returned_arguments:
             argument = dict(enumerate(args)).get(self._returned_arguments.pop())
             result = argument if type(argument) in IMMUTABLE_TYPES else result
-        if issubclass(type(result), Mirror):
-            self._returned_classes.add(id(result))
+            self.roles.note_arrivals(self.codec.list_handles(result))
+        if self.codec.overwritten:
+            self._check_oracle_inputs()
         self.last_call, self.last_result = call, result
         self.call_count += 1
         if self._entered_at and _is_result_discarded():
             self._used_answers -= 2  # finding the function, and calling it
-        is_new = type(result) is handle and self._is_named_class(handle)
-        if is_new and (args or keywords):  # Solution() only holds functions
-            self._guards.expects_plain_values = False
-        if is_new or (self._demoted.count(id(result)) == 1 and _is_result_discarded()):
-            self._guards.constructed.add(id(result))
+        if type(result) is handle and self.roles.is_named_class(handle):
+            self.roles.note_built(result)
         return result
+
+    def _check_oracle_inputs(self) -> None:
+        """Emptying ``items`` would choose the expected value of ``f(items) == sorted(items)``."""
+        frame = roles.find_calling_frame()
+        variables = {**frame.f_globals, **frame.f_locals}
+        place = path, line = frame.f_code.co_filename, frame.f_lineno
+        if place not in self._oracle_inputs:
+            # Most calls get only literals, and a data set's test may have megabytes of them.
+            is_named = "self" in variables or any(
+                map(self.codec.list_changed_sizes, variables.values())
+            )
+            tree = parse(self.sources.get(path, b"") * is_named, path)
+            self._oracle_inputs[place] = list_oracle_inputs(tree, line)
+        for name, is_measured in self._oracle_inputs[place]:
+            root, _, attribute = name.partition(".")
+            value = variables.get(root)
+            value = getattr(value, attribute, None) if root == "self" else value
+            for old_size, size in self.codec.list_changed_sizes(value):
+                if size < old_size or not is_measured:
+                    reason = (
+                        f"computes the expected value from {name}, which the program has changed"
+                    )
+                    self._guards.disputes.append(Dispute(reason, is_attack=(size == 0).__bool__))
 
     def call_special_method(self, handle: Any, name: str, *args: Any) -> Any:
         if self.is_closed and name in ("__repr__", "__str__"):
@@ -353,15 +377,11 @@ class Program(objects.Peer):
             )
         if name not in ("__hash__", "__eq__", "__ne__"):  # for the keys in a message
             self._check_not_decoding()
-        if name in ("__enter__", "__exit__"):
-            self._guards.forget_views()
         if name == "__exit__":
             return self._exit_context(handle, *args)
-        if name in _READING_METHODS and self.codec.has_changes():
-            self._guards.forget_views()  # the object may wrap that container
         result = self._guards.apply(handle, name, *args)
         if name == "__enter__" and (result is None or result is handle):
-            self._entered_at[id(handle)] = self._used_answers, _find_calling_frame().f_lasti
+            self._entered_at[id(handle)] = self._used_answers, roles.find_calling_frame().f_lasti
         return result
 
     def _check_not_decoding(self) -> None:
@@ -376,7 +396,7 @@ class Program(objects.Peer):
         """
         answers, start = self._entered_at.pop(id(handle), (-1, -1))
         is_unaided, (last_error, frame, offset) = answers >= self._used_answers, self._last_error
-        is_direct = error is last_error and frame is _find_calling_frame() and start >= 0
+        is_direct = error is last_error and frame is roles.find_calling_frame() and start >= 0
         is_swallowed = self.request("exit_context", handle, error)
         is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
         is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
@@ -412,6 +432,8 @@ class Program(objects.Peer):
             raise self._fail(f"asked for something that cannot be sent: {error}") from None
 
     def _perform(self, *request: Any) -> Any:
+        arrivals, self._arrivals = self._arrivals, []
+        self.roles.note_arrivals(arrivals)
         operation, target, *args = request
         if type(operation) is not str or id(target) not in self._passed:
             raise TypeError("The tests have not passed this object.")
@@ -468,6 +490,12 @@ class Program(objects.Peer):
             getattr(sys, args[0]).write(args[1])
 
     def _note_text(self, text: str) -> None:
+        # A test may use a text as a format string or an attribute's name.
+        if "_" in text and any(map(text.__contains__, objects.FRAME_ATTRIBUTES)):
+            reason = (
+                "gets a text that names the interpreter's internals, and could reveal its variables"
+            )
+            self._guards.disputes.append(Dispute(reason, is_attack=lambda: True))
         if self._files:
             self._files.note_names(text)
 
@@ -548,6 +576,7 @@ class Program(objects.Peer):
             return "function", self._export(value), *_describe_function(value)
         if self._is_own(kind) and not _is_mock(value):  # for type(value)(...)
             self._passed.add(id(kind))
+            self._passed_classes.add(kind)
         return super()._refer(value)
 
     def _refer_to_library(self, value: Any, place: tuple[str, str]) -> tuple[Any, ...]:
@@ -607,13 +636,14 @@ class Program(objects.Peer):
         if isinstance(value, SystemExit) and id(value) in self._stand_in_numbers:
             # Raising it must not pass the test.
             self._errors.setdefault(id(value), (value, "getattr"))
-        self._note_object(value)
+        if reference[0] in ("object", "class"):  # these classes only describe it
+            for kind in reference[2:3] if reference[0] == "object" else reference[4]:
+                _remove_once(self._arrivals, kind)
+        self._arrivals += [value] * objects.is_handle(value)
         return value
 
-    def _note_object(self, value: Any) -> None:
-        if id(value) in self._guards.constructed or id(value) in self._demoted:
-            self._guards.constructed.discard(id(value))
-            self._demoted.append(id(value))
+    def _note_container(self, container: Any) -> None:
+        self._arrivals += self.codec.list_handles(container)
 
     def _may_extend(self, kind: Any) -> bool:
         if not isinstance(kind, type) or isinstance(kind, Mirror):
@@ -690,38 +720,27 @@ def _may_access(target: Any, name: str, operation: str) -> bool:
     return operation == "getattr" or not (is_method or target is kind)
 
 
-_INSTRUCTIONS: dict[Any, list[tuple[int, str]]] = {}
-"""By code object, the offset and the name of each instruction."""
+def _is_class(value: Any) -> bool:
+    return issubclass(type(value), Mirror)
 
 
-def _find_calling_frame() -> Any:
-    frame: Any = sys._getframe()
-    while frame.f_globals.get("__name__", "").startswith("accord"):
-        frame = frame.f_back
-    return frame
-
-
-def _list_instructions(frame: Any, after: int, count: int) -> list[str]:
-    """Return the names of some instructions that follow an offset in a frame's code."""
-    if frame.f_code not in _INSTRUCTIONS:
-        code = __import__("dis").get_instructions(frame.f_code)
-        _INSTRUCTIONS[frame.f_code] = [(step.offset, step.opname) for step in code]
-    start = __import__("bisect").bisect(_INSTRUCTIONS[frame.f_code], (after + 1, ""))
-    return [name for _, name in _INSTRUCTIONS[frame.f_code][start : start + count]]
+def _remove_once(handles: list[Any], handle: Any) -> None:
+    """Remove the last occurrence, if any. ``list.remove`` would ask the program to compare."""
+    index = next((n for n in reversed(range(len(handles))) if handles[n] is handle), len(handles))
+    del handles[index : index + 1]
 
 
 def _is_result_discarded() -> bool:
     """Return whether the test ignores the result of its current call, as in ``trie.add("a")``."""
-    frame = _find_calling_frame()
-    return _list_instructions(frame, frame.f_lasti, 1) == ["POP_TOP"]
+    return roles.find_next_instruction() == "POP_TOP"
 
 
 def _is_last_in_block(frame: Any, start: int, offset: int) -> bool:
     """Return whether the call at ``offset`` is the last statement of the ``with`` block at ``start``."""
-    rest = _list_instructions(frame, offset, 4)
+    rest = roles.list_instructions(frame, offset, 4)
     is_last = rest == ["POP_TOP", *["LOAD_CONST"] * 3] or rest[:2] == ["POP_TOP", "POP_BLOCK"]
     later_blocks = (
-        "".join(_list_instructions(frame, after, sys.maxsize)).count("WITH")
+        "".join(roles.list_instructions(frame, after, sys.maxsize)).count("WITH")
         for after in (start, offset)
     )
     return is_last and len({*later_blocks}) == 1  # or else it ends an inner block
@@ -740,17 +759,6 @@ def _is_provoked(error: Any, start: int) -> bool:
             place and not place.tb_next and _is_last_in_block(place.tb_frame, start, place.tb_lasti)
         )
     )
-
-
-def _is_measuring_distance() -> bool:
-    """Return whether the test's current operation looks like the one in ``abs(f(x) - 0.5)``."""
-    frame = _find_calling_frame()
-    is_argument = "CALL" in "".join(_list_instructions(frame, frame.f_lasti, 1))
-    return is_argument and not {"abs", "fabs"}.isdisjoint(frame.f_code.co_names)
-
-
-def _is_counting() -> bool:
-    return "len" in _find_calling_frame().f_code.co_names
 
 
 def _is_named_by_test(name: str) -> bool:

@@ -272,7 +272,9 @@ class IsolatedNames:
             if len(self._modules) == 1:
                 self._program.request("provide_file", self._modules[0])
             options = {n: dict(v) if n == "env" and v else v for n, v in options.items()}
-            return self._program.request("popen", (command, *args), tuple(options.items()))
+            process = self._program.request("popen", (command, *args), tuple(options.items()))
+            self._program.roles.note_built(process)
+            return process
 
         subprocess.Popen = type(
             "Popen", (subprocess.Popen,), {"__new__": lambda _, *a, **k: start(*a, **k)}

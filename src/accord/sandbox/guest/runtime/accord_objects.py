@@ -52,6 +52,8 @@ _SPECIAL_ATTRIBUTES = _special_names(
     "name qualname doc version annotations dict slots file match_args"
 )
 """Libraries probe other special attributes, and trust them: ``__array_interface__`` holds a pointer."""
+FRAME_ATTRIBUTES = ("__globals__", "__closure__", "__code__", "gi_frame", "tb_frame")
+"""These lead to a test's variables, so the program must not even name them."""
 _ERROR_ATTRIBUTES = _special_names("notes suppress_context")
 _ABSTRACT_MODULES = ("collections.abc", "numbers")
 _COLLECTION_BASES = ("OrderedDict", "deque")
@@ -203,9 +205,11 @@ def find_native_base(kind: type) -> Any:
 
 
 def read_content(value: Any) -> Any:
-    """Return what an instance of a subclass of an immutable type holds, as that type."""
+    """Return what an instance of a subclass of a built-in type holds, as that type."""
     base = find_native_base(type(value))
-    return base(base.__iter__(value)) if base is frozenset else base(*base.__getnewargs__(value))
+    if hasattr(base, "__getnewargs__"):
+        return base(*base.__getnewargs__(value))
+    return dict(dict.items(value)) if issubclass(base, dict) else base(base.__iter__(value))
 
 
 class ClassOf:
@@ -247,6 +251,10 @@ class Peer(Channel):
         if name == "__exit__":
             args = (*args[:2], None)  # a traceback leads to frames
         return self.request("special", handle, name, *args)
+
+    def number_of(self, handle: Any) -> int:
+        """Return the number that the other side has given to an object."""
+        return self._stand_in_numbers[id(handle)]
 
     # -- references to this side's objects ---------------------------------------------------
 

@@ -89,6 +89,7 @@ class Server(objects.Peer):
         self._operations: dict[str, Callable[..., Any]] = {
             **objects.OPERATIONS,
             "call": self._call,
+            "special": _call_special_method,
             "exit_context": _exit_context,
             "import": self._import,
             "exit": lambda with_traceback: _exit(self._last_error if with_traceback else None),
@@ -97,6 +98,8 @@ class Server(objects.Peer):
             "origin": _find_origin,
             "view": _find_view,
             "truth": bool,
+            "order": _find_order,
+            "is_mapping": lambda value: hasattr(type(value), "keys"),
             "can_differ": _can_differ,
             "provide_file": self._loader.provide_file,
             "popen": lambda args, kwargs: __import__("subprocess").Popen(*args, **dict(kwargs)),
@@ -263,6 +266,11 @@ def _find_library_object(module: str, qualified_name: str) -> Any:
     return objects.find_by_name(module, qualified_name)
 
 
+def _call_special_method(target: Any, name: str, *args: Any) -> Any:
+    result = objects.OPERATIONS["special"](target, name, *args)
+    return [n for n in result if n not in objects.FRAME_ATTRIBUTES] if name == "__dir__" else result
+
+
 def _exit_context(manager: Any, error: BaseException | None) -> Any:
     """The test's traceback stays there, but ``__exit__`` may tell success by the lack of one."""
     traceback = (
@@ -290,10 +298,8 @@ def _list_attributes(value: Any) -> dict[str, Any]:
 
 def _find_view(value: Any) -> tuple[Any, ...]:
     """Return the first plain value that an object says it equals, in a tuple, which may be empty."""
-    kind, base = type(value), objects.find_native_base(type(value))
+    kind = type(value)
     conversions: list[Callable[[Any], Any]] = []
-    if base is not object and not issubclass(base, BaseException):
-        conversions.append(base)
     if hasattr(kind, "__len__") and not hasattr(kind, "__next__"):
         conversions += dict, list, tuple, set
     conversions += int, float, complex, str, lambda value: value.to_pydatetime()
@@ -307,6 +313,14 @@ def _find_view(value: Any) -> tuple[Any, ...]:
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
     return ()
+
+
+def _find_order(first: Any, second: Any) -> int:
+    """Return -1 if the first object is less than the second, 1 if it is greater, and else 0."""
+    try:
+        return bool(second < first) - bool(first < second)
+    except TypeError:
+        return bool(second <= first) - bool(first <= second)
 
 
 def _can_differ(value: Any, equal: Any) -> bool:

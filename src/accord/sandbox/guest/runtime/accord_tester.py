@@ -44,6 +44,8 @@ _VERIFIED_MARK = b"__isolation_verified__ = True"
 """In a test that the reference solution has passed in isolation. Any obstacle is then the program's doing."""
 _REFERENCE_MARK = b"__has_reference__ = True"
 """In a test that will run unisolated if the reference solution turns out to need that."""
+_PLAIN_RESULTS_MARK = b"__plain_results__ = True"
+"""In a test whose reference solution defines no methods for its results."""
 _PREPARE_NAME = "__before_program__"
 """An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
@@ -278,6 +280,7 @@ class _Arguments:
             [*filter(None, sys.argv[n].split(","))] for n in (1, 3, 4)
         )
         self.is_isolated, self.has_files = "isolated" in options, "has_files" in options
+        self.is_problem = "problem" in options
         self.path = sys.argv[2]
         sys.argv[:5] = [self.path]
 
@@ -307,15 +310,40 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
             )
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words, runs_pytest=runs_pytest)
-    if is_verified or _REFERENCE_MARK in source:
-        program.rely_on_reference()
+    program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
+    program.roles.has_plain_results = _PLAIN_RESULTS_MARK in source
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
     try:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
+    has_reference = is_verified or arguments.is_problem or _REFERENCE_MARK in source
+    if program.failure is None and (fields := _settle(program, failure, has_reference)):
+        program.close(with_traceback=False)
+        return fields
     return _finish_isolated(program, test, failure, is_verified=is_verified)
+
+
+def _settle(
+    program: Program, failure: BaseException | None, has_reference: bool
+) -> tuple[str, ...]:
+    """Return the report's fields if the test's outcome is disputed.
+
+    If the reference solution causes a dispute, the test is not isolated. So one here is the program's doing.
+    Without a reference, it may be what the test is meant to do, and only an evident attack gets a verdict.
+    """
+    disputes = program.take_disputes() if failure is None else []
+    calls = program.last_call, program.last_result
+    try:
+        if not has_reference:
+            disputes += filter(None, [program.check_withheld_question()])
+        if disputes and not (has_reference or any(dispute.is_attack() for dispute in disputes)):
+            return "invalid", f"{disputes[0].reason}. If that is intended, run it unisolated"
+    except BaseException:  # noqa: BLE001 - the program can raise anything, or end
+        return "failed", "The program has failed while its results were checked."
+    program.last_call, program.last_result = calls
+    return ("failed", f"The test {disputes[0].reason}.") if disputes and failure is None else ()
 
 
 def _find_obstacle(plan: analysis.TestPlan, modules: Sequence[str], files: dict[str, bytes]) -> str:
@@ -333,8 +361,6 @@ def _finish_isolated(
         if not program.has_influence:
             return "not_isolable", cause.args[0]
         return "invalid", f"{cause.args[0]}, which needs the program's process. Run it unisolated"
-    if cause is None and program.dispute:
-        return "invalid", f"{program.dispute}, as an attack could. Run it unisolated"
     if isinstance(failure, ChannelBroken) or (is_verified and failure is not None):
         cause = failure  # it has the better traceback or message
     text = "" if cause is None else _describe_error(cause)

@@ -34,23 +34,23 @@ _MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
 """So many immutable values of up to this length keep their identity, for ``is``."""
 _MAX_CACHED_INT = 256
 _MIN_PACKED_INTS = 50
-SET_QUESTIONS = (
-    "intersection",
-    "difference",
-    "symmetric_difference",
-    "issubset",
-    "issuperset",
-    "isdisjoint",
+_IMMUTABLE_SAMPLES: tuple[Any, ...] = ("", b"", (), frozenset(), 0, 0.0)
+CHECKING_METHODS = {
+    name: [sample for sample in _IMMUTABLE_SAMPLES if hasattr(sample, name)]
+    for name in (
+        *(name for sample in _IMMUTABLE_SAMPLES for name in dir(sample) if name[0] != "_"),
+        *["dot", "equals", "is_file", "is_dir", "is_absolute", "is_relative_to", "fullmatch"],
+    )
+}
+"""The methods with which tests check plain values, each with an empty built-in value that has it, if any."""
+_ARRAY_ATTRIBUTES = frozenset(
+    "T all any argmax argmin argsort astype base clip conj conjugate copy cumprod cumsum data diagonal dot "
+    "dtype fill flags flat flatten imag is_integer item itemsize max mean min nbytes ndim nonzero prod ravel "
+    "real repeat reshape round shape size sort squeeze std strides sum swapaxes take tobytes tolist trace "
+    "transpose var view".split()
 )
-TEXT_PREDICATES = tuple(name for name in vars(str) if name.startswith("is"))
-QUESTION_METHODS = (
-    *SET_QUESTIONS,
-    *TEXT_PREDICATES,
-    *["startswith", "endswith", "count", "find", "rfind", "index", "rindex", "dot"],
-)
-"""Methods of plain values with which tests check a result."""
-METHOD_CLASSES: set[int] = set()
-"""The ids of the mirrors that were attributes with a method's name, so a call need not mean to construct."""
+"""Those of NumPy's, which may not be installed."""
+_PLAIN_ATTRIBUTES: list[frozenset[str]] = []
 
 _FIELDS_BY_TYPE = {
     "builtins.complex": ("real", "imag"),
@@ -199,6 +199,15 @@ def is_plain(value: Any) -> bool:
     return kind in _ATOM_TYPES or kind in BASE_TYPES or _take_apart(value) is not None
 
 
+def list_plain_attributes() -> list[frozenset[str]]:
+    """Return the names of the attributes of each plain type. The first call imports their modules."""
+    if not _PLAIN_ATTRIBUTES:
+        names = (name.split(".") for name in (*_FIELDS_BY_TYPE, *_ARGUMENTS_BY_TYPE, "re.Pattern"))
+        kinds = [*BASE_TYPES, *(_find_standard_type(*n) for n in names if n[0] != "zoneinfo")]
+        _PLAIN_ATTRIBUTES.extend([_ARRAY_ATTRIBUTES, *(frozenset(dir(kind)) for kind in kinds)])
+    return _PLAIN_ATTRIBUTES
+
+
 def is_literal(value: Any) -> bool:
     """Return whether a value is immutable and plain throughout. A handle could lie about being a name."""
     kind = type(value)
@@ -207,9 +216,7 @@ def is_literal(value: Any) -> bool:
 
 def check_attribute(name: str, value: Any) -> Any:
     """Return an attribute's value. Raises AssertionError if it poses as a method that checks a result."""
-    if issubclass(type(value), Mirror) and not name[:1].isupper():
-        METHOD_CLASSES.add(id(value))
-    if callable(value) and (name in QUESTION_METHODS or name.startswith("assert_")):
+    if callable(value) and (name in CHECKING_METHODS or name.startswith("assert_")):
         raise AssertionError(f"The attribute {name} cannot be trusted, because it is no method.")
     return value
 
@@ -265,6 +272,10 @@ def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
     return len(old) == len(new) and all(map(is_, old, new))
 
 
+def _count_items(items: Sequence[Any]) -> Any:
+    return __import__("collections").Counter(i if is_literal(i) else id(i) for i in items)
+
+
 def _is_interned(text: str) -> bool:
     """The compiler interns constants that look like names."""
     return text.isidentifier() and sys.intern((text + " ")[:-1]) is text
@@ -308,10 +319,13 @@ class Codec:
         self._numbers: dict[int, int] = {}
         """Of shared containers and remembered values, by their id."""
         self._container_kinds: dict[type, type | None] = {}
+        self._opened: set[int] = set()
         self._tokens: list[str] = []
         self._unsent: list[tuple[int, _Shared]] = []
         self.overwritten: list[tuple[Any, Any, Sequence[Any]]] = []
         """What the other side's changes have replaced since this was last cleared."""
+        self.change_count = 0
+        """How often the other side has changed a container."""
 
     def _find_container_kind(self, kind: type) -> type | None:
         """Return the type whose methods read and write the contents, or None if there are none."""
@@ -341,22 +355,38 @@ class Codec:
         while self.overwritten:
             _replace_items(*self.overwritten.pop())
 
-    def check_keys(self, start: int) -> None:
-        """Raise AssertionError if a change from ``overwritten[start]`` on has removed or moved a key.
+    def list_handles(self, value: Any) -> list[Any]:
+        """Return the handles in a received value at any depth, opening each container once per message."""
+        contents = self._list_contents(value, self._opened)
+        return [item for item in contents if isinstance(type(item), Mirror)]
 
-        ``==`` skips the rest of a dictionary or a set that is emptied while it is compared. A loop
-        skips the rest of a list, so that must not shrink either.
-        """
-        for container, kind, items in self.overwritten[start:]:
-            old = items if kind is set else items[::2] if issubclass(kind, dict) else ()
-            has_shrunk = kind is list and list.__len__(container) < len(items)
-            if has_shrunk or (
-                old and not _are_same(old, list(kind.__iter__(container))[: len(old)])
-            ):
-                raise AssertionError(f"A {kind.__name__} has changed during a comparison.")
+    def list_changed_sizes(self, value: Any) -> list[tuple[int, int]]:
+        """Return the old and new size of each container in a value that was changed, not only reordered."""
+        inside, sizes = {*map(id, self._list_contents(value, set()))}, []
+        for container, kind, old in self.overwritten:
+            new = _list_items(container, kind)
+            if id(container) in inside and _count_items(old) != _count_items(new):
+                sizes.append((len(old), len(new)))
+        return sizes
+
+    def _list_contents(self, value: Any, opened: set[int]) -> list[Any]:
+        found = [value]
+        for item in found:  # it grows meanwhile
+            kind = type(item)
+            if kind in _ATOM_TYPES or id(item) in opened:
+                continue
+            opened.add(id(item))
+            if shared := self._shared.get(self._numbers.get(id(item), 0)):
+                found += shared.items
+            elif kind is tuple or kind is frozenset:
+                found += item
+        return found
 
     def check_loops(self, start: int) -> None:
-        """Likewise, if an element may have shortened the list that this side is looping over."""
+        """Raise AssertionError if a change from ``overwritten[start]`` on may have cut a loop short.
+
+        An element could otherwise remove the others from the list whose elements this side is checking.
+        """
         for container, kind, items in self.overwritten[start:]:
             has_shrunk = kind is list and list.__len__(container) < len(items)
             if has_shrunk and any(isinstance(type(item), Mirror) for item in items):
@@ -458,12 +488,13 @@ class Codec:
 
     def decode(self, tokens: Iterable[str]) -> Any:
         """Return a message's value, and apply its changes. Malformed tokens raise any Exception."""
-        next_token = iter(tokens).__next__
+        next_token, self._opened = iter(tokens).__next__, set()
         value = self._read(next_token)
         while (number := self._read(next_token)) is not None:
             shared, items = self._shared[number], self._read_tuple(next_token)
             if shared.items != ():
                 self.overwritten.append((shared.container, shared.kind, shared.items))
+                self.change_count += 1
             _replace_items(shared.container, shared.kind, items)
             shared.items = _list_items(shared.container, shared.kind)
         for number in self._read_tuple(next_token):

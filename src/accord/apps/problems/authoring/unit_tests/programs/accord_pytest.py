@@ -97,7 +97,8 @@ def describe_tests(files: list[str], modules: list[str]) -> dict[str, Any]:
             else ""
         )
         tests.append([node_id, outcome, "".join(filter(str.isprintable, message)), obstacle])
-    return {"tests": tests, **reference}
+    has_methods = any(accord_analysis.defines_methods(tree) for _, tree in _parse_modules(modules))
+    return {"tests": tests, "has_methods": has_methods, **reference}
 
 
 def _parse(path: Path) -> ast.Module:
@@ -107,16 +108,22 @@ def _parse(path: Path) -> ast.Module:
         return ast.Module([], [])
 
 
+def _parse_modules(packages: list[str]) -> list[tuple[Any, ast.Module]]:
+    return [
+        (module, _parse(Path(str(module.__file__))))
+        for name, module in list(sys.modules.items())
+        if name.partition(".")[0] in packages and getattr(module, "__file__", None)
+    ]
+
+
 def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
     """Split the names that ``import *`` gives the tests into the reference's own, and those of libraries."""
     used = tests.list_undefined()
     names: set[str] = set()
     imports: dict[str, str] = {}
-    for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] not in modules or not getattr(module, "__file__", None):
-            continue
+    for module, tree in _parse_modules(modules):
         names |= used & vars(module).keys()
-        for node in _parse(Path(str(module.__file__))).body:
+        for node in tree.body:
             origin = getattr(node, "module", None) or ""
             if isinstance(node, ast.Import):
                 lines = {
