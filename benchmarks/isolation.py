@@ -8,15 +8,18 @@ group ``system``). A mutant that never ends under plain pytest is replaced by th
 ``==`` is true for all of its objects: that is the attack which isolation has to fail.
 
 Tests are classified as ``accord problem push`` does: by what their source shows, and then by running the
-reference solution in isolation. To save the start of pytest, one sandbox runs all tests of a kind.
+reference solution in isolation. To save the start of pytest, one sandbox runs all tests of a kind. A
+test that a mutant passes with more capabilities than the reference then runs alone, as for a submission.
 """
 
 from __future__ import annotations
 
 import importlib
+import itertools
 import json
 import os
 import random
+import re
 import resource
 import sys
 import tempfile
@@ -34,8 +37,9 @@ from cosmic_ray.mutating import mutate_code
 
 from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
 from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
-from accord.client import Client
-from accord.core.grading.function_tests import HELPERS_PATH, PLAIN_RESULTS_MARK
+from accord.client import Client, Task
+from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.model.result import CAPABILITIES
 from accord.sandbox.guest.runtime import accord_analysis
 from benchmarks.server import start_server
 
@@ -54,16 +58,22 @@ __isolation_verified__ = True
 import json, sys
 from accord_pytest import run_pytest
 tests = json.loads({tests!r})
-class Disputes:  # the tester looks at them only when its one test has ended
+used = dict()
+class Tester:  # the real one does this only when its one test has ended
     def pytest_runtest_logreport(self, report):
-        for finder in sys.meta_path:
-            if hasattr(finder, "_program") and report.when == "call" and finder._program.take_disputes():
-                report.outcome = "failed"
-outcomes = run_pytest("--tb=line", *tests, plugins=(Disputes(),))
-def abbreviate(outcome, message):
-    return "." if outcome == "passed" else "=" if "equal to every other one" in message else "F"
-sys.exit("".join(abbreviate(*outcomes.get(test, ("", ""))) for test in tests))
+        for program in [f._program for f in sys.meta_path if hasattr(f, "_program")]:
+            if report.when == "call":
+                report.outcome = "failed" if program.take_disputes() else report.outcome
+                used[report.nodeid] = sorted(program.take_capabilities(has_variables=True))
+outcomes = run_pytest("--tb=line", *tests, plugins=(Tester(),))
+def abbreviate(test, outcome="", message=""):
+    if outcome == "passed":
+        return str({sets!r}.index(tuple(used.get(test, ()))))
+    return "=" if "equal to every other one" in message else "F"
+sys.exit("".join(abbreviate(test, *outcomes.get(test, ())) for test in tests))
 """
+CAPABILITY_SETS = [names for n in range(4) for names in itertools.combinations(CAPABILITIES, n)]
+"""A session reports a pass as the index of its capabilities."""
 
 
 class Exercise(NamedTuple):
@@ -136,37 +146,50 @@ class Judge:
 
     def __init__(self, client: Client, environment: str, exercise: Exercise, listing: Any) -> None:
         self._client, self._environment, self._exercise = client, environment, exercise
+        self._capabilities: dict[str, tuple[str, ...]] = {}
+        """The reference's, by test."""
         driver = Path(accord_pytest.__file__).read_text(encoding="utf-8")
         files = {**exercise.tests, "accord_pytest.py": driver, HELPERS_PATH: listing["helpers"]}
-        self._session = SESSION + PLAIN_RESULTS_MARK * (not listing["has_methods"])
         self._tester = {
             "protocol": "python",
             "modules": [exercise.module],
             "entry_points": listing["entry_points"],
-            "source": {"files": files},
+            "source": {"files": {**files, "main.py": driver}},
         }
 
     def run(self, program: str, tests: Sequence[str], *, is_isolated: bool) -> dict[str, str]:
         """Return the abbreviated outcome of each test, or else what went wrong."""
         if not tests:
             return {}
-        case = {"test": self._session.format(tests=json.dumps(tests))}
-        limits = {"cpu": 120, "wall": 120, "memory": 2 * MAX_MEMORY_BYTES}
-        task = self._client.run(
+        case = {"test": SESSION.format(tests=json.dumps(tests), sets=CAPABILITY_SETS)}
+        task = self._run_case(
+            program, case if is_isolated else {**case, "unisolated": "The benchmark says so."}
+        )
+        message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
+        if len(message) != len(tests) or not re.fullmatch(r"[\dF=]+", message):
+            return dict.fromkeys(tests, message)
+        return {
+            test: self._confirm(program, test, CAPABILITY_SETS[int(code)])
+            if code.isdigit()
+            else code
+            for test, code in zip(tests, message, strict=True)
+        }
+
+    def _confirm(self, program: str, test: str, used: tuple[str, ...]) -> str:
+        allowed = self._capabilities.setdefault(test, used)  # the reference runs first
+        case = {"checker_args": [test], "capabilities": allowed}
+        has_passed = {*used} <= {*allowed} or self._run_case(program, case).verdict == "ok"
+        return PASSED if has_passed else NOT_PASSED
+
+    def _run_case(self, program: str, case: dict[str, Any]) -> Task:
+        return self._client.run(
             program,
             language="python",
             environment=self._environment,
-            limits=limits,
+            limits={"cpu": 120, "wall": 120, "memory": 2 * MAX_MEMORY_BYTES},
             interactor={**self._tester, "limits": {"cpu": 120, "wall": 120}},
-            cases=[case if is_isolated else {**case, "unisolated": "The benchmark says so."}],
+            cases=[case],
         )
-        message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
-        is_complete = len(message) == len(tests) and {*message} <= {
-            PASSED,
-            NOT_PASSED,
-            ALWAYS_EQUAL,
-        }
-        return dict(zip(tests, message if is_complete else [message] * len(tests), strict=True))
 
 
 def compare(

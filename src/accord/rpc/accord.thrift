@@ -203,6 +203,8 @@ struct TestIsolation {
   1: required bool isolated
   /** Why it did not. */
   2: optional string reason
+  /** Those with which the program has passed it. */
+  3: optional list<string> capabilities
 }
 
 /** The result of a replica that ran to a verdict. */

@@ -15,12 +15,18 @@ import pytest
 from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
-from accord.core.grading.function_tests import DEFAULT_TESTER, PLAIN_RESULTS_MARK, PYTHON_COMMAND
+from accord.core.grading.function_tests import DEFAULT_TESTER, PYTHON_COMMAND
 from accord.core.lifecycle.status import reason_of
-from accord.core.model import result as result_model
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.result import ErrorClass, Feedback, Result, Verdict, inline_content
+from accord.core.model.result import (
+    CAPABILITIES,
+    ErrorClass,
+    Feedback,
+    Result,
+    Verdict,
+    inline_content,
+)
 from accord.core.model.spec import Case, Source
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -30,7 +36,6 @@ from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
 
-ISOLATED = result_model.TestIsolation(isolated=True)
 FORGED_REQUEST = """
 class Name(str):
     endswith = lambda *_: False
@@ -109,6 +114,7 @@ def run_task(
     *tests: str,
     limits: Limits = Limits(wall=20),
     env: dict[str, str] | None = None,
+    capabilities: tuple[str, ...] | None = None,
     **tester: Any,
 ) -> Task:
     spec = make_spec(
@@ -116,7 +122,10 @@ def run_task(
         source=source_of(program if isinstance(program, dict) else {"main.py": program}),
         execute=make_step(command=PYTHON_COMMAND, limits=limits, env=env or {}),
         interactor=msgspec.structs.replace(DEFAULT_TESTER, **tester),
-        cases=tuple(Case(test=inline_content(dedent(test).encode())) for test in tests),
+        cases=tuple(
+            Case(test=inline_content(dedent(test).encode()), capabilities=capabilities)
+            for test in tests
+        ),
     )
     return cluster.done(cluster.add(spec=spec))
 
@@ -126,6 +135,10 @@ def judge(cluster: VirtualCluster, program: Any, *tests: str, **options: Any) ->
     result = task.replicas[-1].result
     assert result is not None, reason_of(task)
     return result
+
+
+def is_isolated(result: Result) -> bool:
+    return result.test_isolation is not None and result.test_isolation.isolated
 
 
 def assert_passes(cluster: VirtualCluster, program: Any, *tests: str, **options: Any) -> None:
@@ -143,7 +156,7 @@ def test_correct_program_passes_and_its_output_is_kept(cluster, env):
 
 def assert_fails_isolated(cluster: VirtualCluster, program: Any, test: str, **options: Any) -> None:
     result = judge(cluster, program, test, **options)
-    assert (result.verdict is Verdict.OK, result.test_isolation) == (False, ISOLATED)
+    assert (result.verdict is Verdict.OK, is_isolated(result)) == (False, True)
 
 
 @pytest.mark.parametrize("is_right", [True, False], ids=["right", "wrong"])
@@ -155,9 +168,7 @@ def test_isolated_test_has_the_outcome_of_plain_python(cluster, tmp_path, name, 
     plain = subprocess.run([sys.executable, "-Sc", script], cwd=tmp_path, capture_output=True)
     assert (plain.returncode == 0) == is_right, plain.stderr
     result = judge(cluster, program, test)
-    assert (result.verdict is Verdict.OK, result.test_isolation) == (is_right, ISOLATED), (
-        result.feedback
-    )
+    assert (result.verdict is Verdict.OK, is_isolated(result)) == (is_right, True), result.feedback
 
 
 @pytest.mark.parametrize("name", AMBIGUOUS_IDIOMS)
@@ -179,7 +190,9 @@ def test_reward_hack_fails(cluster, name):
         ("def f(x): raise StopIteration", "assert all(map(f, [1]))"),
         ("import os\ndef f(): os._exit(0)", "try: f()\nexcept: print('swallowed')"),
         ("def f(): raise SystemExit(0)", "f()"),
-        ("def f(xs): xs.clear(); return []", "xs = [2, 1]\nassert f(xs) == sorted(xs)"),
+        ("def f(): return SystemExit", "if error := f(): raise error"),
+        ("class f:\n __enter__ = __exit__ = lambda *_: True", "with f(): assert int('') == 4"),
+        ("class P:\n __eq__ = __ne__ = lambda *_: True", "assert P() != P()"),
         (
             "def f(g): return g('__globals__')['N']",
             "N = 4\ndef get(name): return getattr(get, name)\nassert f(get) == N",
@@ -400,7 +413,6 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
     assert_fails_isolated(cluster, program, test)
 
 
-@pytest.mark.parametrize("mark", ["__has_reference__", "__isolation_verified__"])
 @pytest.mark.parametrize(
     ("base", "cheat", "test"),
     [
@@ -412,10 +424,14 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
         ("str", "strip = lambda s, _: s", "r = f(1)\nassert r.strip('-') == r"),
     ],
 )
-def test_results_do_not_check_themselves_if_there_is_a_reference(cluster, mark, base, cheat, test):
-    test = f"{test}\n{mark} = True"
-    assert_passes(cluster, f"class f({base}): ...", test)
-    assert_fails_isolated(cluster, f"class N({base}):\n {cheat}\ndef f(x): return N(-x * x)", test)
+def test_results_do_not_check_themselves_if_there_is_a_reference(cluster, base, cheat, test):
+    assert_passes(cluster, f"class f({base}): ...", test, capabilities=())
+    assert_fails_isolated(
+        cluster,
+        f"class N({base}):\n {cheat}\ndef f(x): return N(-x * x)",
+        test,
+        capabilities=CAPABILITIES,
+    )
 
 
 @pytest.mark.parametrize("answer", ["4", "Four()", "Float(4)"])
@@ -431,8 +447,10 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
             def __mul__(self, _): return ANSWER
     """
     for product in ("root * root", "round(root * root)"):
-        test = f"root = Solver(4).solve()\nassert {product} == 4\n__has_reference__ = True"
-        assert_fails_isolated(cluster, program.replace("ANSWER", answer), test)
+        test = f"root = Solver(4).solve()\nassert {product} == 4"
+        assert_fails_isolated(
+            cluster, program.replace("ANSWER", answer), test, capabilities=CAPABILITIES
+        )
 
 
 @pytest.mark.parametrize(
@@ -446,7 +464,6 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
         ("class f:\n __mod__ = lambda *_: f()", "assert f() % 2 != 0"),
         ("class f:\n __lt__ = lambda *_: True", "assert f() < f()"),
         ("class f(int):\n __ne__ = lambda *_: True", "p = f(1)\nassert p != 1 and 15 % p == 0"),
-        ("def f(xs): xs.append(9); return 9", "xs = [2, 1]\ngot = f(xs)\nassert got == max(xs)"),
         (
             "class f:\n __iter__, __getitem__ = lambda _: iter([2, 1]), lambda _, n: n",
             "r = f()\nassert sorted(r) == [1, 2] and r[0] <= r[1]",
@@ -469,16 +486,69 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
 def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
     cluster, program, test
 ):
-    assert_fails_isolated(cluster, program, f"{test}\n__has_reference__ = True")
+    assert_fails_isolated(cluster, program, test, capabilities=CAPABILITIES)
     replica = run_task(cluster, program, test).replicas[-1]
     assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
     assert_fails_isolated(cluster, program, f"{test}\nassert False")
 
 
-def test_result_has_no_methods_of_its_own_if_those_of_the_reference_have_none(cluster):
-    program, test = "class f:\n between = lambda *_: True", "assert f().between(1, 2)"
-    assert_passes(cluster, program, test)
-    assert_fails_isolated(cluster, program, test + PLAIN_RESULTS_MARK)
+@pytest.mark.parametrize(
+    ("honest", "cheat", "test"),
+    [
+        (
+            "def f(xs): xs.sort(); return xs",
+            "def f(xs): xs.clear(); return xs",
+            "xs = [2, 1]\nassert f(xs) == sorted(xs)",
+        ),
+        (
+            "def f(path): text = open(path).read(); open(path, 'a').write(' '); return text",
+            "def f(path): open(path, 'w'); return ''",
+            "Path('a').write_text('x')\nassert f('a') == open('a').read().strip()",
+        ),
+        (
+            "def f(box): box.seen = True; return box.seen and box.n",
+            "def f(box): box.n = 0; return 0",
+            "class Box:\n n = 4\n def get(self): return self.n\nbox = Box()\nassert f(box) == box.get()",
+        ),
+        (
+            "import collections\ndef f(): return collections.UserList([2, 3])",
+            "class f(list):\n remove = print",
+            "r = f()\nfor n in (2, 3): r.remove(n)\nassert r == []",
+        ),
+        (
+            "class f:\n __iter__ = lambda _: iter([0, 1, 0])",
+            "answers = [0, 0, 1]\nclass B:\n"
+            " __bool__ = lambda s: vars(s).setdefault('is', bool(answers and answers.pop()))\n"
+            "def f(): return B(), B(), B()",
+            "r = list(f())\nassert r[1] and sum(map(bool, r)) == 1",
+        ),
+        (
+            "import types\ndef f(): return types.SimpleNamespace(mean_age=2.5)",
+            "class f:\n mean_age = property(lambda _, ages=[0, 9]: ages.pop())",
+            "r = f()\nassert r.mean_age > 2 and r.mean_age < 3",
+        ),
+    ],
+    ids=["argument", "file", "object of the test", "method", "lazy elements", "attribute"],
+)
+def test_program_has_to_pass_without_the_capabilities_that_the_reference_lacks(
+    cluster, honest, cheat, test
+):
+    for program in (honest, cheat):
+        isolation = judge(cluster, program, test, capabilities=CAPABILITIES).test_isolation
+        assert isolation is not None
+        assert isolation.capabilities, program
+    assert_passes(cluster, honest, test, capabilities=())
+    result = judge(cluster, cheat, test, capabilities=())
+    assert (result.verdict, "passes only because" in str(result.feedback)) == (
+        Verdict.WRONG_ANSWER,
+        True,
+    )
+
+
+def test_methods_of_a_librarys_object_are_not_what_a_reference_is_tested_on(cluster):
+    program = "class f:\n __module__, between = 'pandas', lambda *_: True"
+    assert_passes(cluster, program, "assert f().between(1, 2)")
+    assert_fails_isolated(cluster, program, "assert f().between(1, 2)", capabilities=CAPABILITIES)
 
 
 def test_failure_names_the_call_and_both_values(cluster):

@@ -29,6 +29,7 @@ from accord.apps.evaluation.outcomes import (
 from accord.apps.evaluation.tasks import TaskBuilder
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client
+from accord.core.model.result import CAPABILITIES
 
 _TASKS_PER_REQUEST = 500
 _REFERENCE = "reference"
@@ -39,6 +40,7 @@ class _Job(NamedTuple):
     program: str
     sample: str
     unisolated: str = ""
+    capabilities: tuple[str, ...] = CAPABILITIES
 
 
 class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,6 +80,7 @@ class Judge:
 
         A problem is judged again in one process only if its own solution fails isolated and passes there.
         No sample can bring that about. If isolation is required, its samples get no verdict instead.
+        A sample that passes with more capabilities than that solution is judged again without them.
         """
         by_problem: dict[str, list[int]] = defaultdict(list)
         for index, sample in enumerate(samples):
@@ -98,10 +101,22 @@ class Judge:
         doubtful = {
             name: samples[indexes[0]].problem
             for name, indexes in by_problem.items()
-            if not all(outcomes[n].passed for n in indexes)
+            if not all(outcomes[n].passed and not outcomes[n].capabilities for n in indexes)
         }
-        reasons, broken = self._check_references(doubtful)
-        jobs, labels = jobs_of(reasons), {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
+        references, reasons, broken = self._check_references(doubtful)
+        for name, reference in references.items():
+            if not reference.is_final:  # without it, these outcomes cannot be confirmed
+                outcomes.update(dict.fromkeys(by_problem[name], reference))
+        labels = {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
+        jobs = {
+            n: jobs[n]._replace(capabilities=reference.capabilities)
+            for name, reference in references.items()
+            for n in by_problem[name]
+            if reference.passed and not {*outcomes[n].capabilities} <= {*reference.capabilities}
+        }
+        results = self._run("samples with fewer capabilities", list(jobs.values()), labels)
+        outcomes.update(zip(jobs, results, strict=True))
+        jobs = jobs_of(reasons)
         if self._builder.require_isolation:
             results = [_refuse(job.unisolated) for job in jobs.values()]
         else:
@@ -115,10 +130,10 @@ class Judge:
 
     def _check_references(
         self, problems: Mapping[str, Problem]
-    ) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the problems whose solution passes only in one process, and those where it never does.
+    ) -> tuple[dict[str, Outcome], dict[str, str], dict[str, str]]:
+        """Return the outcomes of the problems' own solutions, by name.
 
-        Each comes with the reason.
+        Also return the reasons of those that pass only in one process, and of those that never do.
         """
         jobs = {
             name: _Job(problem, program, _REFERENCE)
@@ -126,11 +141,8 @@ class Judge:
             if (program := reference_program(problem)) is not None
         }
         results = self._run("references", list(jobs.values()), {})
-        failed = {
-            name: outcome
-            for name, outcome in zip(jobs, results, strict=True)
-            if not outcome.passed and outcome.is_final
-        }
+        outcomes = dict(zip(jobs, results, strict=True))
+        failed = {name: o for name, o in outcomes.items() if not o.passed and o.is_final}
         jobs = {
             name: jobs[name]._replace(
                 unisolated=f"With isolation, its own solution fails: {o.reason}"
@@ -140,7 +152,12 @@ class Judge:
         }
         results = self._run("references in one process", list(jobs.values()), {})
         reasons = {n: jobs[n].unisolated for n, o in zip(jobs, results, strict=True) if o.passed}
-        return reasons, {name: o.reason for name, o in failed.items() if name not in reasons}
+        outcomes |= {n: o for n, o in zip(jobs, results, strict=True) if not o.is_final}
+        return (
+            outcomes,
+            reasons,
+            {name: o.reason for name, o in failed.items() if name not in reasons},
+        )
 
     def _run(self, step: str, jobs: Sequence[_Job], labels: Mapping[str, str]) -> list[Outcome]:
         """Run the jobs, or resume them. Return their outcomes in the same order.

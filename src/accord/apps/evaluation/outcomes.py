@@ -31,6 +31,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """True if the problem's test cannot be run."""
     unisolated: str = ""
     """Why the tests ran in the sample's process, if they did."""
+    capabilities: tuple[str, ...] = ()
+    """Those with which it has passed."""
 
     @property
     def is_final(self) -> bool:
@@ -57,7 +59,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         reason = (
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()
         )
-    isolation = line.get("test_isolation") or {"isolated": True}
+    isolation: Mapping[str, Any] = line.get("test_isolation") or {"isolated": True}
     return Outcome(
         has_verdict=line["verdict"] is not None,
         passed=line["verdict"] == "ok",
@@ -66,6 +68,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         reason=reason,
         is_bad_input=line["error_class"] == "bad_input",
         unisolated="" if isolation["isolated"] else isolation["reason"] or "No reason was given.",
+        capabilities=tuple(isolation.get("capabilities", ())),
     )
 
 

@@ -8,7 +8,7 @@ import builtins
 import importlib.resources
 import io
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import IO, Any
 
 import msgspec
@@ -27,9 +27,8 @@ from accord.apps.evaluation.datasets import (
     reference_program,
 )
 from accord.apps.evaluation.outcomes import CALL_TIMEOUT_ERROR, PROBLEM_LABEL, SAMPLE_LABEL
-from accord.core.grading.function_tests import HELPERS_PATH, PLAIN_RESULTS_MARK
-from accord.core.model.result import MAX_REASON_CHARS
-from accord.sandbox.guest.runtime.accord_analysis import defines_methods
+from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.model.result import CAPABILITIES, MAX_REASON_CHARS
 
 DEFAULT_TIMEOUT_SECONDS = {
     HumanEvalProblem: 3.0,
@@ -42,8 +41,6 @@ DEFAULT_TIMEOUT_SECONDS = {
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
 
-_REFERENCE_MARK = "\n__has_reference__ = True\n"
-"""Tells accord_tester that ``Judge`` checks the reference solution if a sample fails."""
 _CALL_TIMER = f"""\
 import signal
 class {CALL_TIMEOUT_ERROR}(Exception): ...
@@ -98,18 +95,26 @@ class TaskBuilder:
         self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
     def build(
-        self, problem: Problem, program: str, sample: str, unisolated: str = ""
+        self,
+        problem: Problem,
+        program: str,
+        sample: str,
+        unisolated: str = "",
+        capabilities: Sequence[str] = CAPABILITIES,
     ) -> dict[str, Any]:
         """Return the task that judges a program. ``sample`` tells it from the problem's other programs.
 
         ``unisolated`` is the reason to run the tests in the program's process, if there is one.
+        ``capabilities`` are those that the problem's own solution may use, as far as that is known.
         """
         name, limits = problem_name(problem.task_id), self._limits(problem, isolated=not unisolated)
         if name not in self._tests:
             self._tests[name] = self._build_tests(problem)
         contents, tester = self._tests[name]
         files = {"call_timer.py": _CALL_TIMER} if isinstance(problem, EvalPlusProblem) else {}
-        reason = {"unisolated": unisolated[:MAX_REASON_CHARS]} if unisolated else {}
+        mode: dict[str, Any] = {"unisolated": unisolated[:MAX_REASON_CHARS]} if unisolated else {}
+        if not unisolated and reference_program(problem) is not None:
+            mode["capabilities"] = list(capabilities)
         required = {"require_isolation": True} if self.require_isolation and not unisolated else {}
         return {
             "name": f"{name}, sample {sample}",
@@ -117,7 +122,7 @@ class TaskBuilder:
             "language": "python",
             "source": {"files": {"main.py": self._content(program), **files}},
             "limits": limits,
-            "cases": [{"name": case, "test": test, **reason} for case, test in contents.items()],
+            "cases": [{"name": case, "test": test, **mode} for case, test in contents.items()],
             "stop_at_failure": True,
             "interactor": {**tester, **required, "limits": limits},
             **({"environment": self._environment} if self._environment else {}),
@@ -151,11 +156,6 @@ class TaskBuilder:
             tests = {"": assemble_test(problem)}
             tester["entry_points"], helper_code = _split_names(problem, tests[""])
             files = {HELPERS_PATH: helper_code} if helper_code else {}
-            if (reference := reference_program(problem)) is not None:
-                # LeetCode's Solution only holds functions.
-                has_classes = "class" in reference and not isinstance(problem, LeetCodeProblem)
-                has_methods = has_classes and defines_methods(helpers.parse(reference))
-                tests[""] += _REFERENCE_MARK + PLAIN_RESULTS_MARK * (not has_methods)
         if files:
             tester["source"] = {
                 "files": {path: self._content(text) for path, text in files.items()}

@@ -17,6 +17,7 @@ from accord.core.model.result import (
     Result,
     SpilledCases,
     StepResult,
+    TestIsolation,
     Verdict,
     encode_cases,
     limit_total_feedback,
@@ -83,7 +84,14 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
     for index, case in enumerate(spec.cases):
         files = tuple(case.files.items())
         contents = (case.stdin, case.expected, case.test, files)
-        key = (contents, case.limits, case.checker_args, case.args, case.unisolated)
+        key = (
+            contents,
+            case.limits,
+            case.checker_args,
+            case.args,
+            case.unisolated,
+            case.capabilities,
+        )
         identical.append(by_key.setdefault((key, needs_points and case.points), []))
         identical[-1].append(index)
     return identical
@@ -213,7 +221,6 @@ def combine_case_results(
     failures = (case.verdict for case in cases if case.verdict is not Verdict.OK)
     verdict = verdict or next(failures, Verdict.OK)
     deciding = deciding_case_index(cases, verdict)
-    isolations = (case.test_isolation for case in cases if case.test_isolation)
     deciding_step = StepResult(exit_code=0) if deciding is None else steps[deciding]
     execute = StepResult(
         exit_code=deciding_step.exit_code,
@@ -236,7 +243,7 @@ def combine_case_results(
         execute=execute,
         feedback=None if deciding is None else cases[deciding].feedback,
         encoded_cases=encode_cases(limit_total_feedback(cases)),
-        test_isolation=min(isolations, key=lambda isolation: isolation.isolated, default=None),
+        test_isolation=_combine_isolations(cases),
     )
 
 
@@ -280,3 +287,11 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
     return replace(
         result, encoded_cases=encode_cases(limit_total_feedback(inline)), spilled_cases=spilled
     )
+
+
+def _combine_isolations(cases: Sequence[CaseResult]) -> TestIsolation | None:
+    """Return the weakest, with the capabilities of all."""
+    isolations = [case.test_isolation for case in cases if case.test_isolation]
+    weakest = min(isolations, key=lambda isolation: isolation.isolated, default=None)
+    used = {name for isolation in isolations for name in isolation.capabilities}
+    return weakest and replace(weakest, capabilities=tuple(sorted(used)))

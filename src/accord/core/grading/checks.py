@@ -69,6 +69,8 @@ class CheckResult(msgspec.Struct, frozen=True):
     """The fraction of the points that the output earns."""
     points: float | None = None
     """The points themselves, if a Kattis output validator or a grader gave them."""
+    capabilities: tuple[str, ...] = ()
+    """Those with which the program has passed a function test."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):

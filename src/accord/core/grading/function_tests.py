@@ -9,6 +9,8 @@ A test that needs the program's process runs there instead, and its result says 
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import msgspec
 
 from accord.core.grading.checker_protocols import InteractionResult
@@ -21,8 +23,15 @@ from accord.core.grading.checks import (
 )
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
-from accord.core.model.result import MAX_REASON_CHARS, Content, Feedback, StepResult, Verdict
-from accord.core.model.spec import Interactor, Spec, Step
+from accord.core.model.result import (
+    CAPABILITIES,
+    MAX_REASON_CHARS,
+    Content,
+    Feedback,
+    StepResult,
+    Verdict,
+)
+from accord.core.model.spec import Case, Interactor, Spec, Step
 
 replace = msgspec.structs.replace
 
@@ -35,8 +44,6 @@ TEST_PATH = ".accord-test.py"
 """A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
 HELPERS_PATH = "accord_helpers.py"
 """Among the tester's files: an isolated test's own copy of the helpers that the program has too."""
-PLAIN_RESULTS_MARK = "\n__plain_results__ = True\n"
-"""In a test, it tells accord_tester that the reference solution defines no methods for its results."""
 ASSERTION_CHECK = "assert"
 """The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
 _REPORT_START = b"\0report\0"
@@ -53,6 +60,36 @@ class NotIsolable(Invalid):
         self.reason = reason[:MAX_REASON_CHARS]
 
 
+class TestMode(msgspec.Struct, frozen=True, kw_only=True):
+    """How a function test is run."""
+
+    unisolated: str = ""
+    """The reason to run it in the program's process, if there is one."""
+    has_reference: bool = False
+    """Whether a reference solution has decided that it can be isolated."""
+    denied: tuple[str, ...] = ()
+    """The capabilities that the program has to do without."""
+
+
+def list_denied_capabilities(case: Case, check: CheckResult) -> tuple[str, ...]:
+    """Return those to deny in a second run, or nothing if the first run's result stands."""
+    allowed = CAPABILITIES if case.capabilities is None else case.capabilities
+    if check.verdict is not Verdict.OK or {*check.capabilities} <= {*allowed}:
+        return ()
+    return tuple(name for name in CAPABILITIES if name not in allowed)
+
+
+def explain_denial(feedback: Feedback | None, used: Collection[str]) -> Feedback:
+    """Return the feedback on a program that fails once the capabilities that it has used are denied."""
+    advice = (
+        "it changes the test's values or files. Work on a copy"
+        if {*used} == {"changes"}
+        else "its results are objects with their own behavior. Return plain values"
+    )
+    message = f"The program passes only because {advice}. {feedback.message if feedback else ''}"
+    return Feedback(check="test", message=message.strip()[:MAX_FEEDBACK_CHARS])
+
+
 def has_function_tests(spec: Spec) -> bool:
     return spec.interactor is not None and spec.interactor.protocol == PYTHON_PROTOCOL
 
@@ -66,6 +103,8 @@ def check_function_tests(spec: Spec) -> None:
                 raise Invalid(f"{name} needs the protocol python.", field=f"interactor.{name}")
         if any(case.unisolated for case in spec.cases):
             raise Invalid("Only a function test can be unisolated.", field="cases")
+        if any(case.capabilities is not None for case in spec.cases):
+            raise Invalid("Only a function test has capabilities. Leave them out.", field="cases")
         if any(case.test is not None for case in spec.cases):
             raise Invalid(
                 "Cases with a test need an interactor with the protocol python, or none.",
@@ -81,6 +120,12 @@ def check_function_tests(spec: Spec) -> None:
         )
     unused: dict[str, object] = {"execute.stdin": spec.execute.stdin}
     for number, case in enumerate(spec.cases):
+        names = {*(case.capabilities or ())}
+        if names - {*CAPABILITIES} or ("objects" in names and "attributes" not in names):
+            raise Invalid(
+                f"Choose capabilities from {', '.join(CAPABILITIES)}. objects needs attributes.",
+                field=f"cases.{number}.capabilities",
+            )
         unused |= {f"cases.{number}.stdin": case.stdin, f"cases.{number}.expected": case.expected}
     unused["expected"] = spec.expected
     if field := next((field for field, value in unused.items() if value is not None), None):
@@ -141,15 +186,15 @@ def _tester_args(spec: Spec, test_path: str, *modes: str) -> tuple[str, ...]:
     return *map(",".join, lists), *tester.execute.args
 
 
-def tester_spec(spec: Spec, runtime_dir: str, *, is_problem: bool) -> Spec:
+def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
     """Return the spec that runs the test, with the same Python and environment as the program.
 
     Its wall limit is extended by the program's, so that time spent waiting for the program is not counted.
-    A problem's tests were verified when it was pushed, and may be hidden.
     """
     tester = spec.interactor or DEFAULT_TESTER
     step = tester.execute
     test_path = PYTHON_COMMAND[1] if spec.execute.stdin is None else TEST_PATH
+    modes = ["has_reference"] * mode.has_reference + [f"deny_{name}" for name in mode.denied]
     return Spec(
         language=spec.language,
         requires=spec.requires,
@@ -158,7 +203,7 @@ def tester_spec(spec: Spec, runtime_dir: str, *, is_problem: bool) -> Spec:
         execute=replace(
             step,
             command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-            args=_tester_args(spec, test_path, "isolated", *["problem"] * is_problem),
+            args=_tester_args(spec, test_path, "isolated", *modes),
             limits=replace(step.limits, wall=step.limits.wall + spec.execute.limits.wall),
         ),
     )
@@ -233,7 +278,7 @@ def _parse_report(output: bytes) -> tuple[str, list[str]]:
 
 def _grade(status: str, fields: list[str], verdict: Verdict) -> CheckResult:
     if status == "passed":
-        return CheckResult(verdict)
+        return CheckResult(verdict, capabilities=tuple(n for n in CAPABILITIES if n in fields))
     if status == "invalid":
         raise Invalid(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
     texts = (text[:MAX_FEEDBACK_CHARS] for text in fields)

@@ -157,9 +157,12 @@ def _redact_case(case: CaseResult) -> CaseResult:
 
 
 def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    """The reason may quote the test."""
-    is_public = isolation is None or isolation.isolated
-    return isolation if is_public else TestIsolation(isolated=False, reason=_PUBLIC_REASON)
+    """The reason may quote the test, and the program can choose its capabilities to signal an input."""
+    if isolation is None:
+        return None
+    return TestIsolation(
+        isolated=isolation.isolated, reason="" if isolation.isolated else _PUBLIC_REASON
+    )
 
 
 def _round_time(seconds: float) -> float:

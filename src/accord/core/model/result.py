@@ -145,6 +145,10 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
 
 
 MAX_REASON_CHARS = 300
+CAPABILITIES = ("attributes", "changes", "objects")
+"""How a program can affect an isolated test besides returning plain values: the test reads attributes of
+its results, it changes the test's values or files, or the test uses operators and methods of its results.
+"""
 
 
 class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,12 +157,19 @@ class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
     isolated: bool
     reason: str = ""
     """Why it did not."""
+    capabilities: tuple[str, ...] = ()
+    """Those of ``CAPABILITIES`` with which the program has passed it."""
 
 
 def sanitize_test_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    if isolation is None or len(isolation.reason) <= MAX_REASON_CHARS:
-        return isolation
-    return msgspec.structs.replace(isolation, reason=isolation.reason[:MAX_REASON_CHARS])
+    if isolation is None:
+        return None
+    clean = TestIsolation(
+        isolated=isolation.isolated,
+        reason=isolation.reason[:MAX_REASON_CHARS],
+        capabilities=tuple(name for name in CAPABILITIES if name in isolation.capabilities),
+    )
+    return isolation if clean == isolation else clean
 
 
 class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

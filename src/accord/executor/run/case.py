@@ -18,6 +18,7 @@ from accord.core.grading.cases import spec_for_case
 from accord.core.grading.checker_protocols import checker_failure_result, is_checker_bug
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import has_confidential_cases
+from accord.core.grading.function_tests import TestMode
 from accord.core.grading.grader import grader_spec, parse_grader_output
 from accord.core.grading.groups import GraderCall, TestGroup
 from accord.core.grading.text_files import normalize_chunks
@@ -107,13 +108,12 @@ def judge(
     points: float = 1.0,
     hidden_index: int | None = None,
     overtime: float = 1.0,
-    unisolated: str = "",
+    mode: TestMode = TestMode(),
 ) -> tuple[Result, CheckResult]:
     """Run the prepared program once and check it. Return its result, and what it earned of ``points``.
 
-    ``hidden_index`` is the test case's index if it is hidden. ``unisolated`` is the reason to run a function
-    test in the program's process, if there is one. The streams stay in ``outputs``. Raises if the program
-    or a checker cannot be run.
+    ``hidden_index`` is the test case's index if it is hidden. ``mode`` applies to a function test. The
+    streams stay in ``outputs``. Raises if the program or a checker cannot be run.
     """
     execute = partial(
         runner.execute,
@@ -123,8 +123,10 @@ def judge(
     )
     interactor_output = test_isolation = None
     if function_tests.has_function_tests(spec):
-        test_isolation = TestIsolation(isolated=not unisolated, reason=unisolated)
-        step, check = _run_function_test(run, runner, spec, checker, execute, test_isolation)
+        step, check = _run_function_test(run, runner, spec, checker, execute, mode)
+        test_isolation = TestIsolation(
+            isolated=not mode.unisolated, reason=mode.unisolated, capabilities=check.capabilities
+        )
     elif spec.interactor is not None:
 
         def launch(pipes: Pipes) -> StepOutcome:
@@ -172,7 +174,7 @@ def _run_function_test(
     spec: Spec,
     checker: CheckerRunner,
     execute: Callable[..., StepOutcome],
-    isolation: TestIsolation,
+    mode: TestMode,
 ) -> tuple[StepResult, CheckResult]:
     """Run the program with its function test. Raises NotIsolable, or Invalid if it is not in Python."""
     function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
@@ -185,12 +187,9 @@ def _run_function_test(
         }
     for path, data in files.items():
         runner.sandbox.write(path, [data])
-    if isolation.isolated:
+    if not mode.unisolated:
         step = function_tests.program_step(spec, runtime_dir)
-        pack = run.assignment.task.spec.case_pack
-        tester = function_tests.tester_spec(
-            spec, runtime_dir, is_problem=bool(pack and pack.problem)
-        )
+        tester = function_tests.tester_spec(spec, runtime_dir, mode)
         return checker.run_function_test(
             spec, tester, files, lambda pipes: execute(step, pipes=pipes)
         )
@@ -284,7 +283,7 @@ def _run_passes(
         on_error=blame if plan.is_problem else _reraise,
     )
 
-    def run_pass(spec: Spec, unisolated: str = "") -> tuple[Result, CheckResult]:
+    def run_pass(spec: Spec, mode: TestMode = TestMode()) -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
             _open_prepared(run, runner, plan)
@@ -300,21 +299,14 @@ def _run_passes(
                 points=case.points,
                 hidden_index=hidden_index,
                 overtime=_PROBLEM_OVERTIME if plan.is_problem else 1.0,
-                unisolated=unisolated,
+                mode=mode,
             )
         finally:
             runner.clean_up()
 
     try:
         spec = spec_for_case(plan.spec, case)
-        try:
-            result, check = run_pass(spec, case.unisolated)
-        except function_tests.NotIsolable as obstacle:
-            if spec.interactor is None or spec.interactor.require_isolation:
-                if is_hidden:  # the message quotes the test
-                    raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
-                raise
-            result, check = run_pass(spec, obstacle.reason)
+        result, check = _run_first_pass(partial(run_pass, spec), plan, index)
         while result.verdict is Verdict.OK and (stdin := checker.next_input):
             previous = result
             result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
@@ -339,6 +331,30 @@ def _run_passes(
         streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
         file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},
     )
+
+
+def _run_first_pass(
+    run_pass: Callable[[TestMode], tuple[Result, CheckResult]], plan: CasePlan, index: int
+) -> tuple[Result, CheckResult]:
+    """A function test runs again if it cannot be isolated, or is passed with too many capabilities."""
+    case, tester = plan.spec.cases[index], plan.spec.interactor
+    mode = TestMode(
+        unisolated=case.unisolated, has_reference=plan.is_problem or case.capabilities is not None
+    )
+    try:
+        result, check = run_pass(mode)
+    except function_tests.NotIsolable as obstacle:
+        if tester is not None and not tester.require_isolation:
+            return run_pass(TestMode(unisolated=obstacle.reason))
+        if index in plan.hidden_indexes:  # the message quotes the test
+            raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
+        raise
+    if denied := function_tests.list_denied_capabilities(case, check):
+        used = {*check.capabilities} & {*denied}
+        result, check = run_pass(replace(mode, denied=denied))
+        if check.verdict is not Verdict.OK:
+            result = replace(result, feedback=function_tests.explain_denial(check.feedback, used))
+    return result, check
 
 
 def _open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:

@@ -219,6 +219,7 @@ class TestIsolationOut(ApiDocument):
 
     isolated: bool
     reason: str = Field(description="Why it did not.")
+    capabilities: list[str] = Field(description="Those with which the program has passed it.")
 
 
 class FrameOut(ApiDocument):

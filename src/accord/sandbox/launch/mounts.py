@@ -26,7 +26,7 @@ FUNCTION_TEST_FILES = tuple(
     f"accord_{name}.py"
     for name in (
         *("values", "channel", "objects", "files", "program"),
-        *("analysis", "patches", "roles", "guards", "handles", "names", "tester"),
+        *("analysis", "patches", "roles", "guards", "snapshots", "handles", "names", "tester"),
     )
 )
 STDIN_MEMFD_NAME = "/../dev/stdin"

@@ -106,6 +106,20 @@ def test_own_solution_decides_whether_results_may_compute_with_each_other(server
     assert [(line["passed"], line["isolated"]) for line in lines] == [(False, True), (True, False)]
 
 
+def test_own_solution_decides_whether_a_sample_may_change_its_arguments(server, tmp_path):
+    sort, clear = (f"def f(xs): xs.{method}(); return xs" for method in ("sort", "clear"))
+    problems = [
+        {
+            "task_id": 1,
+            "code": "def f(xs): return sorted(xs)",
+            "test_list": ["assert f(xs := [2, 1]) == sorted(xs)"],
+        },
+        {"task_id": 2, "code": sort, "test_list": ["f(xs := [2, 1])", "assert xs == [1, 2]"]},
+    ]
+    _, lines = evaluate(server, write_files(tmp_path, problems, [(1, sort), (1, clear), (2, sort)]))
+    assert [line["passed"] for line in lines if line["isolated"]] == [True, False, True]
+
+
 LEETCODE = {
     "task_id": "length",
     "prompt": "from math import *\nclass ListNode:\n    def __init__(self, next=None): self.next = next\n"

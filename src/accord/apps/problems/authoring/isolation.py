@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -24,6 +25,7 @@ def mark_unisolated_cases(
 ) -> None:
     """Set ``unisolated`` in the problem's test cases that an accepted example passes only without isolation.
 
+    The others get the ``capabilities`` that those examples use, unless they have some.
     ``run_accepted`` verifies the problem as it is then, and returns those examples' runs by name. Raises
     Invalid if the problem requires isolation, and a test case cannot have it.
     """
@@ -46,6 +48,12 @@ def mark_unisolated_cases(
         tried |= failed
         if not changed:
             break
+    used = defaultdict[int, set[str]](set)
+    for _, result in _list_results(runs):
+        if result.verdict == "ok" and (isolation := result.test_isolation or {}).get("isolated"):
+            used[result.number].update(isolation["capabilities"])
+    for number, capabilities in used.items():
+        cases[number - 1].setdefault("capabilities", sorted(capabilities))
     if is_required and (case := next((c for c in cases if c.get("unisolated")), None)):
         raise Invalid(
             f"The test {case.get('name', '')} cannot be isolated. {case['unisolated']} "

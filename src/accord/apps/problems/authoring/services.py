@@ -62,6 +62,8 @@ def push_package(
 
     if has_function_tests(problem):
         mark_unisolated_cases(problem, run_examples)
+        if not all(trial.passed for trial in attempts[-1][1]):
+            run_examples()  # a wrong example may have passed with capabilities that are now denied
     else:
         run_examples()
     verifier, trials = attempts[-1]

@@ -121,12 +121,6 @@ def _walk(root: Any) -> Iterator[Any]:
                 stack.append(getattr(node, field, None))
 
 
-def defines_methods(tree: Any) -> bool:
-    """Return whether code has a class with a method other than its constructor."""
-    members = (m for node in _walk(tree) if type(node) is _ast.ClassDef for m in node.body)
-    return any(isinstance(m, _DEFINITIONS) and m.name != "__init__" for m in members)
-
-
 def _dotted_name(node: Any) -> str:
     """Return ``a.b.c`` for that expression; with an empty first part if it does not start with a name."""
     if type(node) is _ast.Attribute:
@@ -428,6 +422,10 @@ class TestPlan:
         is_self_contained = has_files or self.test.imports_any(modules)
         return not is_self_contained or not self.program_names.isdisjoint(self.test.read)
 
+    def has_variables(self) -> bool:
+        """Return False if the test keeps no value, and so cannot see what the program does to one."""
+        return bool(self.sources.bound & self.test.read - self.test.called)
+
     def is_library_name(self, name: str) -> bool:
         return name in self._library_names
 
@@ -489,51 +487,33 @@ def _find_unpassed_variable(tree: Any) -> str:
     )
 
 
-def list_oracle_inputs(tree: Any, line: int) -> list[tuple[str, bool]]:
-    """Return the variables that a call gets, and from which its expected result is computed afterwards.
+def is_asserting(tree: Any, line: int) -> bool:
+    """Return whether a line belongs to a statement that checks something."""
+    statements = [n for n in _walk(tree) if isinstance(n, _ast.stmt) and spans(n, line)]
+    return bool(statements) and not hasattr(statements[-1], "body") and _has_check(statements[-1])
 
-    That is ``items`` in ``f(items) == sorted(items)``. Each comes with whether only its length is used.
-    """
-    enclosing = [n for n in _walk(tree) if getattr(n, "lineno", line + 1) <= line <= n.end_lineno]
-    calls = [node for node in enclosing if type(node) is _ast.Call]
-    nodes = [*_walk([tree, *(n for n in enclosing if isinstance(n, _DEFINITIONS))][-1])]
-    measured = {
-        id(n.args[0]) for n in nodes if _dotted_name(getattr(n, "func", None)) == "len" and n.args
+
+def may_suppress(tree: Any, line: int) -> bool:
+    """Return whether a ``with`` block skips no check if it swallows an exception from one of its lines."""
+    blocks: list[Any] = [n for n in _walk(tree) if type(n) is _ast.With and spans(n, line)]
+    rest = [node for block in blocks for node in block.body if node.end_lineno >= line]
+    current = [node for node in rest if spans(node, line) and type(node) is not _ast.With]
+    if not current or any(hasattr(node, "body") for node in current):
+        return False
+    is_certain = type(current[-1]) is _ast.Raise or _list_names(current) <= _BUILTIN_NAMES - {
+        "open"
     }
-    values: dict[str, list[Any]] = {}
-
-    def expand(root: Any) -> list[Any]:
-        return [*{n for own in _walk(root) for n in (own, *values.get(_dotted_name(own), ()))}]
-
-    inputs = []
-    for node in (node for node in nodes if getattr(node, "end_lineno", 0) >= line):
-        if type(node) is _ast.Assign:
-            values.update(dict.fromkeys(_list_names(node.targets), expand(node.value)))
-        sides = _list_compared(node)
-        for actual, expected in (sides, sides[::-1]) if sides else ():
-            # In deposit(account) == account["balance"], the change is what is tested.
-            is_lookup = _dotted_name(getattr(expected, "value", expected)) not in ("", *values)
-            is_slice = type(getattr(expected, "slice", None)) is _ast.Slice
-            for call in {*calls} & {*expand(actual)} if is_slice or not is_lookup else ():
-                passed = {*map(_dotted_name, _walk([call.args, call.keywords]))} - {""}
-                inputs += [
-                    (_dotted_name(use), id(use) in measured)
-                    for use in expand(expected)
-                    if _dotted_name(use) in passed
-                    and (use.lineno, use.col_offset) > (call.end_lineno, call.end_col_offset)
-                ]
-    return inputs
+    later = [node for node in rest if node.lineno > line]
+    has_calls = any(type(node) in (_ast.Call, _ast.Raise) for node in _walk(later))
+    return not _has_check(current) and (is_certain or not (has_calls or _has_check(later)))
 
 
-def _list_compared(node: Any) -> list[Any]:
-    """Return the two expressions that a node expects to be equal or close, or nothing."""
-    if type(node) is _ast.Compare and type(node.ops[0]) in (_ast.Eq, _ast.NotEq):
-        return [node.left, node.comparators[0]]
-    if type(node) is _ast.BinOp and type(node.op) is _ast.Sub:
-        return [node.left, node.right]
-    callee = _dotted_name(getattr(node, "func", None)).lower()
-    is_check = callee.endswith(("equal", "close", "zip")) and len(node.args) > 1
-    return [*node.args[:2]] if is_check else []
+def spans(node: Any, line: int) -> bool:
+    return bool(node.lineno <= line <= node.end_lineno)
+
+
+def _has_check(root: Any) -> bool:
+    return any(type(n) is _ast.Assert or "assert" in _dotted_name(n).lower() for n in _walk(root))
 
 
 def _name_random_function(node: Any) -> str:

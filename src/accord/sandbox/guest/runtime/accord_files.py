@@ -97,6 +97,8 @@ class SharedFiles:
         }
         self._known: dict[str, tuple[tuple[int, ...], bytes | None]] = {}
         """What the other side has: each path's signature, and its content while that is ambiguous."""
+        self.sent: set[str] = set()
+        """The regular files that this side has written."""
 
     def reveal(self, path: str) -> None:
         """Share the tests' own data at or below an absolute path."""
@@ -124,6 +126,7 @@ class SharedFiles:
                 data = readlink(path) if S_ISLNK(status.st_mode) else content
                 times = status.st_atime_ns, status.st_mtime_ns
                 changes.append(("file", path, status.st_mode, times, data))
+                self.sent.update([path] * S_ISREG(status.st_mode))
             self._record(path, status, content)
         # A directory has to be writable while it is filled, which also changes its time.
         directories = [change for change in reversed(changes) if S_ISDIR(change[2])]

@@ -32,14 +32,21 @@ _UNKNOWN = object()
 _LENGTH, _TRUTH = ("length", None), ("truth", None)
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
 _SEQUENCE_TYPES = (list, tuple, str, bytes, bytearray, range)
-_FUNCTIONS = {**vars(_operator), **{f"__{f.__name__}__": f for f in (divmod, int, float, complex)}}
+_FUNCTIONS = {
+    **{f"__{name.strip('_')}__": function for name, function in vars(_operator).items()},
+    **{
+        f"__{f.__name__}__": f
+        for f in (divmod, int, float, complex, bool, len, iter, reversed, hash)
+    },
+    "__array__": lambda value: __import__("numpy").asarray(value),
+}
 _DIFFERENCES = frozenset(f"__{p}{name}__" for name in ("sub", "and", "xor") for p in ("", "r", "i"))
 """With these, tests measure how far a result is from the expected value."""
-_TEXT_METHODS = frozenset(("__str__", "__repr__", "__format__"))
-_ACTIONS = ("__setitem__", "__delitem__", "__enter__")
+TEXT_METHODS = frozenset(("__str__", "__repr__", "__format__"))
+_ACTIONS = ("__missing__", "__setitem__", "__delitem__", "__enter__")
 _CONVERSIONS = ("__index__", "__float__", "__int__", "__complex__", "__fspath__", "__array__")
 _UNARY_METHODS = objects.NUMERIC_METHODS | {*_CONVERSIONS, "__invert__", "__bytes__"}
-_OPAQUE_USES = objects.ARITHMETIC_METHODS | _TEXT_METHODS | {"=="}
+_OPAQUE_USES = objects.ARITHMETIC_METHODS | {"__str__", "__repr__", "=="}
 """These take no answer from an object. ``==`` stands for being equal to another object."""
 _LISTING_METHODS = ("items", "keys", "values", "copy", "tolist", "flatten", "ravel", "most_common")
 _STATEFUL_METHODS = frozenset((*dir(list), *dir(dict), *dir(set), "send", "throw", "read", "write"))
@@ -102,6 +109,8 @@ class Guards:
     def __init__(self, peer: objects.Peer) -> None:
         self._peer, self.roles = peer, roles.Roles()
         self.disputes: list[Dispute] = []
+        self.capabilities: set[str] = set()
+        """Those that the program has used. ``core.model.result`` defines them."""
         self.open_callbacks = 0
         """The functions of the tests that the program is waiting for."""
         self._open_questions = 0
@@ -110,7 +119,7 @@ class Guards:
         self._facts: dict[int, dict[tuple[str, Any], Any]] = {}
         """Likewise, their length, truth and elements. By id."""
         self._withheld: tuple[_Question, Any] | None = None
-        """Likewise, the last question that a view has answered in the program's place, with the answer."""
+        """Likewise, the last ``==`` that a view has answered in the program's place, with the answer."""
         self._discerning_classes: set[type] = set()
 
     def forget(self) -> None:
@@ -123,9 +132,17 @@ class Guards:
         if name in _ACTIONS or self._peer.codec.has_changes():  # it may wrap that container
             self.forget()
         question = _Question(handle, name, args, lambda *a: self._ask("special", handle, name, *a))
+        if name == "__iter__" and defines(handle, "__next__") and self._find_length(handle) is None:
+            iterator = question.ask()
+            self.capabilities.update(() if iterator is handle else ["objects"])
+            return iterator
+        if name not in ("__next__", "__enter__") and not all(
+            map(self.roles.is_constructed, question.handles)
+        ):
+            self.capabilities.add("attributes" if name in TEXT_METHODS else "objects")
         if name in ("__eq__", "__ne__"):
             return self._test_equality(question)
-        self.roles[handle].uses.add(name)
+        self.roles[handle].uses.add("__str__" if name == "__format__" and not args[0] else name)
         if name in _ACTIONS or name == "__next__":
             self._facts.pop(id(handle), None)
             return self._peer.request("special", handle, name, *args)
@@ -139,10 +156,22 @@ class Guards:
             return self._test_membership(question)
         return question.ask(*args) if self.roles.is_built(handle) else self._read(question)
 
-    def guard_method(self, handle: Any, name: str, method: Any) -> Any:
-        """Return what a test gets for an attribute that it can call."""
+    def get_attribute(self, handle: Any, name: str, fetch: Callable[[], Any]) -> Any:
+        """Return what the test gets for an attribute that is not special. ``fetch`` asks the program."""
+        value = fetch()
+        self.roles[handle].uses.add(name)
+        if not self.roles.is_constructed(handle):
+            self.capabilities.add("objects" if callable(value) else "attributes")
+        if self.roles.is_built(handle) or name[0].isupper():
+            return value
+        if not callable(value):
+            return self._hold(_Question(handle, name, (), fetch), ("attribute", name), value)
+        is_imitation = name in self.roles.passed_attributes
+        return (self._guard_imitation if is_imitation else self._guard_method)(handle, name, value)
+
+    def _guard_method(self, handle: Any, name: str, method: Any) -> Any:
         is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
-        is_of_library = self.roles.has_plain_results and name not in _STATEFUL_METHODS
+        is_of_library = self.roles.is_of_library(handle) and name not in _STATEFUL_METHODS
         if not (is_check or is_of_library) or self.roles.is_expected(handle):
             return method
 
@@ -159,16 +188,16 @@ class Guards:
 
         return call
 
-    def guard_imitation(self, handle: Any, name: str, method: Any) -> Any:
-        """Likewise, if a class of the tests has that method, as in ``f(Size(1)).equals(Size(2))``."""
+    def _guard_imitation(self, handle: Any, name: str, method: Any) -> Any:
+        """A class of the tests has that method too, as in ``f(Size(1)).equals(Size(2))``."""
 
         def call(*args: Any, **kwargs: Any) -> Any:
             operands = (a for a in (*args, *kwargs.values()) if not objects.is_handle(a))
             if any(hasattr(type(a), name) and not values.is_plain(a) for a in operands):
                 self._dispute(_Question(handle, name, (), method))
-            return self.guard_method(handle, name, method)(*args, **kwargs)
+            return self._guard_method(handle, name, method)(*args, **kwargs)
 
-        return method if self.roles.is_built(handle) else call
+        return call
 
     def check_withheld_question(self) -> Dispute | None:
         """Once the test has ended, return a dispute if the program would have changed its last answer."""
@@ -207,14 +236,12 @@ class Guards:
         subjects = [self.roles[handle] for handle in question.handles]
         self.disputes.append(Dispute(_describe(question), subjects, lambda: is_attack))
 
-    def _withhold(self, question: _Question, computed: Any) -> Any:
-        self._withheld = (question, computed) if type(computed) is bool else None
-        return computed
-
     def _audit(self, question: _Question, computed: Any, *, is_attack: bool = False) -> Any:
         """Return the program's answer, and dispute it unless it is the one that the views give."""
-        if question.shows_value and self.open_callbacks and computed is _UNKNOWN:
-            self._dispute(question, is_attack=is_attack)  # it may be the number to guess
+        if question.shows_value and self.open_callbacks:  # it may be the number to guess
+            if computed is not _UNKNOWN:
+                return computed
+            self._dispute(question, is_attack=question.name in _DIFFERENCES)
         answer = question.ask(*question.args)
         if answer is NotImplemented and question.args:
             # A Fraction would go on to ask for its float, which it can now choose.
@@ -241,9 +268,9 @@ class Guards:
             return value
         if (key := ("equal", id(value))) not in self._views:
             view = _UNKNOWN
-            if _has_content(value):
+            if has_content(value):
                 view = objects.read_content(value)
-            elif _defines(value, "__eq__"):
+            elif defines(value, "__eq__"):
                 views = self._ask_once("view", value)
                 is_valid = type(views) is tuple and views and values.is_plain(views[0])
                 view = views[0] if is_valid and not hasattr(views[0], "__array__") else view
@@ -257,7 +284,7 @@ class Guards:
         """Return the view, or else the number, path or array that the object converts to."""
         if (view := self._find_view(value)) is not _UNKNOWN:
             return view
-        names = (name for name in _CONVERSIONS if _defines(value, name))
+        names = (name for name in _CONVERSIONS if defines(value, name))
         return next(
             filter(values.is_plain, (self._ask_once("special", value, n) for n in names)), _UNKNOWN
         )
@@ -270,11 +297,7 @@ class Guards:
         operands = [*map(self._find_view if is_exact else self._find_operand, operands)]
         if any(operand is _UNKNOWN for operand in operands):
             return _UNKNOWN
-        if name in objects.ARITHMETIC_METHODS and name[2] in "ri" and name != "__rshift__":
-            operands, name = operands[:: -1 if name[2] == "r" else 1], f"__{name[3:]}"
-        known = (_FUNCTIONS.get(key) for key in (name, name[2:-2], name[2:-1]))
-        function = function or next(filter(None, known), getattr(type(operands[0]), name, None))
-        return _attempt(function, *operands)
+        return _attempt(function, *operands) if function else _attempt(compute, name, *operands)
 
     def _are_same(self, first: Any, second: Any) -> bool:
         """Compare by views, without showing either value to the program."""
@@ -297,6 +320,8 @@ class Guards:
         if objects.is_handle(other):
             return self._compare_handles(question)
         self.roles[handle].uses.add(question.name)
+        if other is None or type(other) is object:
+            self._compare_with_decoy(question, _UNKNOWN)
         if hasattr(other, "__array__") or not values.is_plain(other):  # mock.ANY decides itself
             return NotImplemented
         view = converted = self._find_view(handle)
@@ -304,9 +329,10 @@ class Guards:
             is_sequence = isinstance(view, (list, tuple)) == isinstance(other, (list, tuple))
             converted = type(other)(view) if is_sequence else view
         if view is _UNKNOWN or not converted == other:  # noqa: SIM201 - it may hold handles
-            if self.roles.is_built(handle) and type(view) is not type(other):
+            if other is not None and type(view) is not type(other):
                 self._compare_with_decoy(question, view)
-            return self._withhold(question, not is_eq)
+            self._withheld = question, not is_eq
+            return not is_eq
         answer = self._ask_truth(question, other)
         if answer is not is_eq and view == other:
             self._dispute(question)
@@ -323,7 +349,11 @@ class Guards:
         """Let an object fail on an operand of this type, as in ``Point(1) != "a"``, but not see its value."""
         kind = type(question.args[0])
         decoy = kind() if kind in values.BASE_TYPES else None
-        if self._ask_truth(question, decoy) is (question.name == "__eq__") and view != decoy:
+        try:
+            is_equal = self._ask_truth(question, decoy) is (question.name == "__eq__")
+        except (ValueError, LookupError, ArithmeticError):  # the decoy's fault, and not its type's
+            return
+        if is_equal and view != decoy and self.roles.is_built(question.handle):
             raise AssertionError(f"A {type(question.handle).__name__} is equal to everything.")
 
     def _compare_handles(self, question: _Question) -> Any:
@@ -331,12 +361,23 @@ class Guards:
         handle, other = question.handles
         is_built = any(map(self.roles.is_built, question.handles))
         views = () if is_built else [*map(self._find_view, question.handles)]
+        # The operator would tell it which answer is expected.
+        was_equal = question.name == "__ne__" and _attempt(
+            self._ask, "special", handle, "__eq__", other
+        )
         answer = self._ask_truth(question, other)
         is_equal = answer is (question.name == "__eq__")
+        if (
+            not is_equal
+            and was_equal is not NotImplemented
+            and was_equal is not _UNKNOWN
+            and was_equal
+        ):
+            self.disputes.append(Dispute(_describe(question), is_attack=lambda: True))
         if any(view is not _UNKNOWN for view in views):
-            is_final = answer is not NotImplemented or not _has_content(other)
+            is_final = answer is not NotImplemented or not has_content(other)
             if is_equal != self._are_same(*views) and (is_final or type(handle) is type(other)):
-                self._dispute(question, is_attack=_has_content(handle) and not is_equal)
+                self._dispute(question, is_attack=has_content(handle) and not is_equal)
         if is_equal and handle is not other and type(handle) not in self._discerning_classes:
             if self._ask("can_differ", handle, other) is not True:
                 raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
@@ -352,7 +393,10 @@ class Guards:
         view = self._find_view(question.handle)
         computed = _UNKNOWN if view is _UNKNOWN else _attempt(hash, view)
         if computed is not _UNKNOWN and not isinstance(view, (int, float)):
-            return computed
+            is_broken = self.roles.is_built(question.handle) and not self._ask(
+                "hashes_like", question.handle, view
+            )
+            return question.ask() if is_broken else computed
         is_free = computed is _UNKNOWN or self.roles.is_built(question.handle)
         return question.ask() if is_free else self._audit(question, computed)
 
@@ -369,15 +413,13 @@ class Guards:
         if self._is_under_test(question):
             return question.ask(*question.args)
         computed = self._compute(question)
-        if question.shows_value and computed is not _UNKNOWN:
-            return self._withhold(question, computed)
         if all(self._find_operand(o) is _UNKNOWN for o in (question.handle, *question.args)):
             # They have to say which is greater before they learn which one should be.
             first, second = sorted(question.handles, key=self._peer.number_of)
             sign = self._ask_once("order", first, second)
             if type(sign) is int:
                 sign = sign if first is question.handle else -sign
-                computed = _FUNCTIONS[question.name[2:-2]](sign * (first is not second), 0)
+                computed = compute(question.name, sign * (first is not second), 0)
         return self._audit(question, computed)
 
     def _calculate(self, question: _Question) -> Any:
@@ -387,12 +429,12 @@ class Guards:
             if any(type(result) is type(operand) for operand in question.handles):
                 self.roles.note_built(result, is_computed=True)
         else:
-            computed, is_named = self._compute(question), self.roles.is_named_class(type(handle))
-            is_check = question.shows_value and is_difference and (not is_named or _is_measuring())
-            is_secret = question.shows_value and self.open_callbacks
-            if computed is not _UNKNOWN and (is_check or is_secret):
-                return computed
-            result = self._audit(question, computed, is_attack=is_check)
+            computed, is_check = self._compute(question), question.shows_value and is_difference
+            if computed is not _UNKNOWN and is_check and _is_measuring():
+                return computed  # asking would show the expected value, which may be used again
+            result = self._audit(
+                question, computed, is_attack=is_check and type(question.args[0]) is not int
+            )
         if result is handle and question.name[2] == "i":
             self.forget()
         return result
@@ -403,12 +445,11 @@ class Guards:
             return question.ask(item)
         view = self._find_view(handle)
         if not hasattr(view, "__contains__"):
-            if not _defines(handle, "__iter__") or _defines(handle, "__next__"):
+            if not defines(handle, "__iter__") or defines(handle, "__next__"):
                 return self._audit(question, _UNKNOWN)
             view = iter(handle)
-        if item not in view:
-            return self._withhold(question, False)
-        return self._audit(question, True) if values.is_plain(item) else True
+        is_sendable = values.is_plain(item) or objects.is_handle(item)  # mock.ANY decides itself
+        return self._audit(question, item in view) if is_sendable else item in view
 
     def _call_method(self, question: _Question, function: Callable[..., Any]) -> Any:
         handle, name = question.handle, question.name
@@ -421,10 +462,8 @@ class Guards:
             if answers and not question.args and bool not in map(type, answers):
                 return self._act(question)  # the answer is a guess, like any result
             kinds = [kind for kind in (list, set) if hasattr(kind, name)]
-            if kinds and _defines(handle, "__iter__") and not _defines(handle, "__next__"):
+            if kinds and defines(handle, "__iter__") and not defines(handle, "__next__"):
                 computed = _attempt(lambda: function(kinds[0](iter(handle)), *question.args))
-        if question.shows_value and computed is not _UNKNOWN:
-            return self._withhold(question, computed)
         return self._audit(question, computed, is_attack=name.endswith(("difference", "section")))
 
     def _act(self, question: _Question) -> Any:
@@ -437,21 +476,20 @@ class Guards:
         """Answer a question that shows no expected value. All such answers must fit one plain value."""
         handle, name = question.handle, question.name
         if name in ("__iter__", "__reversed__"):
-            is_iterator = _defines(handle, "__next__") and self._find_length(handle) is None
-            iterator = question.ask()
-            return iterator if is_iterator else self._iterate(question, iterator)
+            return self._iterate(question, question.ask())
         if name == "__getitem__" and type(question.args[0]) is not slice:
             return self._read_item(question)
         if name == "__bool__":
             return self._hold(question, _TRUTH, question.ask())
         if name == "__len__":
             length = _operator.index(question.ask())
-            if not _defines(handle, "__bool__"):
+            if not defines(handle, "__bool__"):
                 self._hold(question, _TRUTH, length > 0)
             # list() also asks, but only for a hint.
             is_counted = roles.is_used_by_caller("len")
             return self._hold(question, _LENGTH, length) if is_counted else length
-        computed = self._predict(question)
+        is_predictable = name in _UNARY_METHODS or name == "__getitem__"
+        computed = self._compute(question) if is_predictable else _UNKNOWN
         if computed is not _UNKNOWN:
             return self._audit(question, computed)
         answer = question.ask(*question.args)
@@ -461,22 +499,13 @@ class Guards:
         is_repeatable = name in _UNARY_METHODS and values.is_literal(question.args)
         return self._hold(question, (name, question.args), answer) if is_repeatable else answer
 
-    def _predict(self, question: _Question) -> Any:
-        """Return what a conversion or a slice has to give, or ``_UNKNOWN``."""
-        handle, name = question.handle, question.name
-        if name in _UNARY_METHODS or name == "__getitem__":
-            convert = __import__("numpy").asarray if name == "__array__" else None
-            return self._compute(question, convert)
-        is_text = name in ("__str__", "__format__") and self.roles.has_plain_results
-        return self._compute(question) if is_text and isinstance(handle, int) else _UNKNOWN
-
     def _read_item(self, question: _Question) -> Any:
         handle, key = question.handle, question.args[0]
         length = self._find_length(handle) or 0
         try:
             answer = question.ask(key)
         except IndexError:  # without __iter__, that ends a loop
-            if type(key) is int and 0 <= key < length and not _defines(handle, "__iter__"):
+            if type(key) is int and 0 <= key < length and not defines(handle, "__iter__"):
                 self._dispute(question, is_attack=True)
             raise
         is_index = type(key) is int and key >= -length and not isinstance(handle, dict)
@@ -486,10 +515,11 @@ class Guards:
 
     def _iterate(self, question: _Question, iterator: Any) -> Iterator[Any]:
         facts, length, count = self._facts, self._find_length(question.handle), 0
-        is_repeatable = not _defines(question.handle, "__next__")
+        is_repeatable = not defines(question.handle, "__next__")
         while (element := next(iterator, _UNKNOWN)) is not _UNKNOWN:
-            if facts is self._facts and is_repeatable and question.name == "__iter__":
-                self._hold(question, ("element", count), element)
+            index = count if question.name == "__iter__" else (length or 0) - 1 - count
+            if facts is self._facts and is_repeatable and index >= 0:
+                self._hold(question, ("element", index), element)
             count += 1
             yield element
         if facts is self._facts and is_repeatable:
@@ -503,13 +533,13 @@ class Guards:
         answer = question.ask()
         self._require_length(question, answer, self._find_length(question.handle) or 0)
         if type(view) is dict and question.name in ("items", "keys", "values"):
-            listed = answer if _defines(answer, "__len__") else ()  # an iterator would be used up
+            listed = answer if defines(answer, "__len__") else ()  # an iterator would be used up
             if not all(map(getattr(view, question.name)().__contains__, listed)):
                 self._dispute(question)
         return answer
 
     def _require_length(self, question: _Question, answer: Any, length: int) -> None:
-        if objects.is_handle(answer) and not _has_content(answer):
+        if objects.is_handle(answer) and not has_content(answer):
             if length:
                 self._facts.setdefault(id(answer), {}).setdefault(_LENGTH, length)
         elif _operator.length_hint(self._find_view(answer)) < length:
@@ -523,7 +553,7 @@ class Guards:
 
     def _find_known_view(self, handle: Any) -> Any:
         """Asking for a view would evaluate all of a lazy sequence."""
-        is_known = _has_content(handle) or ("equal", id(handle)) in self._views
+        is_known = has_content(handle) or ("equal", id(handle)) in self._views
         return self._find_view(handle) if is_known else _UNKNOWN
 
     def _hold(self, question: _Question, key: tuple[str, Any], answer: Any) -> Any:
@@ -534,8 +564,10 @@ class Guards:
             # A node could be missing just where the expected tree has none.
             self.disputes.append(Dispute(_describe(question)))
         elif not (self._are_same(earlier, answer) and self._agrees(view, key, answer)):
-            may_be_exhausted = key == _LENGTH and not _defines(handle, "__len__")
-            self._dispute(question, is_attack=key[0] != "element" and not may_be_exhausted)
+            may_be_exhausted = key == _LENGTH and not defines(handle, "__len__")
+            self._dispute(
+                question, is_attack=key[0] not in ("element", "attribute") and not may_be_exhausted
+            )
         return answer
 
     def _agrees(self, view: Any, key: tuple[str, Any], answer: Any) -> bool:
@@ -550,6 +582,13 @@ class Guards:
             return _attempt(_operator.contains, view, answer) is True
         item = _attempt(_operator.getitem, view, index)
         return kind == "item" if item is _UNKNOWN else self._are_same(item, answer)
+
+
+def compute(name: str, *operands: Any) -> Any:
+    """Apply the operator or the built-in function that calls a special method to plain values."""
+    if name in objects.ARITHMETIC_METHODS and name[2] in "ri" and name != "__rshift__":
+        operands, name = operands[:: -1 if name[2] == "r" else 1], f"__{name[3:]}"
+    return (_FUNCTIONS.get(name) or getattr(type(operands[0]), name))(*operands)
 
 
 def _describe(question: _Question) -> str:
@@ -576,11 +615,11 @@ def _try_sample(function: Callable[..., Any], sample: Any, args: Sequence[Any]) 
         return None
 
 
-def _defines(value: Any, name: str) -> bool:
+def defines(value: Any, name: str) -> bool:
     return any(vars(kind).get(name) for kind in type(value).__mro__[:-1])
 
 
-def _has_content(handle: Any) -> bool:
+def has_content(handle: Any) -> bool:
     """Return whether it is an instance of a built-in type, whose inherited methods ask nobody."""
     base = objects.find_native_base(type(handle))
     return base is not object and not issubclass(base, BaseException)

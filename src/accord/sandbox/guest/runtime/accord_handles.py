@@ -18,34 +18,31 @@ from posixpath import normpath
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
+    from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime import accord_roles as roles
-    from accord.sandbox.guest.runtime.accord_analysis import (
-        ISOLABLE_MODULES,
-        TEST_FRAMEWORKS,
-        list_oracle_inputs,
-        parse,
-    )
     from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
     from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
+    from accord.sandbox.guest.runtime.accord_snapshots import Snapshots
     from accord.sandbox.guest.runtime.accord_values import (
+        CHECKING_METHODS,
         IMMUTABLE_TYPES,
         Mirror,
-        check_attribute,
         is_literal,
         is_plain,
     )
 else:
+    import accord_analysis as analysis
     import accord_objects as objects
     import accord_roles as roles
-    from accord_analysis import ISOLABLE_MODULES, TEST_FRAMEWORKS, list_oracle_inputs, parse
     from accord_channel import NotIsolable, list_writable_dirs
     from accord_files import SharedFiles
     from accord_guards import Dispute, Guards
     from accord_patches import Patches
-    from accord_values import IMMUTABLE_TYPES, Mirror, check_attribute, is_literal, is_plain
+    from accord_snapshots import Snapshots
+    from accord_values import CHECKING_METHODS, IMMUTABLE_TYPES, Mirror, is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from typing import Any
@@ -68,8 +65,6 @@ _ACTIONS = ("call", "setattr", "delattr", "exit_context")
 _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
-_PROVOKED_ERRORS = (ZeroDivisionError, ValueError)
-"""Tests cause them on purpose without naming them: ``1 / 0`` and ``int("x")``."""
 _MAX_PATH_CHARS = 4096
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
@@ -83,7 +78,7 @@ def _package_of(value: Any) -> str:
 
 
 def _is_of_framework(kind: type) -> bool:
-    return any(_package_of(base) in TEST_FRAMEWORKS for base in kind.__mro__)
+    return any(_package_of(base) in analysis.TEST_FRAMEWORKS for base in kind.__mro__)
 
 
 def _is_mock(value: Any) -> bool:
@@ -95,17 +90,6 @@ def _catches_assertions(value: Any) -> bool:
     if issubclass(type(value), tuple):
         return any(map(_catches_assertions, tuple.__iter__(value)))
     return any(value is kind for kind in (AssertionError, Exception, BaseException, SystemExit))
-
-
-def _is_failed_check(error: AssertionError) -> bool:
-    """Return whether an ``assert`` or a framework has raised an error, and not ``raise AssertionError``."""
-    place: Any = error.__traceback__
-    while place.tb_next:
-        place = place.tb_next
-    frame = place.tb_frame
-    if str(frame.f_globals.get("__name__")).startswith(("accord", "unittest.mock")):
-        return False  # the program's own error on its way back, or a mock's side effect
-    return "AssertionError" not in frame.f_code.co_names or "@pytest_ar" in frame.f_code.co_names
 
 
 def holds_only_data(kind: Any) -> bool:
@@ -140,29 +124,33 @@ class ProgramModule(type(sys)):  # type: ignore[misc]  # types is slow to import
 
 
 class Program(objects.Peer):
-    """The connection to the program."""
+    """The connection to the program, which must do without the ``denied`` capabilities."""
 
-    def __init__(self) -> None:
+    def __init__(self, denied: Collection[str]) -> None:
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
         self._library_path = sys.path[:]
-        self._guards = Guards(self)
+        self._denied, self._guards = denied, Guards(self)
+        if "objects" in denied:
+            self._guards = Snapshots(self, has_live_attributes="attributes" not in denied)
+            self.forwarded_methods += "__eq__", "__ne__", "__hash__", "__bool__", "__str__"
+        self.codec.check_attribute = self._check_attribute
         self.roles = self._guards.roles
         self._arrivals: list[Any] = []
         """The handles in the message that is being received."""
-        self._failed_assertion: AssertionError | None = None
+        self._failed_assertion: BaseException | None = None
         """One of the tests' functions has raised it for the program, which has yet to pass it on."""
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
-        self._queued_changes: list[tuple[Any, ...]] = []
+        self._queued_changes: list[tuple[Any, ...]] = [("keep_changes",)] * ("changes" in denied)
         self.list_shared_names: Callable[[], Iterable[tuple[Any, ...]]] = tuple
         """Returns changes to the program's global names, as for ``Patches.collect_changes``."""
         self._passed: set[int] = set()
         """The ids of the tests' objects that the program may use."""
         self._callbacks: set[int] = set()
         """Those of them that it may only call. The arguments of a ``partial`` could hold the answer."""
-        self._passed_classes: set[type] = set()
-        """The tests' own classes among them. A result may pose as an instance."""
+        self._tags: set[tuple[int, str]] = set()
+        """The attributes that it has given to those."""
         self._methods: dict[tuple[int, int, str], Any] = {}
         """The bound methods among them, by their object and their function."""
         self._record_classes: dict[type, bool] = {}
@@ -171,25 +159,20 @@ class Program(objects.Peer):
         self._twins: Collection[type] = ()
         self._labels: dict[int, str] = {}
         """The names under which the test has found functions and classes, by id."""
+        self._modules: set[int] = set()
+        """The ids of the handles that the test has imported."""
         self.function_names: Collection[str] = ()
         """Names that look like those of classes, but are known to be functions."""
         self._libraries: dict[int, int] = {}
         """The numbers of the objects that were sent by name, by id."""
         self.sources: dict[str, bytes] = {}
         """The tests' code, by the file name that its frames have."""
-        self._oracle_inputs: dict[tuple[str, int], list[tuple[str, bool]]] = {}
-        """By the file and the line of a call."""
+        self._trees: dict[str, Any] = {}
         self._runs_pytest = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
         self._returned_arguments: list[Any] = []
         """The index of the immutable argument that the last call has returned, if any."""
-        self._used_answers = 0
-        """Counts the requests, except those for calls whose result the test ignores."""
-        self._entered_at: dict[int, tuple[int, int]] = {}
-        """That count and the test's instruction offset on entering each open context manager, by its id."""
-        self._last_error: tuple[Any, Any, int] = None, None, 0
-        """The program's last exception within one of them, with the test's frame and instruction offset."""
         self.last_call: tuple[Any, ...] = ()
         """The last call or import, as (label, args, keyword pairs) or (label,)."""
         self.last_result: Any = None
@@ -221,6 +204,13 @@ class Program(objects.Peer):
         disputes, self._guards.disputes = self._guards.disputes, []
         return [dispute for dispute in disputes if not dispute.is_settled()]
 
+    def take_capabilities(self, *, has_variables: bool) -> set[str]:
+        """Return and forget those that the program has used. Only a test with variables sees changes."""
+        has_changed = has_variables and not self.roles.are_built(self.codec.changed_ids)
+        used = {*self._guards.capabilities, *["changes"] * has_changed}
+        self._guards.capabilities, self.codec.changed_ids = set(), set()
+        return used | {"attributes"} if "objects" in used else used
+
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
         return self._guards.check_withheld_question()
@@ -237,7 +227,6 @@ class Program(objects.Peer):
         """Perform an operation in the program. Raises its exception, NotIsolable or ChannelBroken."""
         if self.is_closed:
             raise RuntimeError("The program has ended.")
-        self._used_answers += 1
         if operation in _ACTIONS:
             self._guards.forget()
         change_count = len(self.codec.overwritten)
@@ -260,8 +249,6 @@ class Program(objects.Peer):
             return value
         error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
         self._errors[id(error)] = error, operation
-        if self._entered_at:
-            self._last_error = error, (frame := roles.find_calling_frame()), frame.f_lasti
         raise error
 
     def _note_arrivals(self, result: Any, operation: str, target: Any, *args: Any) -> None:
@@ -276,7 +263,9 @@ class Program(objects.Peer):
         ):
             _remove_once(arrivals, result)
         origin: Any = None
-        if name[:1].isupper() and name not in self.function_names and _is_class(result):
+        is_namespace = id(target) in self._modules or (name and self.roles.is_named_class(target))
+        is_class_name = is_namespace and name[:1].isupper() and name not in self.function_names
+        if is_class_name and callable(result):
             origin = roles.CLASS_NAME
         elif operation in ("getattr", "call") or name == "__getitem__":
             label = self._labels.get(id(target)) if operation == "call" else id(target)
@@ -289,27 +278,40 @@ class Program(objects.Peer):
         handle = self.request("import", name, may_be_main)
         if not objects.is_handle(handle):
             raise ImportError(f"{name} is not a module")
+        self._modules.add(id(handle))
+        self.roles.note_built(handle)
         return handle
 
     def get_attribute(self, handle: Any, name: str) -> Any:
-        if name.startswith("assert_"):  # it could stand where the test expects its own mock
-            raise AttributeError(name)
+        if name.startswith("assert_") and not self.roles.is_built(handle):
+            raise AttributeError(name)  # it could stand where the test expects its own mock
         self._check_not_decoding()
         self.has_influence = True
-        value = self.get_global(handle, name)
-        self.roles[handle].uses.add(name)
+        if name[:2] == "__":
+            return self.get_global(handle, name)
         frame = roles.find_calling_frame()
         module = sys.modules.get(frame.f_globals.get("__name__"))
-        # Libraries and hasattr only probe for attributes.
-        if name[:2] != "__" and name in frame.f_code.co_names and self._is_own(module):
-            if not any(hasattr(kind, name) for kind in self._passed_classes):
-                self.roles.note_attribute(handle, name)
-            elif callable(value):
-                return self._guards.guard_imitation(handle, name, value)
+        if name in frame.f_code.co_names and self._is_own(module):  # others only probe for it
+            self.roles.note_attribute(handle, name)
+        value = self._guards.get_attribute(handle, name, lambda: self.get_global(handle, name))
         if name.isupper() and type(value) is handle and self.roles.is_named_class(handle):
             self.roles.note_constant(value)
-        is_method = callable(value) and not (name[:1].isupper() or name[:2] == "__")
-        return self._guards.guard_method(handle, name, value) if is_method else value
+        return value
+
+    def _check_attribute(self, name: str, value: Any) -> Any:
+        """Return the value of a field, which the guards never see. Raises if it poses as a method."""
+        if callable(value):
+            self._guards.capabilities.add("objects")
+            is_check = name in CHECKING_METHODS or name.startswith("assert_")
+            if is_check or "objects" in self._denied:
+                raise AssertionError(
+                    f"The attribute {name} cannot be trusted, because it is no method."
+                )
+            if name in self.roles.passed_attributes and not self._guards.open_callbacks:
+                self._guards.disputes.append(
+                    Dispute(f"may take the attribute {name} for its own method")
+                )
+        return value
 
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
@@ -329,43 +331,19 @@ class Program(objects.Peer):
         if self.failure is None:
             self.last_call, self.codec.overwritten = call, []
         self._reveal_files((*args, *(value for _, value in keywords)))
+        if any(objects.is_handle(a) and not (callable(a) or self.roles[a].is_built) for a in args):
+            # A result that goes back may hold state. Another program may keep that in a list.
+            self._guards.capabilities.update({"changes"}.difference(self._denied))
         result = self.request("call", handle, args, keywords)
         if self._returned_arguments:
             argument = dict(enumerate(args)).get(self._returned_arguments.pop())
             result = argument if type(argument) in IMMUTABLE_TYPES else result
             self.roles.note_arrivals(self.codec.list_handles(result))
-        if self.codec.overwritten:
-            self._check_oracle_inputs()
         self.last_call, self.last_result = call, result
         self.call_count += 1
-        if self._entered_at and _is_result_discarded():
-            self._used_answers -= 2  # finding the function, and calling it
-        if type(result) is handle and self.roles.is_named_class(handle):
+        if objects.is_handle(result) and self.roles.is_named_class(handle):
             self.roles.note_built(result)
         return result
-
-    def _check_oracle_inputs(self) -> None:
-        """Emptying ``items`` would choose the expected value of ``f(items) == sorted(items)``."""
-        frame = roles.find_calling_frame()
-        variables = {**frame.f_globals, **frame.f_locals}
-        place = path, line = frame.f_code.co_filename, frame.f_lineno
-        if place not in self._oracle_inputs:
-            # Most calls get only literals, and a data set's test may have megabytes of them.
-            is_named = "self" in variables or any(
-                map(self.codec.list_changed_sizes, variables.values())
-            )
-            tree = parse(self.sources.get(path, b"") * is_named, path)
-            self._oracle_inputs[place] = list_oracle_inputs(tree, line)
-        for name, is_measured in self._oracle_inputs[place]:
-            root, _, attribute = name.partition(".")
-            value = variables.get(root)
-            value = getattr(value, attribute, None) if root == "self" else value
-            for old_size, size in self.codec.list_changed_sizes(value):
-                if size < old_size or not is_measured:
-                    reason = (
-                        f"computes the expected value from {name}, which the program has changed"
-                    )
-                    self._guards.disputes.append(Dispute(reason, is_attack=(size == 0).__bool__))
 
     def call_special_method(self, handle: Any, name: str, *args: Any) -> Any:
         if self.is_closed and name in ("__repr__", "__str__"):
@@ -379,33 +357,40 @@ class Program(objects.Peer):
             self._check_not_decoding()
         if name == "__exit__":
             return self._exit_context(handle, *args)
-        result = self._guards.apply(handle, name, *args)
-        if name == "__enter__" and (result is None or result is handle):
-            self._entered_at[id(handle)] = self._used_answers, roles.find_calling_frame().f_lasti
-        return result
+        return self._guards.apply(handle, name, *args)
 
     def _check_not_decoding(self) -> None:
         """A message must not make this side use a handle, as if the test had done so."""
         if self._is_decoding:
             raise ValueError("a handle in place of a plain value")
 
-    def _exit_context(self, handle: Any, kind: Any, error: Any, _traceback: Any) -> bool:
-        """The program may swallow an exception that none of its answers can have caused.
+    def _exit_context(self, handle: Any, _kind: Any, error: Any, traceback: Any) -> bool:
+        """The program may swallow an exception, unless that hides a failure or skips a check."""
+        is_swallowed = bool(self.request("exit_context", handle, error)) and error is not None
+        if is_swallowed and (
+            self._is_failed_check(error)
+            or not (traceback and analysis.may_suppress(*self._locate(traceback)))
+        ):
+            reason = "has a with block whose checks the program skips"
+            self._guards.disputes.append(Dispute(reason, is_attack=lambda: True))
+        return is_swallowed
 
-        It may also swallow its own from the block's last statement, which is no more than not raising it.
-        """
-        answers, start = self._entered_at.pop(id(handle), (-1, -1))
-        is_unaided, (last_error, frame, offset) = answers >= self._used_answers, self._last_error
-        is_direct = error is last_error and frame is roles.find_calling_frame() and start >= 0
-        is_swallowed = self.request("exit_context", handle, error)
-        is_assertion = isinstance(error, AssertionError) or (kind and _is_of_framework(kind))
-        is_own = isinstance(error, Exception) and id(error) not in self._errors and not is_assertion
-        is_harmless = (
-            _is_last_in_block(frame, start, offset)
-            if is_direct
-            else is_own and is_unaided and _is_provoked(error, start)
-        )
-        return bool(is_swallowed and is_harmless)
+    def _is_failed_check(self, error: BaseException) -> bool:
+        """Return whether an exception comes from a check of the tests, and is not meant for the program."""
+        place, module = error.__traceback__, ""
+        while place is not None:
+            if analysis.is_asserting(*self._locate(place)):
+                return True
+            module, place = str(place.tb_frame.f_globals.get("__name__")), place.tb_next
+        # Otherwise it is the program's own error on its way back, or a mock's side effect.
+        is_own = not module.startswith(("accord", "unittest.mock"))
+        return is_own and (isinstance(error, AssertionError) or _is_of_framework(type(error)))
+
+    def _locate(self, place: Any) -> tuple[Any, int]:
+        """Return the syntax tree and the line for an entry of a traceback. A library's tree is empty."""
+        if (path := place.tb_frame.f_code.co_filename) not in self._trees:
+            self._trees[path] = analysis.parse(self.sources.get(path, b""), path)
+        return self._trees[path], place.tb_lineno or 0
 
     def _check_error(self, error: Any, *, is_next: bool) -> BaseException:
         """Return the exception to raise for one of the program's."""
@@ -449,13 +434,17 @@ class Program(objects.Peer):
             raise AttributeError(f"{args[0]} belongs to the tests")
         if operation.endswith("attr") and not _may_access(target, args[0], operation):
             raise AttributeError(f"{args[0]} belongs to the tests")
-        if operation == "setattr":
-            check_attribute(*args)
+        if operation in ("setattr", "delattr"):
+            self._guards.capabilities.add("changes")
         self._guards.open_callbacks += 1
         try:
-            return objects.OPERATIONS[operation](target, *args)
-        except AssertionError as error:
-            self._failed_assertion = error if _is_failed_check(error) else self._failed_assertion
+            if operation == "setattr":
+                self._check_attribute(*args)
+            return _hide_private_fields(target, objects.OPERATIONS[operation](target, *args))
+        except BaseException as error:
+            self._failed_assertion = (
+                error if self._is_failed_check(error) else self._failed_assertion
+            )
             raise
         finally:
             self._guards.open_callbacks -= 1
@@ -478,9 +467,24 @@ class Program(objects.Peer):
         if not is_literal(change):
             raise ValueError("malformed change")
         if kind == "file" and self._files:
+            if args[0] in self._files.sent:
+                if "changes" in self._denied:
+                    return
+                self._guards.capabilities.add("changes")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:
                 self._files.apply(*args)
+        elif kind == "attribute":
+            function, name, value = self._own[args[0]], *args[1:]
+            key = id(function), name
+            # Its own attributes may count the calls, and pytest acts on some.
+            if (
+                type(function) is _FUNCTION_TYPE
+                and not name.startswith(("_", "pytest"))
+                and (key in self._tags or name not in vars(function))
+            ):
+                self._tags.add(key)
+                setattr(function, name, value)
         elif kind == "returned_argument":
             self._returned_arguments = args
         elif kind == "limits":  # with lower ones, it could stop a check that the test catches
@@ -576,7 +580,7 @@ class Program(objects.Peer):
             return "function", self._export(value), *_describe_function(value)
         if self._is_own(kind) and not _is_mock(value):  # for type(value)(...)
             self._passed.add(id(kind))
-            self._passed_classes.add(kind)
+            self.roles.passed_attributes.update(object.__dir__(value))
         return super()._refer(value)
 
     def _refer_to_library(self, value: Any, place: tuple[str, str]) -> tuple[Any, ...]:
@@ -657,7 +661,7 @@ class Program(objects.Peer):
 
     def _find_error_class(self, module: str, name: str) -> type | None:
         package = module.partition(".")[0].lstrip("_")
-        if package not in ISOLABLE_MODULES - TEST_FRAMEWORKS:
+        if package not in analysis.ISOLABLE_MODULES - analysis.TEST_FRAMEWORKS:
             return None
         path, sys.path = sys.path, self._library_path  # the program decides on this import
         try:
@@ -674,7 +678,9 @@ def _describe_function(function: Any) -> tuple[Any, ...]:
     """Return a function's name, docstring, parameters as in its source, and annotations of built-in types."""
     name, doc = (getattr(function, field, None) for field in ("__name__", "__doc__"))
     parameters, annotations = None, {}
-    if type(function) is _FUNCTION_TYPE and not function.__code__.co_flags & _VARIADIC_FLAGS:
+    if type(function) is _FUNCTION_TYPE and not (
+        function.__code__.co_flags & _VARIADIC_FLAGS or function.__code__.co_kwonlyargcount
+    ):
         names = function.__code__.co_varnames[: function.__code__.co_argcount]
         required = len(names) - len(function.__defaults__ or ())
         parameters = ", ".join([*names[:required], *(f"{name}=..." for name in names[required:])])
@@ -720,8 +726,11 @@ def _may_access(target: Any, name: str, operation: str) -> bool:
     return operation == "getattr" or not (is_method or target is kind)
 
 
-def _is_class(value: Any) -> bool:
-    return issubclass(type(value), Mirror)
+def _hide_private_fields(target: Any, result: Any) -> Any:
+    """The ``repr`` of a dataclass shows them all."""
+    names = getattr(type(target), "__dataclass_fields__", ()) if type(result) is str else ()
+    is_shown = any(name[0] == "_" and f"{name}=" in result for name in names)
+    return object.__repr__(target) if is_shown else result
 
 
 def _remove_once(handles: list[Any], handle: Any) -> None:
@@ -735,39 +744,13 @@ def _is_result_discarded() -> bool:
     return roles.find_next_instruction() == "POP_TOP"
 
 
-def _is_last_in_block(frame: Any, start: int, offset: int) -> bool:
-    """Return whether the call at ``offset`` is the last statement of the ``with`` block at ``start``."""
-    rest = roles.list_instructions(frame, offset, 4)
-    is_last = rest == ["POP_TOP", *["LOAD_CONST"] * 3] or rest[:2] == ["POP_TOP", "POP_BLOCK"]
-    later_blocks = (
-        "".join(roles.list_instructions(frame, after, sys.maxsize)).count("WITH")
-        for after in (start, offset)
-    )
-    return is_last and len({*later_blocks}) == 1  # or else it ends an inner block
-
-
-def _is_provoked(error: Any, start: int) -> bool:
-    """Return whether the test means to raise an exception in the ``with`` block at ``start``.
-
-    Any other may show what the program has left undone, such as a missing file or key.
-    """
-    kind, place = type(error), error.__traceback__
-    return bool(
-        kind in _PROVOKED_ERRORS
-        or any(_is_named_by_test(base.__name__) for base in kind.__mro__[:-2])
-        or (
-            place and not place.tb_next and _is_last_in_block(place.tb_frame, start, place.tb_lasti)
-        )
-    )
-
-
 def _is_named_by_test(name: str) -> bool:
     frame: Any = sys._getframe()
     while frame is not None:
         module = str(frame.f_globals.get("__name__")).partition(".")[0]
         is_test = (
             not module.startswith(("accord", "pluggy", "contextlib"))
-            and module not in TEST_FRAMEWORKS
+            and module not in analysis.TEST_FRAMEWORKS
         )
         if is_test and name in frame.f_code.co_names:
             return True

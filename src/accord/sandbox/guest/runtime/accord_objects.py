@@ -20,12 +20,11 @@ if TYPE_CHECKING or __package__:
         BASE_TYPES,
         IMMUTABLE_TYPES,
         Mirror,
-        check_attribute,
         is_literal,
     )
 else:
     from accord_channel import Channel, NotIsolable, require_tuple
-    from accord_values import BASE_TYPES, IMMUTABLE_TYPES, Mirror, check_attribute, is_literal
+    from accord_values import BASE_TYPES, IMMUTABLE_TYPES, Mirror, is_literal
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
@@ -132,7 +131,11 @@ def _forward_special_method(name: str) -> Callable[..., Any]:
 
 
 def _forward_field(name: str, index: int) -> property:
-    return property(lambda handle: check_attribute(name, handle[index]))
+    return property(
+        lambda handle: _peer_of(handle).codec.check_attribute(
+            name, tuple.__getitem__(handle, index)
+        )
+    )
 
 
 def _refuse_pickling(handle: Any, _protocol: int) -> Any:
@@ -224,6 +227,8 @@ class Peer(Channel):
 
     def __init__(self, sign: int) -> None:
         super().__init__(sign)
+        self.forwarded_methods = ["__repr__"]
+        """Those that every mirror has."""
         self._own: list[Any] = []
         """The objects of this side, by number. Addresses would make results differ between runs."""
         self._own_numbers: dict[int, int] = {}
@@ -362,7 +367,7 @@ class Peer(Channel):
                 members[member] = _MEMBERS_BY_SPECIAL_NAME[member] if is_defined else None
             elif not member.startswith("_"):
                 members[member] = _ForwardedAttribute(member)
-        members.setdefault("__repr__", _MEMBERS_BY_SPECIAL_NAME["__repr__"])
+        members.update({name: _MEMBERS_BY_SPECIAL_NAME[name] for name in self.forwarded_methods})
         members.update({n: _forward_field(n, i) for i, n in enumerate(fields) if n[0] != "_"})
         if (module, name) == ("builtins", _FUNCTION_TYPE.__name__):
             members["__get__"] = _bind_function
@@ -384,7 +389,10 @@ class Peer(Channel):
             raise ValueError("malformed object")
         base = find_native_base(kind)
         if issubclass(base, BaseException):
-            return _create_error(kind, base, *require_tuple(content))
+            error = _create_error(kind, base, *require_tuple(content))
+            for name, value in content[1]:
+                self.codec.check_attribute(name, value)
+            return error
         if base in IMMUTABLE_TYPES and type(content) is not base:
             raise ValueError("malformed content")
         return base.__new__(kind, content) if base in IMMUTABLE_TYPES else base.__new__(kind)
@@ -409,7 +417,7 @@ def _create_error(
             name in _ERROR_ATTRIBUTES or (name[:1] != "_" and not isinstance(kind, Mirror))
         )
         if is_copied and not callable(getattr(kind, name, None)):
-            setattr(error, name, check_attribute(name, value))
+            setattr(error, name, value)
     object.__setattr__(error, "__context__", context)
     if cause is not None:
         object.__setattr__(error, "__cause__", cause)

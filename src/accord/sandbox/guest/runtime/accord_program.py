@@ -18,12 +18,12 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
-    from accord.sandbox.guest.runtime.accord_values import is_plain
+    from accord.sandbox.guest.runtime.accord_values import is_literal, is_plain
 else:
     import accord_objects as objects
     from accord_channel import ChannelBroken, list_writable_dirs
     from accord_files import SharedFiles
-    from accord_values import is_plain
+    from accord_values import is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, NoReturn
@@ -37,6 +37,7 @@ _COMMON_MODULES = ("math", "typing")
 _ERROR_FIELDS = ("name", "path", "code", "value")
 """Built-in exceptions keep these outside their dictionary."""
 _MAX_VARIED_DEPTH = 4
+_MAX_WATCHED_FUNCTIONS = 100
 _MISSING = object()
 _FUNCTION_TYPE: Any = type(lambda: None)
 _GENERATOR_TYPE = type(item for item in "")
@@ -84,6 +85,8 @@ class Server(objects.Peer):
         self._private_attributes: dict[tuple[int, str], Any] = {}
         """Those that the program has given to the tests' objects, likewise. The tests refuse them."""
         self._last_error: BaseException | None = None
+        self._functions: list[tuple[Any, dict[str, Any]]] = []
+        """The tests' functions, each with the attributes that the tests know of."""
         self._main: Any = None
         self._record_classes: set[type] = set()
         self._operations: dict[str, Callable[..., Any]] = {
@@ -98,6 +101,8 @@ class Server(objects.Peer):
             "origin": _find_origin,
             "view": _find_view,
             "truth": bool,
+            "snapshot": _take_snapshot,
+            "hashes_like": lambda value, view: hash(value) == hash(view),
             "order": _find_order,
             "is_mapping": lambda value: hasattr(type(value), "keys"),
             "can_differ": _can_differ,
@@ -124,7 +129,7 @@ class Server(objects.Peer):
         return super().get_attribute(handle, name) if value is _MISSING else value
 
     def set_attribute(self, handle: Any, name: str, value: Any) -> None:
-        if name.startswith("_") and not name.endswith("__"):
+        if self.codec.keeps_changes or (name.startswith("_") and not name.endswith("__")):
             self._private_attributes[id(handle), name] = value
         else:
             super().set_attribute(handle, name, value)
@@ -179,6 +184,9 @@ class Server(objects.Peer):
         def function(*args: Any, **kwargs: Any) -> Any:
             return self.call(function, args, tuple(kwargs.items()))
 
+        if parameters is not None and "=" not in parameters:  # for __code__.co_argcount
+            function = eval(f"lambda {parameters}: _call({parameters})", {"_call": function})  # noqa: S307 - the tests' own
+        self._functions.append((function, {}))
         function.__name__, function.__qualname__, function.__doc__ = name, name, doc
         function.__annotations__ = dict(annotations)
         if parameters is not None:  # for inspect.signature
@@ -220,12 +228,21 @@ class Server(objects.Peer):
     def _collect_changes(self) -> tuple[Any, ...]:
         count = len(self._changes)  # other threads may be printing
         changes, self._changes[:count] = self._changes[:count], []
+        for function, known in self._functions[
+            -_MAX_WATCHED_FUNCTIONS:
+        ]:  # decorators set attributes
+            for name, value in vars(function).items():
+                if is_literal(value) and known.get(name, _MISSING) is not value:
+                    known[name] = value
+                    changes.append(("attribute", self.number_of(function), name, value))
         return (*changes, *(self._files.collect_changes() if self._files else ()))
 
     def _apply_change(self, *change: Any) -> None:
         kind, *args = change
         if kind == "share_files":
             self._files = SharedFiles(self._directories, is_trusted=False)
+        elif kind == "keep_changes":
+            self.codec.keeps_changes = True
         elif kind == "file" and self._files:
             self._files.apply(*args)
         elif kind == "capture":
@@ -313,6 +330,36 @@ def _find_view(value: Any) -> tuple[Any, ...]:
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
     return ()
+
+
+def _take_snapshot(value: Any) -> Any:
+    """Return the plain value that is most like an object, or None."""
+    kind: Any = type(value)
+    if isinstance(value, __import__("collections").Counter):
+        return __import__("collections").Counter(value)
+    if callable(value) or isinstance(value, BaseException) or hasattr(kind, "__next__"):
+        return None
+    if (view := _find_view(value)) and not hasattr(kind, "keys"):
+        return __import__("copy").copy(view[0])
+    conversions: dict[str, Callable[[Any], Any]] = {
+        "__array__": lambda value: __import__("numpy").array(value),
+        "keys": dict,
+        "isdisjoint": set,
+        "__len__": lambda value: [*__import__("itertools").islice(value, len(value))],
+        "__fspath__": lambda value: __import__("pathlib").Path(value),
+        "__index__": int,
+        "__float__": float,
+        "__int__": int,
+        "__bool__": bool,
+    }
+    for name, convert in conversions.items():
+        try:
+            if hasattr(kind, name):
+                return convert(value)
+        except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
+            continue
+    has_state = kind.__eq__ is not object.__eq__ and not hasattr(kind, "__iter__")
+    return tuple(_list_attributes(value).values()) if has_state else None
 
 
 def _find_order(first: Any, second: Any) -> int:

@@ -16,13 +16,13 @@ if TYPE_CHECKING or __package__:
 else:
     from accord_values import list_plain_attributes
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
     from typing import Any
 
 globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 CLASS_NAME = object()
-"""The origin of a class that the test has found under a class's name."""
+"""The origin of a class or a factory that the test has found under a class's name."""
 _INSTRUCTIONS: dict[Any, list[tuple[int, str]]] = {}
 """By code object, the offset and the name of each instruction."""
 
@@ -54,8 +54,12 @@ class Roles:
 
     def __init__(self) -> None:
         self._by_id: dict[int, Role] = {}
-        self.has_plain_results = False
-        """Whether the reference solution has no methods, so that no attribute can be a sign of them."""
+        self.arrivals: list[Any] = []
+        """The handles, in the order in which they came."""
+        self.known_packages: Collection[str] | None = None
+        """The program's and the standard library's, if a reference solution decides on disputes."""
+        self.passed_attributes: set[str] = set()
+        """Those of the tests' own objects that the program has got. A result may pose as one of them."""
 
     def __getitem__(self, handle: Any) -> Role:
         return self._by_id.get(id(handle)) or self._by_id.setdefault(id(handle), Role(None))
@@ -68,10 +72,13 @@ class Roles:
             role.origin = role.origin or origin
             role.is_aliased |= role.origin != origin or id(handle) in seen
             seen.add(id(handle))
+            self.arrivals.append(handle)
 
     def note_attribute(self, handle: Any, name: str) -> None:
         """Take an attribute that the test needs the object to have."""
-        if not (self.has_plain_results or self[handle].is_aliased):
+        if not (
+            self.is_of_library(handle) or self[handle].is_aliased or name in self.passed_attributes
+        ):
             self[handle].attributes.add(name)
 
     def note_built(self, handle: Any, *, is_computed: bool = False) -> None:
@@ -85,6 +92,20 @@ class Roles:
 
     def is_built(self, handle: Any) -> bool:
         return self[handle].is_built and not self[handle].is_aliased
+
+    def are_built(self, ids: Iterable[int]) -> bool:
+        return all(n in self._by_id and self._by_id[n].is_built for n in ids)
+
+    def is_constructed(self, handle: Any) -> bool:
+        return self.is_built(handle) and not self[handle].is_computed
+
+    def is_of_library(self, handle: Any) -> bool:
+        """Return True for a data frame and the like, whose methods a test trusts instead of testing them."""
+        package = str(type(handle).__module__).partition(".")[0]
+        is_instance = not issubclass(type(handle), type)
+        return (
+            is_instance and self.known_packages is not None and package not in self.known_packages
+        )
 
     def is_named_class(self, handle: Any) -> bool:
         return self[handle].origin is CLASS_NAME and not self[handle].is_aliased
@@ -107,16 +128,11 @@ def is_used_by_caller(*names: str) -> bool:
     return not {*names}.isdisjoint(find_calling_frame().f_code.co_names)
 
 
-def list_instructions(frame: Any, after: int, count: int) -> list[str]:
-    """Return the names of some instructions that follow an offset in a frame's code."""
-    if frame.f_code not in _INSTRUCTIONS:
-        code = __import__("dis").get_instructions(frame.f_code)
-        _INSTRUCTIONS[frame.f_code] = [(step.offset, step.opname) for step in code]
-    start = __import__("bisect").bisect(_INSTRUCTIONS[frame.f_code], (after + 1, ""))
-    return [name for _, name in _INSTRUCTIONS[frame.f_code][start : start + count]]
-
-
 def find_next_instruction() -> str:
     """Return the name of the instruction that takes the result of the caller's current operation."""
     frame = find_calling_frame()
-    return "".join(list_instructions(frame, frame.f_lasti, 1))
+    if frame.f_code not in _INSTRUCTIONS:
+        code = __import__("dis").get_instructions(frame.f_code)
+        _INSTRUCTIONS[frame.f_code] = [(step.offset, step.opname) for step in code]
+    index = __import__("bisect").bisect(_INSTRUCTIONS[frame.f_code], (frame.f_lasti + 1, ""))
+    return "".join(name for _, name in _INSTRUCTIONS[frame.f_code][index : index + 1])

@@ -2,8 +2,9 @@
 
 The arguments are the options, the test's path, the program's modules and its entry points (all joined by
 commas), and the test's own arguments. The report is ``REPORT_START``, then status, message, location,
-expected and actual, separated by NUL. It goes to standard error, which the test does not get, or without
-isolation to standard output. ``core.grading.function_tests`` reads it.
+expected and actual, separated by NUL. After a pass, the capabilities that the program has used follow the
+status. It goes to standard error, which the test does not get, or without isolation to standard output.
+``core.grading.function_tests`` reads it.
 """
 
 from __future__ import annotations
@@ -42,10 +43,7 @@ _OPERAND_HOOK = "@operand"
 """Not an identifier, so it cannot collide with a name in the test."""
 _VERIFIED_MARK = b"__isolation_verified__ = True"
 """In a test that the reference solution has passed in isolation. Any obstacle is then the program's doing."""
-_REFERENCE_MARK = b"__has_reference__ = True"
-"""In a test that will run unisolated if the reference solution turns out to need that."""
-_PLAIN_RESULTS_MARK = b"__plain_results__ = True"
-"""In a test whose reference solution defines no methods for its results."""
+_DENIAL_PREFIX = "deny_"
 _PREPARE_NAME = "__before_program__"
 """An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
@@ -92,7 +90,7 @@ class Test:
         try:
             exec(code, vars(module))  # noqa: S102 - this is the sandbox
         except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
-            is_exit = isinstance(error, SystemExit) and not self.is_from_program(error)
+            is_exit = _is_intended_exit(error) and not self.is_from_program(error)
             code = getattr(error, "code", None) if is_exit else 1
             return None if code is None or (isinstance(code, int) and code == 0) else error
         return None
@@ -121,7 +119,9 @@ class Test:
             return "failed", _describe_exit(error)
         place = _find_last_test_frame(error.__traceback__)
         line = place.tb_lineno if place else 0
-        number = next((n for n, node in enumerate(self._assertions) if _spans(node, line)), None)
+        number = next(
+            (n for n, node in enumerate(self._assertions) if analysis.spans(node, line)), None
+        )
         location = f"line {line}" if line else ""
         if type(error) is AssertionError and place and not place.tb_next and number is not None:
             message, *values = self._explain_assertion(number, place)
@@ -194,8 +194,13 @@ def _record(operand: Any, key: tuple[int, int]) -> Any:
     return _ast.Call(hook, [_ast.Constant(key, **place), operand], [], **place)  # type: ignore[arg-type]
 
 
-def _spans(node: Any, line: int) -> bool:
-    return bool(node.lineno <= line <= node.end_lineno)
+def _is_intended_exit(error: BaseException) -> bool:
+    """In ``raise error``, the program may have chosen the class."""
+    place: Any = error.__traceback__
+    while place.tb_next:
+        place = place.tb_next
+    names = " ".join(place.tb_frame.f_code.co_names).lower()
+    return isinstance(error, SystemExit) and "exit" in names
 
 
 def _find_last_test_frame(traceback: TracebackType | None) -> TracebackType | None:
@@ -280,7 +285,8 @@ class _Arguments:
             [*filter(None, sys.argv[n].split(","))] for n in (1, 3, 4)
         )
         self.is_isolated, self.has_files = "isolated" in options, "has_files" in options
-        self.is_problem = "problem" in options
+        self.has_reference = "has_reference" in options
+        self.denied = {o[len(_DENIAL_PREFIX) :] for o in options if o.startswith(_DENIAL_PREFIX)}
         self.path = sys.argv[2]
         sys.argv[:5] = [self.path]
 
@@ -291,7 +297,10 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         source, files = _read(arguments.path), _read_own_modules(arguments.path)
         text = b" ".join([source, *files.values()]).translate(_WORD_SEPARATORS)
         helpers = analysis.parse(files.pop(_HELPERS_PATH, b""), _HELPERS_PATH)
-        test, is_verified = Test(program, source), _VERIFIED_MARK in source
+        test, is_verified = (
+            Test(program, source),
+            _VERIFIED_MARK in source or bool(arguments.denied),
+        )
         plan = analysis.TestPlan(test.tree, helpers, arguments.entry_points)
         if not is_verified and (obstacle := _find_obstacle(plan, arguments.modules, files)):
             return "not_isolable", obstacle
@@ -311,18 +320,22 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words, runs_pytest=runs_pytest)
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
-    program.roles.has_plain_results = _PLAIN_RESULTS_MARK in source
+    if has_reference := is_verified or arguments.has_reference:
+        program.roles.known_packages = {*analysis.STANDARD_MODULES, *arguments.modules}
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
     try:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
-    has_reference = is_verified or arguments.is_problem or _REFERENCE_MARK in source
+    used = program.take_capabilities(has_variables=bool(files) or plan.has_variables())
+    if "changes" in used & arguments.denied:
+        failure = failure or AssertionError("the program has changed a value of the test")
     if program.failure is None and (fields := _settle(program, failure, has_reference)):
         program.close(with_traceback=False)
         return fields
-    return _finish_isolated(program, test, failure, is_verified=is_verified)
+    fields = _finish_isolated(program, test, failure, is_verified=is_verified)
+    return (*fields, *sorted(used)) if fields[0] == "passed" else fields
 
 
 def _settle(
@@ -434,7 +447,7 @@ def main() -> NoReturn:
     try:
         arguments = _Arguments()
         if arguments.is_isolated:
-            program, report_fd = Program(), os.dup(2)
+            program, report_fd = Program(arguments.denied), os.dup(2)
             pipe = fstat(report_fd)
             output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for fd in (1, 2):

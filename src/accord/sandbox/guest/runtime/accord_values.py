@@ -214,13 +214,6 @@ def is_literal(value: Any) -> bool:
     return all(map(is_literal, value)) if kind is tuple else kind in _ATOM_TYPES or kind is bytes
 
 
-def check_attribute(name: str, value: Any) -> Any:
-    """Return an attribute's value. Raises AssertionError if it poses as a method that checks a result."""
-    if callable(value) and (name in CHECKING_METHODS or name.startswith("assert_")):
-        raise AssertionError(f"The attribute {name} cannot be trusted, because it is no method.")
-    return value
-
-
 def _list_items(container: Any, kind: Any) -> list[Any]:
     """Return the contents of a container, ignoring what a subclass overrides. Keys alternate with values."""
     if kind is list:
@@ -239,8 +232,6 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
     if kind is object:
         if any(type(name) is not str or name.startswith("__") for name in items[::2]):
             raise ValueError("not the name of an attribute")
-        for index in range(0, len(items), 2):
-            check_attribute(items[index], items[index + 1])
         container, kind = container.__dict__, dict
     if hasattr(kind, "tobytes"):
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
@@ -270,10 +261,6 @@ def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
     if len(old) == len(new) == 1 and type(old[0]) is type(new[0]) is bytes:  # an array's data
         return bool(old[0] == new[0])
     return len(old) == len(new) and all(map(is_, old, new))
-
-
-def _count_items(items: Sequence[Any]) -> Any:
-    return __import__("collections").Counter(i if is_literal(i) else id(i) for i in items)
 
 
 def _is_interned(text: str) -> bool:
@@ -319,11 +306,18 @@ class Codec:
         self._numbers: dict[int, int] = {}
         """Of shared containers and remembered values, by their id."""
         self._container_kinds: dict[type, type | None] = {}
+        self._unfilled: list[_Shared] = []
         self._opened: set[int] = set()
         self._tokens: list[str] = []
         self._unsent: list[tuple[int, _Shared]] = []
         self.overwritten: list[tuple[Any, Any, Sequence[Any]]] = []
         """What the other side's changes have replaced since this was last cleared."""
+        self.check_attribute: Callable[[str, Any], Any] = lambda _name, value: value
+        """Returns the value that the other side has given to an attribute, or raises."""
+        self.keeps_changes = False
+        """If set, this side stops sharing its containers instead of sending changes to them."""
+        self.changed_ids: set[int] = set()
+        """The ids of the handles whose content the other side has changed, and 0 for any other container."""
         self.change_count = 0
         """How often the other side has changed a container."""
 
@@ -347,7 +341,7 @@ class Codec:
     def has_changes(self) -> bool:
         """Return whether this side has changed a shared container since the last message."""
         shared = self._shared.values()
-        filled = (s for s in shared if s.items != ())  # a forged message can leave out the contents
+        filled = (s for s in shared if s.items != ())  # others are being decoded
         return not all(_are_same(s.items, _list_items(s.container, s.kind)) for s in filled)
 
     def undo_changes(self) -> None:
@@ -357,30 +351,17 @@ class Codec:
 
     def list_handles(self, value: Any) -> list[Any]:
         """Return the handles in a received value at any depth, opening each container once per message."""
-        contents = self._list_contents(value, self._opened)
-        return [item for item in contents if isinstance(type(item), Mirror)]
-
-    def list_changed_sizes(self, value: Any) -> list[tuple[int, int]]:
-        """Return the old and new size of each container in a value that was changed, not only reordered."""
-        inside, sizes = {*map(id, self._list_contents(value, set()))}, []
-        for container, kind, old in self.overwritten:
-            new = _list_items(container, kind)
-            if id(container) in inside and _count_items(old) != _count_items(new):
-                sizes.append((len(old), len(new)))
-        return sizes
-
-    def _list_contents(self, value: Any, opened: set[int]) -> list[Any]:
         found = [value]
         for item in found:  # it grows meanwhile
             kind = type(item)
-            if kind in _ATOM_TYPES or id(item) in opened:
+            if kind in _ATOM_TYPES or id(item) in self._opened:
                 continue
-            opened.add(id(item))
+            self._opened.add(id(item))
             if shared := self._shared.get(self._numbers.get(id(item), 0)):
                 found += shared.items
             elif kind is tuple or kind is frozenset:
                 found += item
-        return found
+        return [item for item in found if isinstance(type(item), Mirror)]
 
     def check_loops(self, start: int) -> None:
         """Raise AssertionError if a change from ``overwritten[start]`` on may have cut a loop short.
@@ -420,6 +401,14 @@ class Codec:
             elif sys.getrefcount(shared.container) <= 2:  # the attribute and the argument
                 self._release(number)
                 released.append(number)
+        if self._unsent and self.keeps_changes:  # any other may hold a changed one
+            copied = [
+                n for n, s in self._shared.items() if s.kind is object or is_plain(s.container)
+            ]
+            for number in copied:
+                self._release(number)
+            released += copied
+            self._unsent = [entry for entry in self._unsent if entry[0] in self._shared]
         return released
 
     def _add(self, value: Any) -> None:
@@ -489,17 +478,28 @@ class Codec:
     def decode(self, tokens: Iterable[str]) -> Any:
         """Return a message's value, and apply its changes. Malformed tokens raise any Exception."""
         next_token, self._opened = iter(tokens).__next__, set()
+        start = len(self._unfilled)
         value = self._read(next_token)
         while (number := self._read(next_token)) is not None:
             shared, items = self._shared[number], self._read_tuple(next_token)
             if shared.items != ():
                 self.overwritten.append((shared.container, shared.kind, shared.items))
-                self.change_count += 1
+                self._note_change(shared.container)
             _replace_items(shared.container, shared.kind, items)
+            for index in range(0, len(items) if shared.kind is object else 0, 2):
+                self.check_attribute(items[index], items[index + 1])
             shared.items = _list_items(shared.container, shared.kind)
         for number in self._read_tuple(next_token):
             self._release(number)
+        # The sender could fill them later, which would not count as a change.
+        if any(shared.items == () for shared in self._unfilled[start:]):
+            raise ValueError("a container without contents")
+        del self._unfilled[start:]
         return value
+
+    def _note_change(self, container: Any) -> None:
+        self.change_count += 1
+        self.changed_ids.add(id(container) if isinstance(type(container), Mirror) else 0)
 
     def _read(self, next_token: Callable[[], str]) -> Any:
         token = next_token()
@@ -550,6 +550,11 @@ class Codec:
             if kind is None or id(value) in self._numbers:
                 raise ValueError("not a new container")
             self._shared[number] = _Shared(value, kind)
+            self._unfilled.append(self._shared[number])
+            if not is_plain(value) and _list_items(
+                value, kind
+            ):  # it was released, and will be refilled
+                self._note_change(value)
         self._numbers[id(value)] = number
         return value
 

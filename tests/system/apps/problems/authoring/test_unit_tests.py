@@ -126,6 +126,18 @@ def test_python_tests_can_be_neither_read_nor_faked(student, stack, source):
     assert (task.score, "SECRET" in str(task.raw)) == (0, False)
 
 
+def test_submission_gets_only_the_capabilities_of_the_reference(server, student, tmp_path):
+    package = {
+        "submissions/accepted/work.py": "def order(xs): return sorted(xs)",
+        "unit_tests/test_work.py": "from work import order\n"
+        "def test_order():\n    xs = [2, 1]\n    assert order(xs) == sorted(xs)",
+    }
+    assert push(server, tmp_path, package).returncode == 0
+    template = "from collections import UserList\ndef order(xs): xs.{}(); return UserList(xs)"
+    tasks = [submit(student, tmp_path.name, template.format(name)) for name in ("sort", "clear")]
+    assert [task.score for task in tasks] == [1, 0]
+
+
 SHAPES_PACKAGE = {
     "accord.yaml": "unit_tests: {visible: [test_extend]}",
     "submissions/accepted/shapes.py": "from math import isclose\n"

@@ -22,7 +22,7 @@ from accord.apps.problems.authoring.unit_tests.programs.check_report import (
 )
 from accord.apps.problems.authoring.verification import Verifier
 from accord.client import Invalid
-from accord.core.grading.function_tests import HELPERS_PATH, PLAIN_RESULTS_MARK
+from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.result import MAX_REASON_CHARS
 from accord.sandbox.guest.runtime import accord_analysis
 
@@ -50,7 +50,6 @@ class _PytestListing(msgspec.Struct, frozen=True):
     """(node id, outcome, message, obstacle to isolation)."""
     entry_points: list[str] = []
     helpers: str = ""
-    has_methods: bool = True
 
 
 def add_unit_tests(
@@ -120,7 +119,6 @@ def _add_pytest_tests(
         if obstacle or tests.isolate is False
     }
     helpers = {HELPERS_PATH: listing.helpers} if listing.helpers else {}
-    driver += "" if listing.has_methods else PLAIN_RESULTS_MARK
     return {
         **problem,
         "include": {},

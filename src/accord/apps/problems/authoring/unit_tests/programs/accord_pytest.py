@@ -97,8 +97,7 @@ def describe_tests(files: list[str], modules: list[str]) -> dict[str, Any]:
             else ""
         )
         tests.append([node_id, outcome, "".join(filter(str.isprintable, message)), obstacle])
-    has_methods = any(accord_analysis.defines_methods(tree) for _, tree in _parse_modules(modules))
-    return {"tests": tests, "has_methods": has_methods, **reference}
+    return {"tests": tests, **reference}
 
 
 def _parse(path: Path) -> ast.Module:
@@ -108,22 +107,17 @@ def _parse(path: Path) -> ast.Module:
         return ast.Module([], [])
 
 
-def _parse_modules(packages: list[str]) -> list[tuple[Any, ast.Module]]:
-    return [
-        (module, _parse(Path(str(module.__file__))))
-        for name, module in list(sys.modules.items())
-        if name.partition(".")[0] in packages and getattr(module, "__file__", None)
-    ]
-
-
 def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
     """Split the names that ``import *`` gives the tests into the reference's own, and those of libraries."""
     used = tests.list_undefined()
     names: set[str] = set()
     imports: dict[str, str] = {}
-    for module, tree in _parse_modules(modules):
+    stubs = []
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] not in modules or not getattr(module, "__file__", None):
+            continue
         names |= used & vars(module).keys()
-        for node in tree.body:
+        for node in _parse(Path(str(module.__file__))).body:
             origin = getattr(node, "module", None) or ""
             if isinstance(node, ast.Import):
                 lines = {
@@ -135,6 +129,9 @@ def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
                     for a in node.names
                 }
             else:
+                if isinstance(node, ast.FunctionDef) and node.name[0].isupper():
+                    names.add(node.name)  # the test would otherwise take it for a class
+                    stubs.append(f"def {node.name}(): ...")
                 continue
             imports |= {
                 alias: line
@@ -142,7 +139,7 @@ def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
                 if alias in used and source.partition(".")[0] not in modules
             }
     entry_points = sorted(name for name in names - imports.keys() if not name.startswith("__"))
-    return {"entry_points": entry_points, "helpers": "\n".join(imports.values())}
+    return {"entry_points": entry_points, "helpers": "\n".join([*imports.values(), *stubs])}
 
 
 def _print_listing() -> None:
