@@ -233,6 +233,12 @@ def test_python_assertions_cannot_be_cheated(server):
     assert "AssertionError: triple(2) returned 2, expected 6" in stderr
 
 
+def test_capabilities_can_be_denied(server):
+    cheat, test = "def f(xs): xs.clear(); return 0", "xs = [1]\nassert f(xs) == sum(xs)"
+    results = [run_assertions(server, cheat, test, capabilities=c) for c in (["changes"], [])]
+    assert [result["accepted"] for result in results] == [True, False]
+
+
 def test_python_assertions_that_are_not_isolated_are_flagged(server):
     test = "import argparse\nassert f(argparse.Namespace(size=2)) == 2"
     right, wrong = (run_assertions(server, f"f = lambda box: box.size * {n}", test) for n in "12")

@@ -71,6 +71,8 @@ class Extra(BaseModel):
     return_full_case: bool | None = None
     isolated: bool | None = None
     """Accord's own. False runs Python assertions in the program's process; True refuses to."""
+    capabilities: list[str] | None = None
+    """Accord's own. Those that a program may use to pass isolated Python assertions."""
 
 
 class Config(BaseModel):
@@ -142,8 +144,20 @@ def _run_assertions(
     """Return the response's fields. Python tests are isolated as far as they can be."""
     if config.extra.isolated and language != "python":
         raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
+    if config.extra.capabilities is not None and (
+        language != "python" or config.extra.isolated is False
+    ):
+        raise Invalid(
+            "Only isolated Python assertions have capabilities. Leave them out.",
+            field="config.extra.capabilities",
+        )
     code, full_code, suite = assert_program(
-        language, completion, tests, config.resources(20, 20), isolated=config.extra.isolated
+        language,
+        completion,
+        tests,
+        config.resources(20, 20),
+        isolated=config.extra.isolated,
+        capabilities=config.extra.capabilities,
     )
     (test,) = run_suite(suite, Schedule())
     extra = test.pop("extra", None)

@@ -89,10 +89,11 @@ def assert_program(
     resources: Resources,
     *,
     isolated: bool | None,
+    capabilities: list[str] | None,
 ) -> AssertProgram:
     """Return the program that runs the assertions on a completion. Raises Invalid.
 
-    ``isolated`` requires or forbids the isolation of Python assertions.
+    ``isolated`` requires or forbids the isolation of Python assertions. ``capabilities`` are a test case's.
     """
     if not tests.code:
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
@@ -100,7 +101,14 @@ def assert_program(
         code = extract_code(completion, language)
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
         test = tests.code + check
-        suite = _python_suite(code, test, tests.entry_point or "", resources, isolated=isolated)
+        suite = _python_suite(
+            code,
+            test,
+            tests.entry_point or "",
+            resources,
+            isolated=isolated,
+            capabilities=capabilities,
+        )
         return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
@@ -120,7 +128,13 @@ def python_prelude(text: str) -> str:
 
 
 def _python_suite(
-    code: str, test: str, entry_point: str, resources: Resources, *, isolated: bool | None
+    code: str,
+    test: str,
+    entry_point: str,
+    resources: Resources,
+    *,
+    isolated: bool | None,
+    capabilities: list[str] | None,
 ) -> Suite:
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
     main = python_prelude(code + test) + _PYTHON_LOADER
@@ -134,7 +148,7 @@ def _python_suite(
         tester["entry_points"] = [entry[0]]
         if _PRELUDE_NAME_PATTERN.search(test):  # the prelude is slow, and modules need none
             tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
-    case = {"test": test} | (
+    case = {"test": test, "capabilities": capabilities} | (
         {"unisolated": "extra.isolated is false."} if isolated is False else {}
     )
     fields = {**program.fields, "interactor": tester}
