@@ -85,6 +85,17 @@ def test_landlock_is_chosen_without_namespaces(no_user_namespaces, monkeypatch):
     assert "SYS_ADMIN" in missed["bwrap-root"]
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="this backend needs root")
+def test_mounts_are_reachable_without_a_user_namespace():
+    provider = make_provider(backend="bwrap-root")
+    try:
+        sandbox = provider.open(0, DISK_BYTES, [Mount(source="/usr/bin", target="/opt/a/bin")])
+        assert bash(sandbox, "ls /opt/a/bin/env /etc/*/ >/dev/null && echo yes").out == b"yes\n"
+        sandbox.close()
+    finally:
+        provider.close()
+
+
 def test_nothing_runs_if_no_backend_is_available(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
     monkeypatch.setattr(landlock, "landlock_version", lambda: 3)

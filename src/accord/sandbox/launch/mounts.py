@@ -158,8 +158,15 @@ def system_mount_args(*, init_only: bool = False) -> list[str]:
         elif path.is_dir():
             arguments += ["--ro-bind", str(path), str(path)]
     for etc_path in exposed_etc_paths(_INIT_ETC_PATTERNS if init_only else _ETC_PATTERNS):
-        arguments += ["--ro-bind", etc_path, etc_path]
+        arguments += _bind_args("--ro-bind", etc_path, etc_path)
     return arguments
+
+
+def _bind_args(option: str, source: str, target: str) -> list[str]:
+    """Bubblewrap would create missing parents with mode 0700. If it runs as root, that locks programs out."""
+    parent = PurePosixPath(target).parent
+    is_there = str(parent) in ("/", "/etc", "/tmp")  # noqa: S108 - a link in the sandbox
+    return [*([] if is_there else ["--dir", str(parent)]), option, source, target]
 
 
 def exposed_etc_paths(patterns: Sequence[str] = _ETC_PATTERNS) -> list[str]:
@@ -233,7 +240,7 @@ def extra_mount_args(mounts: Sequence[Mount], stage_path: Callable[[str], str]) 
     for mount in mounts:
         target = validate_mount(mount)
         option = "--bind" if mount.writable else "--ro-bind"
-        arguments += [option, stage_path(mount.source), target]
+        arguments += _bind_args(option, stage_path(mount.source), target)
     if not any(PurePosixPath(validate_mount(m)).is_relative_to(_MNT_DIR) for m in mounts):
         arguments += ["--symlink", "/tmp", _MNT_DIR]  # noqa: S108 - a sandbox path
     return arguments
