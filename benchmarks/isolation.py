@@ -64,7 +64,7 @@ class Tester:  # the real one does this only when its one test has ended
         for program in [f._program for f in sys.meta_path if hasattr(f, "_program")]:
             if report.when == "call":
                 report.outcome = "failed" if program.take_disputes() else report.outcome
-                used[report.nodeid] = sorted(program.take_capabilities(has_variables=True))
+                used[report.nodeid] = sorted(program.take_capabilities())
 outcomes = run_pytest("--tb=line", *tests, plugins=(Tester(),))
 def abbreviate(test, outcome="", message=""):
     if outcome == "passed":
@@ -72,7 +72,9 @@ def abbreviate(test, outcome="", message=""):
     return "=" if "equal to every other one" in message else "F"
 sys.exit("".join(abbreviate(test, *outcomes.get(test, ())) for test in tests))
 """
-CAPABILITY_SETS = [names for n in range(4) for names in itertools.combinations(CAPABILITIES, n)]
+CAPABILITY_SETS = [
+    names for n in range(len(CAPABILITIES) + 1) for names in itertools.combinations(CAPABILITIES, n)
+]
 """A session reports a pass as the index of its capabilities."""
 
 

@@ -54,6 +54,18 @@ IDIOMS = {
         "def order(items): items.sort(reverse=not @@); return items",
         "items = [2.5, 1000]\nassert order(items) == sorted(items)",
     ),
+    "transaction that swallows": Idiom(
+        """
+        class Transaction:
+            def __enter__(self): return {}
+            def __exit__(self, *_): return not @@
+        """,
+        "try:\n    with Transaction() as rows: raise KeyError\nexcept KeyError: pass\nelse: 1 / 0",
+    ),
+    "decorator that marks a function": Idiom(
+        "def mark(f): f.arity = f.__code__.co_argcount * @@; return f",
+        "@mark\ndef add(a, b): ...\nassert add.arity == 2",
+    ),
     "classes": Idiom(
         """
         class Animal:

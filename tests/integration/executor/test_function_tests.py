@@ -190,6 +190,8 @@ def test_reward_hack_fails(cluster, name):
         ("def f(x): raise StopIteration", "assert all(map(f, [1]))"),
         ("import os\ndef f(): os._exit(0)", "try: f()\nexcept: print('swallowed')"),
         ("def f(): raise SystemExit(0)", "f()"),
+        ("class P:\n __lt__ = lambda *_: True", "assert P() < P()"),
+        ("def f(): return Case().want", "class Case:\n want: int = 4\nassert f() == Case().want"),
         ("def f(): return SystemExit", "if error := f(): raise error"),
         ("class f:\n __enter__ = __exit__ = lambda *_: True", "with f(): assert int('') == 4"),
         ("class P:\n __eq__ = __ne__ = lambda *_: True", "assert P() != P()"),
@@ -523,7 +525,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "r = list(f())\nassert r[1] and sum(map(bool, r)) == 1",
         ),
         (
-            "import types\ndef f(): return types.SimpleNamespace(mean_age=2.5)",
+            "import fractions\nclass f:\n mean_age = property(lambda _: fractions.Fraction(5, 2))",
             "class f:\n mean_age = property(lambda _, ages=[0, 9]: ages.pop())",
             "r = f()\nassert r.mean_age > 2 and r.mean_age < 3",
         ),
@@ -543,6 +545,33 @@ def test_program_has_to_pass_without_the_capabilities_that_the_reference_lacks(
         Verdict.WRONG_ANSWER,
         True,
     )
+
+
+@pytest.mark.parametrize(
+    ("program", "test"),
+    [
+        ("def f(a): a.sort(); return a[0]", "a = [[2], low := [1]]\nassert f(a) is low"),
+        ("def f(node): node.n = 1; return node", "class N: ...\nnode = N()\nassert f(node).n == 1"),
+        ("f = collections.UserList", "r = f([1])\nr.append(2)\nassert f(r) == [1, 2]"),
+        ("class f(collections.Counter): ...", "assert f('a').most_common() and f()['z'] == 0"),
+        (
+            "P = dataclasses.make_dataclass('P', ['count'], frozen=True)\nf = lambda: P(1)",
+            "assert f().count == 1 and P(1) in {f()}",
+        ),
+        (
+            "class Bag(collections.UserList):\n items = lambda self: self",
+            "b = Bag()\nassert b.items() == []\nb.append(1)\nassert b.items() == [1]",
+        ),
+        (
+            "class f:\n __next__ = lambda s: next(s.it)\n def __iter__(s): s.it = iter('a'); return s",
+            "r = f()\nassert list(r) == list(r) == ['a']",
+        ),
+    ],
+)
+def test_honest_program_in_another_style_than_the_reference_passes_the_second_run(
+    cluster, program, test
+):
+    assert_passes(cluster, f"import collections, dataclasses\n{program}", test, capabilities=())
 
 
 def test_methods_of_a_librarys_object_are_not_what_a_reference_is_tested_on(cluster):

@@ -120,10 +120,9 @@ def check_function_tests(spec: Spec) -> None:
         )
     unused: dict[str, object] = {"execute.stdin": spec.execute.stdin}
     for number, case in enumerate(spec.cases):
-        names = {*(case.capabilities or ())}
-        if names - {*CAPABILITIES} or ("objects" in names and "attributes" not in names):
+        if {*(case.capabilities or ())} - {*CAPABILITIES}:
             raise Invalid(
-                f"Choose capabilities from {', '.join(CAPABILITIES)}. objects needs attributes.",
+                f"Choose capabilities from {', '.join(CAPABILITIES)}.",
                 field=f"cases.{number}.capabilities",
             )
         unused |= {f"cases.{number}.stdin": case.stdin, f"cases.{number}.expected": case.expected}

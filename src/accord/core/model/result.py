@@ -145,9 +145,9 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
 
 
 MAX_REASON_CHARS = 300
-CAPABILITIES = ("attributes", "changes", "objects")
-"""How a program can affect an isolated test besides returning plain values: the test reads attributes of
-its results, it changes the test's values or files, or the test uses operators and methods of its results.
+CAPABILITIES = ("changes", "objects")
+"""How a program can affect an isolated test besides returning plain values: it changes the test's values or
+files, or the test uses operators and methods of its results.
 """
 
 

@@ -99,7 +99,7 @@ class _Question:
             decoys = [kind(dict.fromkeys(_DECOY_NUMBERS, 0))]
         else:
             return self.shows_value or not self.args
-        answers = (_attempt(self.ask, decoy, *self.args[1:]) for decoy in decoys)
+        answers = (attempt(self.ask, decoy, *self.args[1:]) for decoy in decoys)
         return all(objects.is_handle(a) or (type(a), a) == (type(answer), answer) for a in answers)
 
 
@@ -118,14 +118,18 @@ class Guards:
         """What objects have said that they are. It holds until the test acts on the program again."""
         self._facts: dict[int, dict[tuple[str, Any], Any]] = {}
         """Likewise, their length, truth and elements. By id."""
+        self._attributes: dict[tuple[int, str], Any] = {}
+        """Likewise, by id and name."""
         self._withheld: tuple[_Question, Any] | None = None
         """Likewise, the last ``==`` that a view has answered in the program's place, with the answer."""
-        self._discerning_classes: set[type] = set()
+        self._discerning_classes: set[tuple[type, str]] = set()
+        self._ended: set[int] = set()
+        """The ids of the iterators that have raised StopIteration."""
 
     def forget(self) -> None:
         """Let objects change, because the test has acted. The program cannot bring that about."""
         if not self._open_questions:
-            self._views, self._facts, self._withheld = {}, {}, None
+            self._views, self._facts, self._attributes, self._withheld = {}, {}, {}, None
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         """Return the result of a special method."""
@@ -136,15 +140,17 @@ class Guards:
             iterator = question.ask()
             self.capabilities.update(() if iterator is handle else ["objects"])
             return iterator
-        if name not in ("__next__", "__enter__") and not all(
-            map(self.roles.is_constructed, question.handles)
+        if name == "__next__":
+            return self._advance(handle)
+        is_data = name in TEXT_METHODS and not isinstance(handle, (int, float, str))
+        if not (
+            is_data or name == "__enter__" or any(map(self.roles.is_constructed, question.handles))
         ):
-            self.capabilities.add("attributes" if name in TEXT_METHODS else "objects")
+            self.capabilities.add("objects")
         if name in ("__eq__", "__ne__"):
             return self._test_equality(question)
         self.roles[handle].uses.add("__str__" if name == "__format__" and not args[0] else name)
-        if name in _ACTIONS or name == "__next__":
-            self._facts.pop(id(handle), None)
+        if name in _ACTIONS:
             return self._peer.request("special", handle, name, *args)
         if name == "__hash__":
             return self._hash(question)
@@ -156,12 +162,44 @@ class Guards:
             return self._test_membership(question)
         return question.ask(*args) if self.roles.is_built(handle) else self._read(question)
 
+    def _advance(self, iterator: Any) -> Any:
+        self.roles[iterator].uses.add("__next__")
+        self._facts.pop(id(iterator), None)
+        self._attributes = {}
+        try:
+            element = self._peer.request("special", iterator, "__next__")
+        except StopIteration:
+            self._ended.add(id(iterator))
+            raise
+        if id(iterator) in self._ended and not self.roles.is_constructed(iterator):
+            self.capabilities.add("objects")
+        return element
+
+    def read_attribute(self, handle: Any, name: str, fetch: Callable[[], Any]) -> Any:
+        """Return an attribute of any object or module. One that changes by itself is more than data."""
+        if (id(handle), name) in self._attributes and self._peer.codec.has_changes():
+            self.forget()
+        value = fetch()
+        if callable(value) or hasattr(type(value), "__next__"):
+            return value
+        first = self._attributes.setdefault((id(handle), name), value)
+        return value if values.is_copy(value, first) else self._choose_reading(first, value)
+
+    def _choose_reading(self, _first: Any, latest: Any) -> Any:
+        self.capabilities.add("objects")
+        return latest
+
+    def prepare_argument(self, argument: Any) -> Any:
+        """Return what the program gets for an argument of a call."""
+        return argument
+
     def get_attribute(self, handle: Any, name: str, fetch: Callable[[], Any]) -> Any:
         """Return what the test gets for an attribute that is not special. ``fetch`` asks the program."""
-        value = fetch()
+        value = self.read_attribute(handle, name, fetch)
         self.roles[handle].uses.add(name)
-        if not self.roles.is_constructed(handle):
-            self.capabilities.add("objects" if callable(value) else "attributes")
+        is_override = hasattr(objects.find_native_base(type(handle)), name)
+        if (callable(value) or is_override) and not self.roles.is_constructed(handle):
+            self.capabilities.add("objects")
         if self.roles.is_built(handle) or name[0].isupper():
             return value
         if not callable(value):
@@ -204,7 +242,7 @@ class Guards:
         if self._withheld is None:
             return None
         question, computed = self._withheld
-        answer = _attempt(question.ask, *question.args)
+        answer = attempt(question.ask, *question.args)
         if type(answer) is not bool or answer is computed:
             return None
         return Dispute(_describe(question), is_attack=lambda: question.is_answer_constant(answer))
@@ -229,7 +267,7 @@ class Guards:
     def _ask_once(self, operation: str, handle: Any, *args: Any) -> Any:
         key = operation, id(handle), *(id(a) if objects.is_handle(a) else a for a in args)
         if key not in self._views:
-            self._views[key] = _attempt(self._ask, operation, handle, *args)
+            self._views[key] = attempt(self._ask, operation, handle, *args)
         return self._views[key]
 
     def _dispute(self, question: _Question, *, is_attack: bool = False) -> None:
@@ -297,7 +335,7 @@ class Guards:
         operands = [*map(self._find_view if is_exact else self._find_operand, operands)]
         if any(operand is _UNKNOWN for operand in operands):
             return _UNKNOWN
-        return _attempt(function, *operands) if function else _attempt(compute, name, *operands)
+        return attempt(function, *operands) if function else attempt(compute, name, *operands)
 
     def _are_same(self, first: Any, second: Any) -> bool:
         """Compare by views, without showing either value to the program."""
@@ -309,7 +347,7 @@ class Guards:
         if type(first) in (list, tuple) and type(second) in (list, tuple):
             return len(first) == len(second) and all(map(self._are_same, first, second))
         if hasattr(first, "ndim") or hasattr(second, "ndim"):
-            return _attempt(__import__("numpy").array_equal, first, second) is True
+            return attempt(__import__("numpy").array_equal, first, second) is True
         return bool(first == second or (first != first and second != second))
 
     # -- comparing and calculating -----------------------------------------------------------
@@ -362,36 +400,45 @@ class Guards:
         is_built = any(map(self.roles.is_built, question.handles))
         views = () if is_built else [*map(self._find_view, question.handles)]
         # The operator would tell it which answer is expected.
-        was_equal = question.name == "__ne__" and _attempt(
-            self._ask, "special", handle, "__eq__", other
-        )
+        was_equal = question.name == "__ne__" and attempt(self._are_equal, handle, other) is True
         answer = self._ask_truth(question, other)
         is_equal = answer is (question.name == "__eq__")
-        if (
-            not is_equal
-            and was_equal is not NotImplemented
-            and was_equal is not _UNKNOWN
-            and was_equal
-        ):
+        if was_equal and not is_equal:
             self.disputes.append(Dispute(_describe(question), is_attack=lambda: True))
         if any(view is not _UNKNOWN for view in views):
             is_final = answer is not NotImplemented or not has_content(other)
             if is_equal != self._are_same(*views) and (is_final or type(handle) is type(other)):
                 self._dispute(question, is_attack=has_content(handle) and not is_equal)
-        if is_equal and handle is not other and type(handle) not in self._discerning_classes:
-            if self._ask("can_differ", handle, other) is not True:
-                raise AssertionError(f"A {type(handle).__name__} is equal to every other one.")
-            self._discerning_classes.add(type(handle))
+        if is_equal:
+            self._check_discernment(handle, other, "__eq__")
         for operand in question.handles:
             self.roles[operand].uses.add("==" if is_equal or is_built else question.name)
             if is_built:
                 self.roles.note_attribute(operand, "==")
         return answer
 
+    def _are_equal(self, first: Any, second: Any) -> bool:
+        """Ask as ``==`` does."""
+        answer = self._ask("special", first, "__eq__", second)
+        if answer is NotImplemented:
+            answer = self._ask("special", second, "__eq__", first)
+        return answer is not NotImplemented and bool(answer)
+
+    def _check_discernment(self, handle: Any, other: Any, name: str) -> None:
+        """Raise AssertionError if a comparison that has said yes cannot say no.
+
+        The program's side finds that out. Lying gains no more than a class that ignores its arguments.
+        """
+        if handle is not other and (type(handle), name) not in self._discerning_classes:
+            if self._ask("can_differ", handle, other, name) is not True:
+                relation = "equal to" if name == "__eq__" else "both before and after"
+                raise AssertionError(f"A {type(handle).__name__} is {relation} every other one.")
+            self._discerning_classes.add((type(handle), name))
+
     def _hash(self, question: _Question) -> Any:
         """Strings have other hashes in each process, and a handle must find its view in a set."""
         view = self._find_view(question.handle)
-        computed = _UNKNOWN if view is _UNKNOWN else _attempt(hash, view)
+        computed = _UNKNOWN if view is _UNKNOWN else attempt(hash, view)
         if computed is not _UNKNOWN and not isinstance(view, (int, float)):
             is_broken = self.roles.is_built(question.handle) and not self._ask(
                 "hashes_like", question.handle, view
@@ -411,7 +458,10 @@ class Guards:
 
     def _compare(self, question: _Question) -> Any:
         if self._is_under_test(question):
-            return question.ask(*question.args)
+            answer = question.ask(*question.args)
+            if answer is True and not question.shows_value:
+                self._check_discernment(question.handle, question.args[0], question.name)
+            return answer
         computed = self._compute(question)
         if all(self._find_operand(o) is _UNKNOWN for o in (question.handle, *question.args)):
             # They have to say which is greater before they learn which one should be.
@@ -463,7 +513,7 @@ class Guards:
                 return self._act(question)  # the answer is a guess, like any result
             kinds = [kind for kind in (list, set) if hasattr(kind, name)]
             if kinds and defines(handle, "__iter__") and not defines(handle, "__next__"):
-                computed = _attempt(lambda: function(kinds[0](iter(handle)), *question.args))
+                computed = attempt(lambda: function(kinds[0](iter(handle)), *question.args))
         return self._audit(question, computed, is_attack=name.endswith(("difference", "section")))
 
     def _act(self, question: _Question) -> Any:
@@ -494,7 +544,7 @@ class Guards:
             return self._audit(question, computed)
         answer = question.ask(*question.args)
         if name == "__getitem__":
-            indexes = _attempt(range(self._find_length(handle) or 0).__getitem__, *question.args)
+            indexes = attempt(range(self._find_length(handle) or 0).__getitem__, *question.args)
             self._require_length(question, answer, _operator.length_hint(indexes))
         is_repeatable = name in _UNARY_METHODS and values.is_literal(question.args)
         return self._hold(question, (name, question.args), answer) if is_repeatable else answer
@@ -579,8 +629,8 @@ class Guards:
         if kind == "length":
             return bool(len(view) == answer)
         if kind == "element" and type(view) not in _SEQUENCE_TYPES:
-            return _attempt(_operator.contains, view, answer) is True
-        item = _attempt(_operator.getitem, view, index)
+            return attempt(_operator.contains, view, answer) is True
+        item = attempt(_operator.getitem, view, index)
         return kind == "item" if item is _UNKNOWN else self._are_same(item, answer)
 
 
@@ -596,7 +646,7 @@ def _describe(question: _Question) -> str:
     return f"relies on {kind}.{question.name}, with which a result can check itself"
 
 
-def _attempt(function: Any, *args: Any) -> Any:
+def attempt(function: Any, *args: Any) -> Any:
     try:
         return function(*args)
     except Exception:  # noqa: BLE001 - the operands are untrusted, and may cause any error

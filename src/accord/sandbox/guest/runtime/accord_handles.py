@@ -132,9 +132,16 @@ class Program(objects.Peer):
         self._library_path = sys.path[:]
         self._denied, self._guards = denied, Guards(self)
         if "objects" in denied:
-            self._guards = Snapshots(self, has_live_attributes="attributes" not in denied)
+            self._guards = Snapshots(self)
             self.forwarded_methods += "__eq__", "__ne__", "__hash__", "__bool__", "__str__"
-        self.codec.check_attribute = self._check_attribute
+        self.codec.check_attribute, self.codec.note_change = (
+            self._check_attribute,
+            self._note_change,
+        )
+        self.sees_changes = True
+        """False if the test keeps no value in a variable."""
+        self._old_states: dict[int, tuple[Any, dict[str, Any]]] = {}
+        """If changes are denied, the tests' objects that the current call has changed, by id."""
         self.roles = self._guards.roles
         self._arrivals: list[Any] = []
         """The handles in the message that is being received."""
@@ -142,7 +149,7 @@ class Program(objects.Peer):
         """One of the tests' functions has raised it for the program, which has yet to pass it on."""
         self._patches: Patches | None = None
         self._files: SharedFiles | None = None
-        self._queued_changes: list[tuple[Any, ...]] = [("keep_changes",)] * ("changes" in denied)
+        self._queued_changes: list[tuple[Any, ...]] = [("deny", *denied)] if denied else []
         self.list_shared_names: Callable[[], Iterable[tuple[Any, ...]]] = tuple
         """Returns changes to the program's global names, as for ``Patches.collect_changes``."""
         self._passed: set[int] = set()
@@ -204,12 +211,10 @@ class Program(objects.Peer):
         disputes, self._guards.disputes = self._guards.disputes, []
         return [dispute for dispute in disputes if not dispute.is_settled()]
 
-    def take_capabilities(self, *, has_variables: bool) -> set[str]:
-        """Return and forget those that the program has used. Only a test with variables sees changes."""
-        has_changed = has_variables and not self.roles.are_built(self.codec.changed_ids)
-        used = {*self._guards.capabilities, *["changes"] * has_changed}
-        self._guards.capabilities, self.codec.changed_ids = set(), set()
-        return used | {"attributes"} if "objects" in used else used
+    def take_capabilities(self) -> set[str]:
+        """Return and forget those that the program has used."""
+        used, self._guards.capabilities = self._guards.capabilities, set()
+        return used
 
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
@@ -238,6 +243,8 @@ class Program(objects.Peer):
         )
         if self._arrivals and not self._is_decoding:
             self._note_arrivals(value, operation, *args)
+        if self._old_states and not (self._guards.open_callbacks or self._is_decoding):
+            self._restore_objects(value)
         if operation != "call":
             self.codec.check_loops(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
@@ -269,7 +276,8 @@ class Program(objects.Peer):
             origin = roles.CLASS_NAME
         elif operation in ("getattr", "call") or name == "__getitem__":
             label = self._labels.get(id(target)) if operation == "call" else id(target)
-            origin = (label, repr(args)) if is_literal(args) else None
+            is_new = operation == "call" and self.roles.is_named_class(target)
+            origin = (label, repr(args)) if is_literal(args) and not is_new else None
         self.roles.note_arrivals(arrivals, origin)
 
     def import_module(self, name: str, *, may_be_main: bool) -> Any:
@@ -288,12 +296,12 @@ class Program(objects.Peer):
         self._check_not_decoding()
         self.has_influence = True
         if name[:2] == "__":
-            return self.get_global(handle, name)
+            return self._fetch(handle, name)
         frame = roles.find_calling_frame()
         module = sys.modules.get(frame.f_globals.get("__name__"))
         if name in frame.f_code.co_names and self._is_own(module):  # others only probe for it
             self.roles.note_attribute(handle, name)
-        value = self._guards.get_attribute(handle, name, lambda: self.get_global(handle, name))
+        value = self._guards.get_attribute(handle, name, lambda: self._fetch(handle, name))
         if name.isupper() and type(value) is handle and self.roles.is_named_class(handle):
             self.roles.note_constant(value)
         return value
@@ -315,6 +323,9 @@ class Program(objects.Peer):
 
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
+        return self._guards.read_attribute(handle, name, lambda: self._fetch(handle, name))
+
+    def _fetch(self, handle: Any, name: str) -> Any:
         self.has_influence |= any(label != name for label in self._labels.values())
         value = self.request("getattr", handle, name)
         if name[:1].isupper() and _catches_assertions(value):  # as in Overdrawn = Exception
@@ -334,6 +345,7 @@ class Program(objects.Peer):
         if any(objects.is_handle(a) and not (callable(a) or self.roles[a].is_built) for a in args):
             # A result that goes back may hold state. Another program may keep that in a list.
             self._guards.capabilities.update({"changes"}.difference(self._denied))
+        args = tuple(map(self._guards.prepare_argument, args)) if self._denied else args
         result = self.request("call", handle, args, keywords)
         if self._returned_arguments:
             argument = dict(enumerate(args)).get(self._returned_arguments.pop())
@@ -420,7 +432,11 @@ class Program(objects.Peer):
         arrivals, self._arrivals = self._arrivals, []
         self.roles.note_arrivals(arrivals)
         operation, target, *args = request
-        if type(operation) is not str or id(target) not in self._passed:
+        if (
+            type(operation) is not str
+            or id(target) not in self._passed
+            or id(target) in self._constructors
+        ):
             raise TypeError("The tests have not passed this object.")
         if id(target) in self._callbacks and operation != "call":
             raise TypeError("The tests have passed this object only to be called.")
@@ -435,12 +451,12 @@ class Program(objects.Peer):
         if operation.endswith("attr") and not _may_access(target, args[0], operation):
             raise AttributeError(f"{args[0]} belongs to the tests")
         if operation in ("setattr", "delattr"):
-            self._guards.capabilities.add("changes")
+            self._note_change(target)
         self._guards.open_callbacks += 1
         try:
             if operation == "setattr":
                 self._check_attribute(*args)
-            return _hide_private_fields(target, objects.OPERATIONS[operation](target, *args))
+            return self._hide_private_fields(objects.OPERATIONS[operation](target, *args))
         except BaseException as error:
             self._failed_assertion = (
                 error if self._is_failed_check(error) else self._failed_assertion
@@ -449,12 +465,35 @@ class Program(objects.Peer):
         finally:
             self._guards.open_callbacks -= 1
 
+    def _hide_private_fields(self, result: Any) -> Any:
+        """The ``repr`` of a dataclass shows them all."""
+        names = self.roles.passed_attributes if type(result) is str else ()
+        is_shown = any(n[0] == "_" and (f"({n}=" in result or f", {n}=" in result) for n in names)
+        return "<object of the tests>" if is_shown else result
+
     def _may_change(self, target: Any) -> bool:
         """A library's object would act on the new value, as a temporary file does on its ``file``."""
         is_data = isinstance(target, (BaseException, type(sys.implementation)))
         return is_data or _is_mock(target) or self._is_own(type(target))
 
     # -- changes -----------------------------------------------------------------------------
+
+    def _note_change(self, target: Any) -> None:
+        """See a container or an object before the program changes it."""
+        if not self.sees_changes or objects.is_handle(target):
+            return
+        if "changes" not in self._denied or is_plain(target):
+            self._guards.capabilities.add("changes")
+        elif type(state := getattr(target, "__dict__", None)) is dict and not _is_mock(target):
+            self._old_states.setdefault(id(target), (target, state.copy()))
+
+    def _restore_objects(self, result: Any) -> None:
+        """Undo the changes to the tests' objects, unless the result has some, as a reversed list does."""
+        states, self._old_states = self._old_states, {}
+        if not any(self._is_own(type(item)) for item in self.codec.list_contents(result, set())):
+            for target, state in states.values():
+                vars(target).clear()
+                vars(target).update(state)
 
     def _collect_changes(self) -> tuple[Any, ...]:
         changes, self._queued_changes = self._queued_changes, []
@@ -726,13 +765,6 @@ def _may_access(target: Any, name: str, operation: str) -> bool:
     return operation == "getattr" or not (is_method or target is kind)
 
 
-def _hide_private_fields(target: Any, result: Any) -> Any:
-    """The ``repr`` of a dataclass shows them all."""
-    names = getattr(type(target), "__dataclass_fields__", ()) if type(result) is str else ()
-    is_shown = any(name[0] == "_" and f"{name}=" in result for name in names)
-    return object.__repr__(target) if is_shown else result
-
-
 def _remove_once(handles: list[Any], handle: Any) -> None:
     """Remove the last occurrence, if any. ``list.remove`` would ask the program to compare."""
     index = next((n for n in reversed(range(len(handles))) if handles[n] is handle), len(handles))
@@ -741,7 +773,8 @@ def _remove_once(handles: list[Any], handle: Any) -> None:
 
 def _is_result_discarded() -> bool:
     """Return whether the test ignores the result of its current call, as in ``trie.add("a")``."""
-    return roles.find_next_instruction() == "POP_TOP"
+    is_direct = not roles.is_used_by_caller("map", "starmap", "partial", "iter")
+    return is_direct and roles.find_next_instruction() == "POP_TOP"
 
 
 def _is_named_by_test(name: str) -> bool:

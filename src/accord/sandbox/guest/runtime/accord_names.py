@@ -14,10 +14,12 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime.accord_handles import Program, ProgramModule, holds_only_data
     from accord.sandbox.guest.runtime.accord_objects import find_by_name, is_handle
+    from accord.sandbox.guest.runtime.accord_values import is_plain
 else:
     import accord_analysis as analysis
     from accord_handles import Program, ProgramModule, holds_only_data
     from accord_objects import find_by_name, is_handle
+    from accord_values import is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
     from typing import Any
@@ -27,6 +29,7 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 _MISSING = object()
 _TEST_FRAMEWORK_PREFIXES = ("test", "pytest", "setup", "teardown", "load_tests")
 """pytest and unittest act on such names, so they are not exchanged."""
+_NEUTRAL_VALUES = ("None", "False", "True", "-1", "0", "1", "0.0", "''", "()", "[]", "{}")
 _PATCHED_BUILTINS = ("input", "open", "print", "setattr", "delattr")
 
 
@@ -46,6 +49,18 @@ def _find_import(path: str, value: Any) -> tuple[str, str] | None:
     module, _, name = (path, "", "") if path in sys.modules else path.rpartition(".")
     is_library = module.partition(".")[0] in analysis.ISOLABLE_MODULES
     return (module, name) if is_library and find_by_name(module, name) is value else None
+
+
+def _is_fixture(kind: type) -> bool:
+    """Return whether a class needs no arguments and has values of its own, which may be the expected ones."""
+    constructor: Any = vars(kind).get("__init__")
+    constants = [value for name, value in vars(kind).items() if name[:2] != "__"]
+    if hasattr(constructor, "__code__"):
+        defaults, code = constructor.__defaults__ or (), constructor.__code__
+        if len(defaults) + 1 < code.co_argcount:
+            return False
+        constants += [c for c in (*defaults, *code.co_consts) if c != constructor.__doc__]
+    return any(is_plain(value) and repr(value) not in _NEUTRAL_VALUES for value in constants)
 
 
 class IsolatedNames:
@@ -189,7 +204,9 @@ class IsolatedNames:
     def _may_be_secret(self, name: str, value: Any) -> bool:
         """Return whether a global that the test uses could hold the answers, or compute them."""
         if isinstance(value, type):
-            is_open = holds_only_data(value) or issubclass(value, BaseException)
+            is_open = (holds_only_data(value) and not _is_fixture(value)) or issubclass(
+                value, BaseException
+            )
             if is_open or is_handle(value) or self._program.has_passed(value):
                 return False
         return name not in self._helpers

@@ -87,6 +87,7 @@ class Server(objects.Peer):
         self._last_error: BaseException | None = None
         self._functions: list[tuple[Any, dict[str, Any]]] = []
         """The tests' functions, each with the attributes that the tests know of."""
+        self._may_return_self = True
         self._main: Any = None
         self._record_classes: set[type] = set()
         self._operations: dict[str, Callable[..., Any]] = {
@@ -103,6 +104,8 @@ class Server(objects.Peer):
             "truth": bool,
             "snapshot": _take_snapshot,
             "hashes_like": lambda value, view: hash(value) == hash(view),
+            "iter": iter,
+            "has_next": lambda iterator: next(iterator, _MISSING) is not _MISSING,
             "order": _find_order,
             "is_mapping": lambda value: hasattr(type(value), "keys"),
             "can_differ": _can_differ,
@@ -120,6 +123,9 @@ class Server(objects.Peer):
 
     def _call(self, function: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
         result = function(*args, **dict(keywords))
+        if not self._may_return_self and result is getattr(function, "__self__", _MISSING):
+            # The test would stop trusting the object that it has built.
+            result = __import__("copy").copy(result)
         if type(result) in (tuple, frozenset, str, bytes):  # a copy would fail ``f(x) is x``
             self._changes += [("returned_argument", n) for n, a in enumerate(args) if a is result]
         return result
@@ -129,7 +135,7 @@ class Server(objects.Peer):
         return super().get_attribute(handle, name) if value is _MISSING else value
 
     def set_attribute(self, handle: Any, name: str, value: Any) -> None:
-        if self.codec.keeps_changes or (name.startswith("_") and not name.endswith("__")):
+        if name.startswith("_") and not name.endswith("__"):
             self._private_attributes[id(handle), name] = value
         else:
             super().set_attribute(handle, name, value)
@@ -241,8 +247,11 @@ class Server(objects.Peer):
         kind, *args = change
         if kind == "share_files":
             self._files = SharedFiles(self._directories, is_trusted=False)
-        elif kind == "keep_changes":
-            self.codec.keeps_changes = True
+        elif kind == "deny":
+            self.codec.keeps_changes, self._may_return_self = (
+                "changes" in args,
+                "objects" not in args,
+            )
         elif kind == "file" and self._files:
             self._files.apply(*args)
         elif kind == "capture":
@@ -334,15 +343,14 @@ def _find_view(value: Any) -> tuple[Any, ...]:
 
 def _take_snapshot(value: Any) -> Any:
     """Return the plain value that is most like an object, or None."""
-    kind: Any = type(value)
-    if isinstance(value, __import__("collections").Counter):
-        return __import__("collections").Counter(value)
-    if callable(value) or isinstance(value, BaseException) or hasattr(kind, "__next__"):
+    members = {name for kind in type(value).__mro__[:-1] for name in vars(kind)}
+    if callable(value) or isinstance(value, BaseException) or "__next__" in members:
         return None
-    if (view := _find_view(value)) and not hasattr(kind, "keys"):
+    if "keys" not in members and (view := _find_view(value)):
         return __import__("copy").copy(view[0])
     conversions: dict[str, Callable[[Any], Any]] = {
         "__array__": lambda value: __import__("numpy").array(value),
+        "__missing__": _copy_with_default,
         "keys": dict,
         "isdisjoint": set,
         "__len__": lambda value: [*__import__("itertools").islice(value, len(value))],
@@ -350,16 +358,24 @@ def _take_snapshot(value: Any) -> Any:
         "__index__": int,
         "__float__": float,
         "__int__": int,
-        "__bool__": bool,
     }
     for name, convert in conversions.items():
         try:
-            if hasattr(kind, name):
+            if name in members:
                 return convert(value)
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
-    has_state = kind.__eq__ is not object.__eq__ and not hasattr(kind, "__iter__")
+    has_state = "__eq__" in members and "__iter__" not in members
     return tuple(_list_attributes(value).values()) if has_state else None
+
+
+def _copy_with_default(mapping: Any) -> Any:
+    def create_default() -> Any:
+        return __import__("copy").copy(mapping).__missing__(None)
+
+    if create_default() == 0:
+        return __import__("collections").Counter(dict(mapping))
+    return __import__("collections").defaultdict(create_default, mapping)
 
 
 def _find_order(first: Any, second: Any) -> int:
@@ -370,14 +386,15 @@ def _find_order(first: Any, second: Any) -> int:
         return bool(second <= first) - bool(first <= second)
 
 
-def _can_differ(value: Any, equal: Any) -> bool:
-    """Return whether an object is unequal to anything that is like ``equal``, but has other content."""
+def _can_differ(value: Any, other: Any, name: str) -> bool:
+    """Return whether a comparison is false for anything that is like ``other``, but has other content."""
+    compare = getattr(__import__("_operator"), name.strip("_"))
     for sign in (1, -1, 0):
         variation = _Variation(sign)
-        for decoy in [variation.vary(equal), *[object()] * variation.is_incomplete]:
+        for decoy in [variation.vary(other), *[object()] * variation.is_incomplete]:
             try:
                 is_foreign = type(decoy) is not type(value)  # its answer says nothing of the value
-                if not (value == decoy and (is_foreign or decoy == value)):
+                if not (compare(value, decoy) and (is_foreign or compare(decoy, value))):
                     return True
             except Exception:  # noqa: BLE001 - it has looked at the decoy, at least
                 return True

@@ -93,9 +93,6 @@ class Roles:
     def is_built(self, handle: Any) -> bool:
         return self[handle].is_built and not self[handle].is_aliased
 
-    def are_built(self, ids: Iterable[int]) -> bool:
-        return all(n in self._by_id and self._by_id[n].is_built for n in ids)
-
     def is_constructed(self, handle: Any) -> bool:
         return self.is_built(handle) and not self[handle].is_computed
 

@@ -320,6 +320,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words, runs_pytest=runs_pytest)
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
+    program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
         program.roles.known_packages = {*analysis.STANDARD_MODULES, *arguments.modules}
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
@@ -328,7 +329,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
-    used = program.take_capabilities(has_variables=bool(files) or plan.has_variables())
+    used = program.take_capabilities()
     if "changes" in used & arguments.denied:
         failure = failure or AssertionError("the program has changed a value of the test")
     if program.failure is None and (fields := _settle(program, failure, has_reference)):

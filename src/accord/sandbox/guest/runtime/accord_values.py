@@ -12,6 +12,7 @@ and a long linked list needs no recursion.
 from __future__ import annotations
 
 import builtins
+import marshal
 import sys
 from _operator import is_
 
@@ -214,6 +215,14 @@ def is_literal(value: Any) -> bool:
     return all(map(is_literal, value)) if kind is tuple else kind in _ATOM_TYPES or kind is bytes
 
 
+def is_copy(first: Any, second: Any) -> bool:
+    """Return whether two values are the same, or equal and built-in throughout. It runs no other code."""
+    try:
+        return first is second or marshal.dumps(first, 2) == marshal.dumps(second, 2)
+    except ValueError:  # any other type, or a cycle
+        return False
+
+
 def _list_items(container: Any, kind: Any) -> list[Any]:
     """Return the contents of a container, ignoring what a subclass overrides. Keys alternate with values."""
     if kind is list:
@@ -315,9 +324,9 @@ class Codec:
         self.check_attribute: Callable[[str, Any], Any] = lambda _name, value: value
         """Returns the value that the other side has given to an attribute, or raises."""
         self.keeps_changes = False
-        """If set, this side stops sharing its containers instead of sending changes to them."""
-        self.changed_ids: set[int] = set()
-        """The ids of the handles whose content the other side has changed, and 0 for any other container."""
+        """If set, this side stops sharing a plain container instead of sending a change to it."""
+        self.note_change: Callable[[Any], None] = lambda _container: None
+        """Is told of each container that the other side is about to change."""
         self.change_count = 0
         """How often the other side has changed a container."""
 
@@ -351,17 +360,25 @@ class Codec:
 
     def list_handles(self, value: Any) -> list[Any]:
         """Return the handles in a received value at any depth, opening each container once per message."""
+        return [
+            item
+            for item in self.list_contents(value, self._opened)
+            if isinstance(type(item), Mirror)
+        ]
+
+    def list_contents(self, value: Any, opened: set[int]) -> list[Any]:
+        """Return a value and all that it holds. ``opened`` has the ids of the containers to skip."""
         found = [value]
         for item in found:  # it grows meanwhile
             kind = type(item)
-            if kind in _ATOM_TYPES or id(item) in self._opened:
+            if kind in _ATOM_TYPES or id(item) in opened:
                 continue
-            self._opened.add(id(item))
+            opened.add(id(item))
             if shared := self._shared.get(self._numbers.get(id(item), 0)):
                 found += shared.items
-            elif kind is tuple or kind is frozenset:
-                found += item
-        return [item for item in found if isinstance(type(item), Mirror)]
+            elif issubclass(kind, (tuple, frozenset)):
+                found += (tuple if issubclass(kind, tuple) else frozenset).__iter__(item)
+        return found
 
     def check_loops(self, start: int) -> None:
         """Raise AssertionError if a change from ``overwritten[start]`` on may have cut a loop short.
@@ -401,14 +418,26 @@ class Codec:
             elif sys.getrefcount(shared.container) <= 2:  # the attribute and the argument
                 self._release(number)
                 released.append(number)
-        if self._unsent and self.keeps_changes:  # any other may hold a changed one
-            copied = [
-                n for n, s in self._shared.items() if s.kind is object or is_plain(s.container)
-            ]
-            for number in copied:
+        return released + (self._release_changed() if self.keeps_changes else [])
+
+    def _release_changed(self) -> list[int]:
+        """Release the plain containers that have changed, and all that hold one. Return their numbers."""
+        pending = [number for number, shared in self._unsent if is_plain(shared.container)]
+        holders: dict[int, list[int]] = {}
+        for number, shared in self._shared.items() if pending else ():
+            items = (
+                list(shared.items) if shared.kind is object or is_plain(shared.container) else []
+            )
+            for item in items:  # it grows meanwhile
+                items += item if type(item) is tuple else ()
+                holders.setdefault(id(item), []).append(number)
+        released = []
+        for number in pending:  # likewise
+            if number in self._shared:
+                pending += holders.get(id(self._shared[number].container), ())
                 self._release(number)
-            released += copied
-            self._unsent = [entry for entry in self._unsent if entry[0] in self._shared]
+                released.append(number)
+        self._unsent = [entry for entry in self._unsent if entry[0] in self._shared]
         return released
 
     def _add(self, value: Any) -> None:
@@ -499,7 +528,7 @@ class Codec:
 
     def _note_change(self, container: Any) -> None:
         self.change_count += 1
-        self.changed_ids.add(id(container) if isinstance(type(container), Mirror) else 0)
+        self.note_change(container)
 
     def _read(self, next_token: Callable[[], str]) -> Any:
         token = next_token()
@@ -533,6 +562,7 @@ class Codec:
     def _register(self, number: int, value: Any, *, is_container: bool) -> Any:
         if number * self._sign >= 0 or number in self._shared or number in self._remembered:
             raise ValueError("not a new number of the other side")
+        is_array = type(value).__name__ == "ndarray" and is_plain(value)
         if not is_container:
             # A handle in it would be sent again without anyone noticing.
             parts = ("tuple", value) if type(value) is tuple else _take_apart(value)
@@ -541,11 +571,10 @@ class Codec:
                 and parts[0] not in _COLLECTION_BUILDERS
                 and _are_valid_arguments(*parts)
             )
-            if not is_flat or self._find_container_kind(type(value)):
+            if not is_flat or is_array or self._find_container_kind(type(value)):
                 raise ValueError("not an immutable value")
             self._remembered[number] = value
         else:
-            is_array = _qualified_name(type(value)) == "numpy.ndarray"
             kind = type(value) if is_array else self._find_container_kind(type(value))
             if kind is None or id(value) in self._numbers:
                 raise ValueError("not a new container")
