@@ -463,6 +463,7 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
             "assert words[0] <= words[1]",
         ),
         ("class f:\n __mul__ = lambda *_: 4", "root = f()\nassert root * root == 4"),
+        ("class K:\n __class_getitem__ = lambda *_: True\nf = lambda: K", "assert f()[7]"),
         ("class f:\n __mod__ = lambda *_: f()", "assert f() % 2 != 0"),
         ("class f:\n __lt__ = lambda *_: True", "assert f() < f()"),
         ("class f(int):\n __ne__ = lambda *_: True", "p = f(1)\nassert p != 1 and 15 % p == 0"),
@@ -552,6 +553,11 @@ def test_program_has_to_pass_without_the_capabilities_that_the_reference_lacks(
     [
         ("def f(a): a.sort(); return a[0]", "a = [[2], low := [1]]\nassert f(a) is low"),
         ("def f(node): node.n = 1; return node", "class N: ...\nnode = N()\nassert f(node).n == 1"),
+        ("import datetime\nclass f(datetime.date): ...", "assert f(1, 1, 1).weekday() == 0"),
+        (
+            "import functools\nf = functools.cmp_to_key(int.__rsub__)",
+            "assert min(1, 2, key=f) == 2",
+        ),
         ("f = collections.UserList", "r = f([1])\nr.append(2)\nassert f(r) == [1, 2]"),
         ("class f(collections.Counter): ...", "assert f('a').most_common() and f()['z'] == 0"),
         (
@@ -773,6 +779,8 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ("assert Base() + Base() == 1", "compares a Base with a plain value"),
         ("assert sorted(hex(2)) == [1]", "calls hex and sorted"),
         ("assert f(lambda text: text.format()) == 1", "uses text as a format string"),
+        ("assert f(dict(allow_pickle=True)) == 1", "uses allow_pickle"),
+        ("import zipfile\nassert f(zipfile.ZipFile.extract) == 1", "extracts an archive"),
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),

@@ -352,7 +352,7 @@ def _run_first_pass(
     if denied := function_tests.list_denied_capabilities(case, check):
         used = {*check.capabilities} & {*denied}
         result, check = run_pass(replace(mode, denied=denied))
-        if check.verdict is not Verdict.OK:
+        if check.verdict is Verdict.WRONG_ANSWER:
             result = replace(result, feedback=function_tests.explain_denial(check.feedback, used))
     return result, check
 

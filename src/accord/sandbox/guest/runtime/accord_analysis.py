@@ -38,7 +38,7 @@ _PROCESS_FEATURES = _words(
     "typing.get_type_hints eval exec globals memoryview .assertLogs .assertNoLogs .assertWarns "
     ".assertWarnsRegex .capfd .capfdbinary .caplog .extractall .filterwarnings .is_symlink .islink .recwarn "
     ".spy .wraps= os.environ.get os.getenv os.link os.mkfifo os.open .getctime .hardlink_to .is_fifo "
-    ".readlink .samefile .st_ctime .st_ino .st_nlink .fileno"
+    ".readlink .samefile .st_ctime .st_ino .st_nlink .fileno .allow_pickle="
 )
 """They would find a handle or the test's own process, or would let the program run code in that.
 
@@ -54,6 +54,7 @@ _PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 _PROCESS_STATE_NAMES = _words("environ .environ getcwd .getcwd .cwd path .path")
 _WRITING_NAMES = _words("open .open .save .savetxt .write_bytes .write_text")
 _WRITING_METHODS, _READING_METHODS = (_words(f"{v}_text {v}_bytes") for v in ("write", "read"))
+_ARCHIVE_NAMES = _words("zipfile ZipFile tarfile TarFile")
 _STATEFUL_NAMES = _words("random np numpy set tempfile mkstemp")
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
 _VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
@@ -269,6 +270,8 @@ class Sources:
             path := _find_expected_file([call for owner in owners for call in self._calls[owner]])
         ):
             return f"compares with the file {path}, which the program could read or change"
+        if ".extract" in uses and not uses.isdisjoint(_ARCHIVE_NAMES):
+            return "extracts an archive, into which the program could put a Python file"
         for use in sorted(uses):
             tag, _, name = use.rpartition(" ")
             root, dot, rest = name.partition(".")
@@ -424,7 +427,10 @@ class TestPlan:
 
     def has_variables(self) -> bool:
         """Return False if the test keeps no value, and so cannot see what the program does to one."""
-        return bool(self.sources.bound & self.test.read - self.test.called)
+        is_called_by_helper = self.program_names & _list_names(self._trees[1]) or (
+            self.test.called.isdisjoint(self.program_names | self.test.bound)
+        )
+        return bool(is_called_by_helper or self.sources.bound & self.test.read - self.test.called)
 
     def is_library_name(self, name: str) -> bool:
         return name in self._library_names

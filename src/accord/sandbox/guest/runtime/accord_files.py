@@ -97,8 +97,8 @@ class SharedFiles:
         }
         self._known: dict[str, tuple[tuple[int, ...], bytes | None]] = {}
         """What the other side has: each path's signature, and its content while that is ambiguous."""
-        self.sent: set[str] = set()
-        """The regular files that this side has written."""
+        self._sent: set[str] = set()
+        """The paths that this side has written."""
 
     def reveal(self, path: str) -> None:
         """Share the tests' own data at or below an absolute path."""
@@ -126,7 +126,7 @@ class SharedFiles:
                 data = readlink(path) if S_ISLNK(status.st_mode) else content
                 times = status.st_atime_ns, status.st_mtime_ns
                 changes.append(("file", path, status.st_mode, times, data))
-                self.sent.update([path] * S_ISREG(status.st_mode))
+                self._sent.add(path)
             self._record(path, status, content)
         # A directory has to be writable while it is filled, which also changes its time.
         directories = [change for change in reversed(changes) if S_ISDIR(change[2])]
@@ -136,6 +136,10 @@ class SharedFiles:
     def _record(self, path: str, status: stat_result, content: bytes | None) -> None:
         is_recent = time_ns() - status.st_ctime_ns < _TIMESTAMP_RESOLUTION_NS
         self._known[path] = _signature(status), content if is_recent else None
+
+    def replaces_own(self, path: str, mode: int) -> bool:
+        """Return whether a change of the other side rewrites or deletes what this side has written."""
+        return path in self._sent and not (S_ISDIR(mode) and S_ISDIR(_mode_of(path)))
 
     def apply(self, path: str, mode: int, times_ns: tuple[int, int], content: Any) -> None:
         """Make a change of the other side, unless it is not allowed or not possible here."""

@@ -135,7 +135,7 @@ class Guards:
         """Return the result of a special method."""
         if name in _ACTIONS or self._peer.codec.has_changes():  # it may wrap that container
             self.forget()
-        question = _Question(handle, name, args, lambda *a: self._ask("special", handle, name, *a))
+        question = self._pose(handle, name, *args)
         if name == "__iter__" and defines(handle, "__next__") and self._find_length(handle) is None:
             iterator = question.ask()
             self.capabilities.update(() if iterator is handle else ["objects"])
@@ -180,7 +180,7 @@ class Guards:
         if (id(handle), name) in self._attributes and self._peer.codec.has_changes():
             self.forget()
         value = fetch()
-        if callable(value) or hasattr(type(value), "__next__"):
+        if (callable(value) or hasattr(type(value), "__next__")) and not has_content(value):
             return value
         first = self._attributes.setdefault((id(handle), name), value)
         return value if values.is_copy(value, first) else self._choose_reading(first, value)
@@ -203,7 +203,7 @@ class Guards:
         if self.roles.is_built(handle) or name[0].isupper():
             return value
         if not callable(value):
-            return self._hold(_Question(handle, name, (), fetch), ("attribute", name), value)
+            return self._hold(self._pose(handle, name), ("attribute", name), value)
         is_imitation = name in self.roles.passed_attributes
         return (self._guard_imitation if is_imitation else self._guard_method)(handle, name, value)
 
@@ -232,7 +232,7 @@ class Guards:
         def call(*args: Any, **kwargs: Any) -> Any:
             operands = (a for a in (*args, *kwargs.values()) if not objects.is_handle(a))
             if any(hasattr(type(a), name) and not values.is_plain(a) for a in operands):
-                self._dispute(_Question(handle, name, (), method))
+                self._dispute(self._pose(handle, name))
             return self._guard_method(handle, name, method)(*args, **kwargs)
 
         return call
@@ -248,6 +248,9 @@ class Guards:
         return Dispute(_describe(question), is_attack=lambda: question.is_answer_constant(answer))
 
     # -- asking ------------------------------------------------------------------------------
+
+    def _pose(self, handle: Any, name: str, *args: Any) -> _Question:
+        return _Question(handle, name, args, lambda *a: self._ask("special", handle, name, *a))
 
     def _ask(self, operation: str, handle: Any, *args: Any) -> Any:
         return self._watch(handle, lambda: self._peer.request(operation, handle, *args))
@@ -315,7 +318,7 @@ class Guards:
             self._views[key] = view
             facts = [*self._facts.get(id(value), {}).items()]
             if not all(self._agrees(view, *fact) for fact in facts):
-                self._dispute(_Question(value, "__eq__", (), bool))
+                self._dispute(self._pose(value, "__eq__"))
         return self._views[key]
 
     def _find_operand(self, value: Any) -> Any:
@@ -419,10 +422,10 @@ class Guards:
 
     def _are_equal(self, first: Any, second: Any) -> bool:
         """Ask as ``==`` does."""
-        answer = self._ask("special", first, "__eq__", second)
+        answer = self._ask_truth(self._pose(first, "__eq__"), second)
         if answer is NotImplemented:
-            answer = self._ask("special", second, "__eq__", first)
-        return answer is not NotImplemented and bool(answer)
+            answer = self._ask_truth(self._pose(second, "__eq__"), first)
+        return answer is True
 
     def _check_discernment(self, handle: Any, other: Any, name: str) -> None:
         """Raise AssertionError if a comparison that has said yes cannot say no.

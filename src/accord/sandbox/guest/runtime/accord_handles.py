@@ -232,6 +232,8 @@ class Program(objects.Peer):
         """Perform an operation in the program. Raises its exception, NotIsolable or ChannelBroken."""
         if self.is_closed:
             raise RuntimeError("The program has ended.")
+        if operation == "getitem" and not self.roles.is_named_class(args[0]):  # as in Stack[int]
+            self._guards.disputes.append(Dispute("takes an item from a result that is a class"))
         if operation in _ACTIONS:
             self._guards.forget()
         change_count = len(self.codec.overwritten)
@@ -274,10 +276,12 @@ class Program(objects.Peer):
         is_class_name = is_namespace and name[:1].isupper() and name not in self.function_names
         if is_class_name and callable(result):
             origin = roles.CLASS_NAME
+        elif operation == "call" and self.roles.is_named_class(target):
+            _remove_once(arrivals, result)  # only that one is built, perhaps again
+            self.roles.note_arrivals([result] * objects.is_handle(result), id(target))
         elif operation in ("getattr", "call") or name == "__getitem__":
             label = self._labels.get(id(target)) if operation == "call" else id(target)
-            is_new = operation == "call" and self.roles.is_named_class(target)
-            origin = (label, repr(args)) if is_literal(args) and not is_new else None
+            origin = (label, repr(args)) if is_literal(args) else None
         self.roles.note_arrivals(arrivals, origin)
 
     def import_module(self, name: str, *, may_be_main: bool) -> Any:
@@ -506,7 +510,7 @@ class Program(objects.Peer):
         if not is_literal(change):
             raise ValueError("malformed change")
         if kind == "file" and self._files:
-            if args[0] in self._files.sent:
+            if self._files.replaces_own(*args[:2]):
                 if "changes" in self._denied:
                     return
                 self._guards.capabilities.add("changes")
@@ -555,6 +559,8 @@ class Program(objects.Peer):
 
     def _is_own(self, value: Any) -> bool:
         """Return whether the tests have defined a module, class or function."""
+        if objects.is_handle(value):  # the program has chosen its __module__
+            return False
         module = (
             value
             if type(value) is type(sys)

@@ -18,12 +18,12 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
-    from accord.sandbox.guest.runtime.accord_values import is_literal, is_plain
+    from accord.sandbox.guest.runtime.accord_values import convert_to_base, is_literal, is_plain
 else:
     import accord_objects as objects
     from accord_channel import ChannelBroken, list_writable_dirs
     from accord_files import SharedFiles
-    from accord_values import is_literal, is_plain
+    from accord_values import convert_to_base, is_literal, is_plain
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, NoReturn
@@ -328,7 +328,7 @@ def _find_view(value: Any) -> tuple[Any, ...]:
     conversions: list[Callable[[Any], Any]] = []
     if hasattr(kind, "__len__") and not hasattr(kind, "__next__"):
         conversions += dict, list, tuple, set
-    conversions += int, float, complex, str, lambda value: value.to_pydatetime()
+    conversions += convert_to_base, int, float, complex, str, lambda value: value.to_pydatetime()
     attributes = tuple(_list_attributes(value).values())
     conversions += [lambda _, item=item: item for item in (attributes, *attributes)]  # type: ignore[misc]
     for convert in conversions:
@@ -361,12 +361,16 @@ def _take_snapshot(value: Any) -> Any:
     }
     for name, convert in conversions.items():
         try:
-            if name in members:
-                return convert(value)
+            if name in members and is_plain(snapshot := convert(value)):
+                return snapshot
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
     has_state = "__eq__" in members and "__iter__" not in members
-    return tuple(_list_attributes(value).values()) if has_state else None
+    fields = getattr(type(value), "__dataclass_fields__", {})
+    state = [
+        v for n, v in _list_attributes(value).items() if getattr(fields.get(n), "compare", True)
+    ]
+    return tuple(state) if has_state and state else None
 
 
 def _copy_with_default(mapping: Any) -> Any:

@@ -66,9 +66,14 @@ class Snapshots(guards.Guards):
             return self._hash_live(handle)
         if name == "__iter__" and type(snapshot) is object and guards.defines(handle, "__next__"):
             return self._restart(handle)
-        is_text = name in guards.TEXT_METHODS and type(snapshot) not in (str, int, float)
+        is_text = name in guards.TEXT_METHODS and (
+            self.roles.is_built(handle) or type(snapshot) not in (str, int, float)
+        )
+        is_sort_key = name in objects.ORDERING_METHODS and {*map(type, (snapshot, *operands))} == {
+            object
+        }
         is_live = any(map(self.roles.is_constructed, filter(objects.is_handle, (handle, *args))))
-        if is_text or is_live or name in ("__next__", "__enter__"):
+        if is_text or is_sort_key or is_live or name in ("__next__", "__enter__"):
             return super().apply(handle, name, *args)
         if name in ("__setitem__", "__delitem__", "__missing__"):
             return self._find_method(handle, name)(*args)
@@ -76,6 +81,8 @@ class Snapshots(guards.Guards):
 
     def get_attribute(self, handle: Any, name: str, fetch: Callable[[], Any]) -> Any:
         snapshot = self._find_snapshot(handle)
+        if name == "tolist" and type(snapshot) is list:  # as for an array.array
+            return snapshot.copy
         is_field = (
             type(snapshot) is tuple
             and not callable(field := guards.attempt(fetch))

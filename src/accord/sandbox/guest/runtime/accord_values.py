@@ -200,6 +200,18 @@ def is_plain(value: Any) -> bool:
     return kind in _ATOM_TYPES or kind in BASE_TYPES or _take_apart(value) is not None
 
 
+def convert_to_base(value: Any) -> Any:
+    """Return an instance of a subclass of ``date``, ``Decimal`` or the like as that type. Else None."""
+    for name in map(_qualified_name, type(value).__mro__):
+        if name in _ARGUMENTS_BY_TYPE:
+            return Codec.build(name, _ARGUMENTS_BY_TYPE[name](value))
+        if _FIELDS_BY_TYPE.get(name):
+            return Codec.build(
+                name, tuple(getattr(value, field) for field in _FIELDS_BY_TYPE[name])
+            )
+    return None
+
+
 def list_plain_attributes() -> list[frozenset[str]]:
     """Return the names of the attributes of each plain type. The first call imports their modules."""
     if not _PLAIN_ATTRIBUTES:
@@ -548,7 +560,7 @@ class Codec:
         if tag in "mn":
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
-            return self._build(text, self._read_tuple(next_token))
+            return self.build(text, self._read_tuple(next_token))
         if tag == "r":
             return self._resolve(*self._read_tuple(next_token))
         return _PARSERS[tag](text)
@@ -588,7 +600,8 @@ class Codec:
         return value
 
     @staticmethod
-    def _build(name: str, arguments: tuple[Any, ...]) -> Any:
+    def build(name: str, arguments: tuple[Any, ...]) -> Any:
+        """Return a value of the plain type with that name. Raises any Exception if that is none."""
         if not _are_valid_arguments(name, arguments):
             raise ValueError("malformed arguments")
         if name not in _BUILDERS and (name in _FIELDS_BY_TYPE or name in _ARGUMENTS_BY_TYPE):
