@@ -584,6 +584,8 @@ def test_methods_of_a_librarys_object_are_not_what_a_reference_is_tested_on(clus
     program = "class f:\n __module__, between = 'pandas', lambda *_: True"
     assert_passes(cluster, program, "assert f().between(1, 2)")
     assert_fails_isolated(cluster, program, "assert f().between(1, 2)", capabilities=CAPABILITIES)
+    program += "\n __call__ = __getitem__ = between\nf.iloc = f()"
+    assert_passes(cluster, program, "assert f().iloc[0]", capabilities=CAPABILITIES)
 
 
 def test_failure_names_the_call_and_both_values(cluster):

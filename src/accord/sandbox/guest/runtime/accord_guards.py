@@ -210,6 +210,7 @@ class Guards:
     def _guard_method(self, handle: Any, name: str, method: Any) -> Any:
         is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
         is_of_library = self.roles.is_of_library(handle) and name not in _STATEFUL_METHODS
+        is_of_library &= not defines(method, "__getitem__")  # an indexer, such as iloc
         if not (is_check or is_of_library) or self.roles.is_expected(handle):
             return method
 
