@@ -1,17 +1,20 @@
 """What an executor concludes from the responses of a workspace's agent."""
 
 import threading
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
 from accord.apps.workspaces.executor.tenant import Tenant
 from accord.apps.workspaces.model import Setup, Workspace
 from accord.apps.workspaces.protocol import Update
+from accord.clock import call_in_thread
 from accord.core.model.errors import Corrupt, DamagedInput, NotFound
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.limits import MIB
@@ -89,3 +92,18 @@ def test_a_damaged_or_missing_layer_is_named_as_the_workspaces(tmp_path, error):
     with pytest.raises(Corrupt, match=r"workspace's stored file a{64} is damaged or missing"):
         Tenant("w", 1, parts)._load_layers(instance.sandbox, instance.workspace)
     assert sandbox.requests == []
+
+
+def test_a_released_permit_goes_to_the_longest_waiter():
+    permits, order = FairSemaphore(1, clock := FakeClock()), []
+
+    def enter(number):
+        with permits:
+            order.append(number)
+
+    with permits:
+        for number in (1, 2):
+            call_in_thread(partial(enter, number))
+            clock.wait_for_waiters(number)
+    enter(3)
+    assert order == [1, 2, 3]

@@ -19,6 +19,7 @@ from cachetools import TTLCache
 
 from accord import disk, logs
 from accord.apps.workspaces import protocol
+from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.sandbox import AgentLauncher
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
@@ -76,7 +77,7 @@ class WorkspaceHost:
             get_launcher=self._get_launcher,
             reserve_memory=self._reserve_memory,
             choose_cpus=self._choose_cpus,
-            download_permits=threading.Semaphore(_MAX_CONCURRENT_DOWNLOADS),
+            download_permits=FairSemaphore(_MAX_CONCURRENT_DOWNLOADS, clock),
         )
         self._max_memory = int(self._settings.memory_share * kernel.info.memory)
         self._lock = threading.Lock()

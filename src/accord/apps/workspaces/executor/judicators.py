@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import IO, TypeVar
 
+from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Workspace
 from accord.apps.workspaces.protocol import Call, Host, Leases, Reply, Update, Updates
@@ -36,8 +37,8 @@ class Judicators:
         self, relay: Channel, store: JudicatorStub, name: str, clock: Clock, ids: IdGenerator
     ) -> None:
         self._relay, self._store, self._name = relay, store, name
-        self._store_permits = threading.Semaphore(_MAX_CONCURRENT_STORE_CALLS)
-        self._upload_permits = threading.Semaphore(_MAX_CONCURRENT_STORE_CALLS)
+        self._store_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
+        self._upload_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         """For large layers, which would hold up every other call."""
         self._clock, self._ids = clock, ids
         self.stop = threading.Event()
@@ -46,7 +47,7 @@ class Judicators:
     def _outlast_outage(
         self,
         call: Callable[[], T],
-        permits: threading.Semaphore,
+        permits: FairSemaphore,
         cancel: threading.Event | None = None,
     ) -> T:
         """Retry until ``cancel`` is set, or without one for a limited time."""

@@ -15,6 +15,7 @@ from typing import IO
 import msgspec
 
 from accord import disk, logs
+from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.instance import Instance
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.sandbox import AgentLauncher, Sandbox, SandboxLimits
@@ -50,7 +51,7 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     reserve_memory: Callable[[Workspace], contextlib.AbstractContextManager[None]]
     """Its context raises Unavailable if there is too little."""
     choose_cpus: Callable[[int], Sequence[int]]
-    download_permits: threading.Semaphore
+    download_permits: FairSemaphore
     """One for each layer that is being fetched. A lost executor's workspaces all arrive at once."""
 
 
