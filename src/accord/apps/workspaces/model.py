@@ -33,7 +33,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     environment: Environment | None = None
     """An image, or packages on the executor's toolchains. None for only those toolchains."""
     layers: tuple[Content, ...] = ()
-    """The changes to it, the oldest first."""
+    """The changes to it, the oldest first. Those that are inline are compressed with zlib."""
     env: Mapping[str, str] = {}
     user: str = "user"
     """Selects ``HOME``. All processes have the uid 0 of the sandbox."""
@@ -48,7 +48,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def blobs(self) -> Iterator[Digest]:
         contents = (*(self.environment.contents if self.environment else ()), *self.layers)
-        return (content.digest for content in contents)
+        return (content.digest for content in contents if content.inline is None)
 
 
 class Expiry(enum.StrEnum):
@@ -187,6 +187,10 @@ class Snapshots(msgspec.Struct, frozen=True):
 def owner_key(user: UserName) -> str:
     """Return the start of the IDs of a user's workspaces, so that listing them needs no index."""
     return hashlib.sha256(user.encode()).hexdigest()[:_OWNER_KEY_CHARS]
+
+
+def count_inline_bytes(layers: Sequence[Content]) -> int:
+    return sum(len(layer.inline or b"") for layer in layers)
 
 
 def choose_merge(sizes: Sequence[int], loaded_count: int, used_bytes: int) -> int:

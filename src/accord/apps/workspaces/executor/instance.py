@@ -9,6 +9,7 @@ import os
 import signal
 import tempfile
 import threading
+import zlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import IO, Any, Protocol
@@ -16,10 +17,10 @@ from typing import IO, Any, Protocol
 from accord.apps.workspaces import protocol
 from accord.apps.workspaces.executor.process import Process, set_terminal_size
 from accord.apps.workspaces.executor.sandbox import Sandbox
-from accord.apps.workspaces.model import CommandRecord, Workspace, choose_merge
+from accord.apps.workspaces.model import CommandRecord, Workspace, choose_merge, count_inline_bytes
 from accord.apps.workspaces.protocol import End, ProcessInfo, Start, Update, Usage
 from accord.core.model.errors import AccordError, NotFound, SandboxError, TooLarge
-from accord.core.model.result import Content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.units import format_size
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.procfs import count_oom_kills
@@ -29,6 +30,9 @@ _MAX_PROCESSES = 128
 _ENDED_PROCESS_TTL_SECONDS = 120.0
 _MIN_MEASURE_INTERVAL_SECONDS, _MEASURE_BACKOFF_FACTOR = 1.0, 10.0
 _MAX_TEXT_CHARS = 200
+_MAX_INLINE_BYTES = 8 << 10
+"""Of all the compressed layers in a document. Unlike blobs, they need no requests of their own."""
+_MAX_UNCOMPRESSED_INLINE_BYTES = 128 << 10
 
 
 class LayerStore(Protocol):
@@ -282,7 +286,10 @@ class Instance:
         self._check_usage(*self.sandbox.request(*request, fds=[file.fileno()])[0])
         if not os.fstat(file.fileno()).st_size:
             return
-        layers = (*self._layers[:first], self._store.upload(file, self.cancel))
+        kept = self._layers[:first]
+        # A build merges all layers, and adds the result to an image, whose layers are blobs.
+        room = 0 if merges_all else _MAX_INLINE_BYTES - count_inline_bytes(kept)
+        layers = (*kept, _compress_if_small(file, room) or self._store.upload(file, self.cancel))
         update = self.make_update(commit_count=self._commit_count + 1, layers=layers)
         self._store.commit(update, self.cancel)
         self._layers, self._commit_count = [*layers], self._commit_count + 1
@@ -339,3 +346,11 @@ class Instance:
             cpu_load=min(1.0, self._cpu_load / cpus) if self.is_busy else 0.0,
             has_processes=self.has_processes,
         )
+
+
+def _compress_if_small(file: IO[bytes], max_bytes: int) -> Content | None:
+    """Return a layer as inline content, or None if that would exceed ``max_bytes``."""
+    if (size := os.fstat(file.fileno()).st_size) > _MAX_UNCOMPRESSED_INLINE_BYTES:
+        return None
+    data = zlib.compress(os.pread(file.fileno(), size, 0))
+    return inline_content(data) if len(data) <= max_bytes else None

@@ -8,6 +8,7 @@ import os
 import signal
 import tempfile
 import threading
+import zlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO
@@ -147,8 +148,11 @@ class Tenant:
         """Raises Corrupt, Stopped, or OSError if the disk has no room for it."""
         chunks = self._parts.kernel.inputs.chunks(layer, self._cancel)
         try:
-            with self._parts.download_permits:
-                file.writelines(disk.while_room(file.fileno(), chunks))
+            if layer.inline is not None:
+                file.write(zlib.decompress(b"".join(chunks)))
+            else:
+                with self._parts.download_permits:
+                    file.writelines(disk.while_room(file.fileno(), chunks))
         except (Corrupt, NotFound) as error:
             raise Corrupt(
                 f"The workspace's stored file {layer.digest} is damaged or missing on the server. "

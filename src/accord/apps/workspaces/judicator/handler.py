@@ -24,6 +24,7 @@ from accord.apps.workspaces.model import (
     Snapshots,
     Workspace,
     Workspaces,
+    count_inline_bytes,
     move_deadline,
     owner_key,
 )
@@ -264,11 +265,11 @@ class WorkspaceHandler(WorkspaceCalls):
         if (workspace.executor, workspace.generation) != (executor, update.generation):
             return workspace
         if update.commit_count > workspace.commit_count:
-            self._charge_layer(workspace.user, update.layers[-1].digest, update.layers[-1].size)
-            for layer in {*workspace.setup.layers} - {*update.layers}:
-                # Restart its grace period: a running backup may have the document that names it.
-                self._context.blobs.size_for(layer.digest, workspace.user)
             setup = replace(workspace.setup, layers=update.layers)
+            self._charge_last_layer(workspace, setup)
+            for digest in {*workspace.setup.blobs} - {*setup.blobs}:
+                # Restart its grace period: a running backup may have the document that names it.
+                self._context.blobs.size_for(digest, workspace.user)
             workspace = replace(workspace, setup=setup, commit_count=update.commit_count)
         commands = {command.id: command for command in (*workspace.commands, *update.commands)}
         workspace = replace(workspace, commands=(*commands.values(),)[-MAX_HISTORY_ENTRIES:])
@@ -276,12 +277,16 @@ class WorkspaceHandler(WorkspaceCalls):
             return workspace.release(self._store.now(), update.restart_reason)
         return workspace
 
-    def _charge_layer(self, user: UserName, digest: Digest, size: int) -> None:
-        if self._context.blobs.size_for(digest, user) is None:
-            self._context.storage.check_capacity(user, size)
-            if self._context.blobs.allow(digest, user) is None:
-                raise NotFound(f"There is no blob {digest}.")
-            self._context.storage.record_blob(user, digest, size)
+    def _charge_last_layer(self, workspace: Workspace, setup: Setup) -> None:
+        user, layer = workspace.user, setup.layers[-1]
+        if layer.inline is not None:
+            growth = count_inline_bytes(setup.layers) - count_inline_bytes(workspace.setup.layers)
+            self._context.storage.charge(user, max(0, growth))
+        elif self._context.blobs.size_for(layer.digest, user) is None:
+            self._context.storage.check_capacity(user, layer.size)
+            if self._context.blobs.allow(layer.digest, user) is None:
+                raise NotFound(f"There is no blob {layer.digest}.")
+            self._context.storage.record_blob(user, layer.digest, layer.size)
 
     # -- snapshots ---------------------------------------------------------------------------
 
