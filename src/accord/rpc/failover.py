@@ -31,7 +31,7 @@ class JudicatorSelector:
 
     Args:
         name: the client's own name.
-        on_departure: called with the address of the judicator in use when it leaves the registry.
+        on_departure: called with the address of each judicator that leaves the registry.
             It may be hung, and calls to it would otherwise wait for their timeouts.
         refresh: seconds between reads of the registry.
     """
@@ -55,7 +55,6 @@ class JudicatorSelector:
         self._members: tuple[RegisteredJudicator, ...] = ()
         self._eligible_at: dict[str, float] = {}
         """When (monotonic) each address takes its rank. Until then it is tried last."""
-        self._preferred = ""
         self._loop = BackgroundLoop("judicators", self._refresh_members, clock)
 
     def addresses(self) -> list[str]:
@@ -70,7 +69,6 @@ class JudicatorSelector:
             order = sorted(
                 self._members, key=lambda m: (self._eligible_at[m.address] > now, self._rank(m))
             )
-            self._preferred = order[0].address if order else ""
             return [member.address for member in order]
 
     def record_failure(self, address: str) -> None:
@@ -102,12 +100,10 @@ class JudicatorSelector:
             initialized = bool(self._members)
             for address in current - self._eligible_at.keys():
                 self._eligible_at[address] = self._jittered_time() if initialized else 0.0
-            for address in self._eligible_at.keys() - current:
+            departed = self._eligible_at.keys() - current
+            for address in departed:
                 del self._eligible_at[address]
-            departed = self._preferred if self._preferred and self._preferred not in current else ""
-            if departed:
-                self._preferred = ""
             self._members = tuple(members)
-        if departed:
-            _log.info("A judicator left", extra={"action": "judicator_left", "address": departed})
-            self.on_departure(departed)
+        for address in departed:
+            _log.info("A judicator left", extra={"action": "judicator_left", "address": address})
+            self.on_departure(address)

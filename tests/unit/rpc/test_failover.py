@@ -88,10 +88,12 @@ def test_a_judicator_that_comes_back_is_not_overrun(world):
     assert [choice.addresses()[0] for choice in choices] == firsts
 
 
-def test_expired_announcement_is_reported_once(world):
+def test_expired_announcement_is_reported_once_even_after_a_failover(world):
     left: list[str] = []
     choice = world.choice(on_departure=left.append)
     first = choice.addresses()[0]
+    choice.record_failure(first)
+    assert choice.addresses()[0] != first
     world.registry.withdraw(first[0])
     world.refresh()
     world.refresh()
