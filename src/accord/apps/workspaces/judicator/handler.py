@@ -183,9 +183,9 @@ class WorkspaceHandler(WorkspaceCalls):
         now = self._context.clock.monotonic()
         with self._lock:
             self._missed[session] = since = self._missed.get(session, now)
-        has_successor = executor in self._relay.find_all_hosts()
+        host = self._relay.find_all_hosts().get(executor)
         return (
-            has_successor
+            (host is not None and host.session != session)
             or now - since >= ABSENCE_SECONDS
             or self._state_of(executor) is ExecutorState.LOST
         )
