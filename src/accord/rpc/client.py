@@ -75,6 +75,8 @@ class ThriftChannel(Channel):
         self._pool = pool(max_idle, connect_timeout, response_timeout, dial)
         self._last_address = ""
         """The judicator that responded last."""
+        self._report_address = ""
+        """The judicator that received the last report."""
         self._upload_lock = threading.Lock()
         self._upload_addresses: LRUCache[str, str] = LRUCache(_MAX_TRACKED_UPLOADS)
         """The judicator that received the first chunk of each upload, and so must receive the rest."""
@@ -204,7 +206,7 @@ class ThriftChannel(Channel):
                 self._record_failure(address)
                 raise
             else:
-                self._record_success(address)
+                self._record_success(call, address)
                 return address, result
         message = f"No judicator can be reached. {trust_failure}." if trust_failure else None
         raise Unavailable(message, tried="; ".join(failures) or "there is no address")
@@ -219,10 +221,13 @@ class ThriftChannel(Channel):
         if self._on_failure is not None:
             self._on_failure(address)
 
-    def _record_success(self, address: str) -> None:
-        previous, self._last_address = self._last_address, address
+    def _record_success(self, call: RemoteCall, address: str) -> None:
+        self._last_address = address
+        if call is not _REPORT:
+            return
+        previous, self._report_address = self._report_address, address
         if previous not in ("", address):
-            self._pool.close(previous)  # let the previous judicator see that we left
+            self._pool.close(previous)  # let the previous judicator see that the executor left
 
 
 class RemoteJudicator(JudicatorStub):

@@ -297,6 +297,19 @@ def test_failed_addresses_are_reported_to_the_callback():
         client.close()
 
 
+def test_connections_outlast_a_change_of_judicator():
+    def reply(sock, _name, sequence):
+        sock.sendall(frame(METHODS["ping"].encode_response(sequence, PING_RESPONSE)))
+
+    with peer(reply) as first, peer(reply) as second:
+        order = [first.address, second.address]
+        with contextlib.closing(RemoteJudicator(lambda: order, on_failure=pytest.fail)) as client:
+            for _ in range(4):
+                client.ping()
+                order.reverse()
+        assert (first.connections, second.connections) == (1, 1)
+
+
 def test_upload_chunks_go_to_one_judicator():
     offsets: dict[str, list[int]] = {"a": [], "b": []}
     services = [
