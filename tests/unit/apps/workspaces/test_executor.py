@@ -1,5 +1,6 @@
 """What an executor concludes from the responses of a workspace's agent."""
 
+import os
 import threading
 from functools import partial
 from types import SimpleNamespace
@@ -10,10 +11,11 @@ import pytest
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
 from accord.apps.workspaces.executor.instance import Instance
+from accord.apps.workspaces.executor.process import Process
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
 from accord.apps.workspaces.executor.tenant import Tenant
 from accord.apps.workspaces.model import Setup, Workspace
-from accord.apps.workspaces.protocol import Update
+from accord.apps.workspaces.protocol import End, Start, Update
 from accord.clock import call_in_thread
 from accord.core.model.errors import Corrupt, DamagedInput, NotFound
 from accord.core.model.ids import Digest, UserName
@@ -107,3 +109,27 @@ def test_a_released_permit_goes_to_the_longest_waiter():
             clock.wait_for_waiters(number)
     enter(3)
     assert order == [1, 2, 3]
+
+
+def open_pipe_with(data):
+    read_fd, write_fd = os.pipe()
+    os.write(write_fd, data)
+    os.close(write_fd)
+    return read_fd
+
+
+def test_the_last_output_waits_for_the_commit_and_comes_with_the_end():
+    clock, start = FakeClock(), Start(argv=("echo",), cwd="/")
+    status_fd, streams = open_pipe_with(b"0"), {open_pipe_with(b"42"): "stdout"}
+    process = Process("p", 2, start, clock, status_fd=status_fd, input_fd=None, streams=streams)
+    reads = []
+
+    def commit(_end):
+        reads.append(call_in_thread(partial(process.read, 0)))
+        clock.wait_for_waiters()
+        assert clock.deadlines() == [1.0]
+        return True
+
+    process.run(lambda: None, commit)
+    output = reads[0].result()
+    assert (output.chunks, output.end) == ((("stdout", b"42"),), End(exit_code=0))
