@@ -26,8 +26,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
 
     @functools.lru_cache(maxsize=16)
     def connect(address: str) -> Channel:
-        options = {"connect_timeout": 0.5, "response_timeout": 2.0, "max_idle": 64}
-        return connect_to(settings, address, **options).channel
+        return connect_to(settings, address, response_timeout=2.0, max_idle=64).channel
 
     def list_peers() -> Mapping[str, Channel]:
         return {address: connect(address) for address in kernel.list_peer_addresses()}

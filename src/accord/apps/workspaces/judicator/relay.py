@@ -5,6 +5,7 @@ Nothing here is stored. An executor polls one judicator, and the others forward 
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -14,7 +15,8 @@ from functools import partial
 from accord.apps.workspaces.interface import RelayCalls
 from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Outcome, Reply
 from accord.clock import call_in_thread
-from accord.core.model.errors import AccordError, Unavailable
+from accord.core.model.errors import Unavailable
+from accord.judicator.state.probe import Probe
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock
 
@@ -25,6 +27,8 @@ _MAX_WAIT_SECONDS = 10.0
 _MAX_CALLS_PER_POLL = 16
 _PEER_TIMEOUT_SECONDS = 1.0
 _PEER_CACHE_TTL_SECONDS = 0.5
+_REGISTRY_TIMEOUT_SECONDS = 0.2
+"""After this, the last known judicators are asked."""
 
 
 class _Mailbox:
@@ -44,7 +48,7 @@ class Relay(RelayCalls):
     """Implements ``RelayCalls``.
 
     Args:
-        list_peers: returns a channel to each other judicator, by address. Raises AccordError.
+        list_peers: returns a channel to each other judicator, by address. Raises Unavailable.
         on_poll: receives each executor's offer.
     """
 
@@ -54,7 +58,7 @@ class Relay(RelayCalls):
         list_peers: Callable[[], Mapping[str, Channel]],
         on_poll: Callable[[Host], None],
     ) -> None:
-        self._clock, self._list_peers, self._on_poll = clock, list_peers, on_poll
+        self._clock, self._peers, self._on_poll = clock, Probe(list_peers, clock), on_poll
         self._lock, self._peer_lock = threading.Lock(), threading.Lock()
         self._mailboxes: dict[str, _Mailbox] = {}
         self._waiters: dict[tuple[str, str], _Waiter] = {}
@@ -178,10 +182,7 @@ class Relay(RelayCalls):
         with self._peer_lock:
             if self._clock.monotonic() < self._remote_hosts_at + _PEER_CACHE_TTL_SECONDS:
                 return
-            try:
-                peers = self._list_peers().values()
-            except AccordError:  # keep the last ones
-                return
+            peers = (self._peers.ask(_REGISTRY_TIMEOUT_SECONDS, math.inf) or {}).values()
             answers = {call_in_thread(partial(p.call, RelayCalls.list_hosts)): p for p in peers}
             done = futures.wait(answers, _PEER_TIMEOUT_SECONDS).done
             self._remote_hosts = {
