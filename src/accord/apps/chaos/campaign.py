@@ -61,6 +61,8 @@ class FaultResult(msgspec.Struct, frozen=True, kw_only=True):
     violations: list[str]
     programs: int = 0
     """The number of programs whose verdict was checked, in addition to ``added``."""
+    max_command_wait_seconds: float | None = None
+    """Of the commands in workspaces that were acknowledged during this fault's load."""
 
 
 class Campaign:
@@ -110,8 +112,12 @@ class Campaign:
                 is_done = judged >= programs and agents.is_done and self.elapsed_seconds >= deadline
                 if self.violations or is_done:
                     break
-                self.run_fault(
+                first_wait = len(agents.waits)
+                result = self.run_fault(
                     fault, pick, min(programs // (2 * len(faults)), _MAX_PROGRAMS_PER_FAULT)
+                )
+                self.results[-1] = msgspec.structs.replace(
+                    result, max_command_wait_seconds=max(agents.waits[first_wait:], default=None)
                 )
                 self.violations += agents.find_violations()
         self.violations += agents.find_violations()

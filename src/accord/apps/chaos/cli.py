@@ -373,7 +373,8 @@ def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], 
     if totals := report.workspaces:
         echo(
             f"Workspaces: {totals.workspaces}, with {totals.commands:,} commands and {totals.restarts} "
-            f"restarts. The longest wait for a command was {totals.max_outage_seconds:.1f} s.\n"
+            f"restarts. Commands waited {totals.median_wait_seconds:.1f} s (median), "
+            f"{totals.max_outage_seconds:.1f} s (worst).\n"
         )
     echo(f"{report.summary}\n")
     for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import queue
+import statistics
 import threading
 from collections import Counter
 from collections.abc import Sequence
@@ -47,6 +48,7 @@ class WorkspaceTotals(msgspec.Struct, frozen=True, kw_only=True):
     restarts: int
     max_outage_seconds: float
     """The longest time that a workspace took to acknowledge a command, including those that failed."""
+    median_wait_seconds: float
 
 
 class WorkspaceWorkload:
@@ -61,7 +63,8 @@ class WorkspaceWorkload:
         self._numbers, self._stop = itertools.count(), threading.Event()
         self._observations: dict[str, list[Observation]] = {}
         self._turns: queue.SimpleQueue[str] = queue.SimpleQueue()
-        self._max_outage_seconds = 0.0
+        self.waits: list[float] = []
+        """The seconds until each acknowledgment, in the order of their arrival."""
         self._failures: list[str] = []
         self._count = count
         self._threads = [
@@ -98,7 +101,8 @@ class WorkspaceWorkload:
             workspaces=len(histories),
             commands=sum(map(len, histories)),
             restarts=sum(history[-1].restart_count for history in histories),
-            max_outage_seconds=round(self._max_outage_seconds, 3),
+            max_outage_seconds=max(self.waits, default=0.0),
+            median_wait_seconds=statistics.median_high(self.waits or [0.0]),
         )
 
     def find_violations(self) -> list[str]:
@@ -130,9 +134,7 @@ class WorkspaceWorkload:
                 observation, failure = None, str(error)
             if observation is not None:
                 self._observations[workspace].append(observation)
-                self._max_outage_seconds = max(
-                    self._max_outage_seconds, self._clock.monotonic() - started_at
-                )
+                self.waits.append(round(self._clock.monotonic() - started_at, 3))
                 return
             if self._clock.wait_event(self._stop, _RETRY_SECONDS):
                 return

@@ -7,6 +7,7 @@ import pytest
 
 from accord.apps.chaos.campaign import FaultResult
 from accord.apps.chaos.report import CampaignReport, render_html, render_json, with_totals
+from accord.apps.chaos.workspace_workload import WorkspaceTotals
 
 
 def make_fault(at=0.0, flowed=1.0, **extra) -> FaultResult:
@@ -43,6 +44,15 @@ def test_fault_without_recovery_has_no_recovery_time():
     assert (summary.median_recovery_seconds, summary.max_recovery_seconds) == (2.0, 2.0)
     assert summary.summary == "1 guarantee was violated."
     assert "never" in render_html(summary)
+
+
+def test_the_waits_of_workspaces_are_shown_in_all_and_by_fault():
+    totals = WorkspaceTotals(
+        workspaces=1, commands=50, restarts=1, max_outage_seconds=12.3, median_wait_seconds=0.4
+    )
+    faults = make_fault(max_command_wait_seconds=5.6), make_fault()
+    page = render_html(make_report(*faults, workspaces=totals))
+    assert all(text in page for text in ("12.3 s", "median 0.4 s", "5.6 s"))
 
 
 def test_campaign_without_faults_proves_nothing():
