@@ -173,22 +173,19 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def _is_lost(self, executor: str, session: str) -> bool:
         """Being wrong is safe: it costs a restart, and the old sandbox can no longer commit."""
-        if (
-            self._relay.has_session(executor, session)
-            and self._state_of(executor) is not ExecutorState.LOST
-        ):
+        if self._relay.has_session(executor, session):
             with self._lock:
                 self._missed.pop(session, None)
             return False
         now = self._context.clock.monotonic()
         with self._lock:
             self._missed[session] = since = self._missed.get(session, now)
-        host = self._relay.find_all_hosts().get(executor)
-        return (
-            (host is not None and host.session != session)
-            or now - since >= ABSENCE_SECONDS
-            or self._state_of(executor) is ExecutorState.LOST
-        )
+        if host := self._relay.find_all_hosts().get(executor):
+            return host.session != session
+        # Under load, an executor can lose the lease of its tasks while it polls a slow judicator.
+        if self._state_of(executor) is ExecutorState.LOST and not self._relay.has_silent_peer:
+            return True
+        return now - since >= ABSENCE_SECONDS
 
     def _state_of(self, executor: str) -> ExecutorState | None:
         record = self._context.executors.get(ExecutorName(executor))

@@ -59,12 +59,14 @@ class Relay(RelayCalls):
         on_poll: Callable[[Host], None],
     ) -> None:
         self._clock, self._peers, self._on_poll = clock, Probe(list_peers, clock), on_poll
-        self._lock, self._peer_lock = threading.Lock(), threading.Lock()
+        self._lock, self._refresh = threading.Lock(), Probe(self._ask_peers, clock)
         self._mailboxes: dict[str, _Mailbox] = {}
         self._waiters: dict[tuple[str, str], _Waiter] = {}
         """By executor and call."""
         self._remote_hosts: Mapping[str, tuple[Host, Channel]] = {}
         self._remote_hosts_at = float("-inf")
+        self.has_silent_peer = False
+        """Whether a judicator has not responded to the last request for its executors."""
         self._is_closed = False
 
     def close(self) -> None:
@@ -178,17 +180,17 @@ class Relay(RelayCalls):
         return mailbox if is_found else None
 
     def _refresh_remote_hosts(self) -> None:
-        """A judicator that does not respond counts as having none. Its executors soon poll another."""
-        with self._peer_lock:
-            if self._clock.monotonic() < self._remote_hosts_at + _PEER_CACHE_TTL_SECONDS:
-                return
-            peers = (self._peers.ask(_REGISTRY_TIMEOUT_SECONDS, math.inf) or {}).values()
-            answers = {call_in_thread(partial(p.call, RelayCalls.list_hosts)): p for p in peers}
-            done = futures.wait(answers, _PEER_TIMEOUT_SECONDS).done
-            self._remote_hosts = {
-                host.name: (host, answers[answer])
-                for answer in done
-                if not answer.exception()
-                for host in answer.result().items
-            }
-            self._remote_hosts_at = self._clock.monotonic()
+        if self._clock.monotonic() >= self._remote_hosts_at + _PEER_CACHE_TTL_SECONDS:
+            self._refresh.start().result()
+
+    def _ask_peers(self) -> None:
+        """A judicator that does not respond counts as having no executors. They soon poll another."""
+        known = self._peers.ask(_REGISTRY_TIMEOUT_SECONDS, math.inf)
+        peers = (known or {}).values()
+        answers = {call_in_thread(partial(p.call, RelayCalls.list_hosts)): p for p in peers}
+        done = [a for a in futures.wait(answers, _PEER_TIMEOUT_SECONDS).done if not a.exception()]
+        self.has_silent_peer = known is None or len(done) < len(answers)
+        self._remote_hosts = {
+            host.name: (host, answers[answer]) for answer in done for host in answer.result().items
+        }
+        self._remote_hosts_at = self._clock.monotonic()
