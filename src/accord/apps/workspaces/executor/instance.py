@@ -153,6 +153,11 @@ class Instance:
         ).start()
         return process.describe(offset=0)
 
+    def refuse_starts(self) -> None:
+        """Set ``is_stopping``. This waits for a start in progress, whose process a kill would miss."""
+        with self._lock:
+            self.is_stopping = True
+
     def _forget_ended(self) -> None:
         ended = sorted(self._processes.values(), key=lambda process: process.ended_at)
         for process in ended:

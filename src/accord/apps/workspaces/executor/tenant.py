@@ -203,7 +203,7 @@ class Tenant:
         """
         if (instance := self.instance) is None or self.is_ending:
             return
-        instance.is_stopping = True
+        instance.refuse_starts()
         if not (had_processes := instance.has_processes):
             instance.measure_disk()  # it counts them, and a command may just have left some
             had_processes = instance.has_processes
