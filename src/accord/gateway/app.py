@@ -20,6 +20,7 @@ from pydantic import ValidationError
 from werkzeug.routing import PathConverter
 
 from accord import __version__
+from accord.clock import map_with_timeout
 from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError, NotFound
 from accord.gateway import web
@@ -78,6 +79,7 @@ class PortRouter:
 _OVERVIEW_TTL_SECONDS = 1.0
 """Limits the load that the home page causes, however many people have it open."""
 _STORAGE_WARNING_TTL_SECONDS = 10.0
+_STORAGE_WARNING_TIMEOUT_SECONDS = 0.5
 
 
 class _AnyPathConverter(PathConverter):
@@ -216,11 +218,12 @@ def make_api(
 
 
 def _storage_warning(judicator: Judicator, user: str) -> str:
-    """Return ``UserStorage.warning``, or "" on error: a warning must never fail a request."""
+    """Return ``UserStorage.warning``, or "" on error: a warning must never fail or stall a request."""
     try:
-        return judicator.storage(user).users[0].warning
+        (storage,) = map_with_timeout(judicator.storage, [user], _STORAGE_WARNING_TIMEOUT_SECONDS)
     except AccordError:
         return ""
+    return storage.users[0].warning if storage else ""
 
 
 def _make_base_app(app_class: type[T], settings: Settings) -> T:

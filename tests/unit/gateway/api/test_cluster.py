@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import re
+import threading
 from functools import partial
 from typing import Any
 
@@ -21,6 +22,7 @@ from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
 from accord.gateway.app import make_app
+from accord.judicator.state.storage_quota import StorageQuota
 from accord.ports.calls import Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
@@ -57,6 +59,19 @@ def test_without_a_judicator_all_is_503_with_retry_after(shared_site: Site, path
     response = app.test_client().get(path, base_url=BASE_URL)
     assert response.status_code == 503
     assert response.headers["Retry-After"]
+
+
+def test_a_submission_does_not_wait_for_a_slow_storage_measurement(site: Site, monkeypatch) -> None:
+    has_responded, is_measured = threading.Event(), threading.Event()
+
+    def measure_slowly(_quota):
+        has_responded.wait(10)
+        is_measured.set()
+
+    monkeypatch.setattr(StorageQuota, "_measure_if_stale", measure_slowly)
+    assert site.post("/api/v1/tasks", json=HELLO).status_code == 201
+    assert not is_measured.is_set()
+    has_responded.set()
 
 
 def test_status_names_the_cause_while_no_executor_takes_tasks(site: Site) -> None:
