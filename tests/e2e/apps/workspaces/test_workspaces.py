@@ -119,6 +119,7 @@ def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
         "rm gone; rm -r replaced emptied; echo file > replaced; mkdir emptied; mv moved elsewhere",
         "echo more >> edited; ln edited twin; ln -s /nowhere link; mkfifo pipe; touch -t 200101010000 old",
         "mkdir -p locked/deep; echo x > locked/deep/.wh.real; chmod 0 locked/deep/.wh.real; chmod 500 locked",
+        "head -c 20000 /dev/urandom > too-large-for-the-document",
         "rm replaced; mkdir replaced; echo y > 'replaced/a\nb'; echo z >> twin; rm -r elsewhere",
     )
     for change in changes:

@@ -42,12 +42,12 @@ class FakeSandbox:
         self.process_count = 0
 
 
-def make_instance(sandbox, directory):
+def make_instance(sandbox, directory, store: Any = None):
     setup = Setup(layers=(Content(digest=Digest("a" * 64), size=100 * MIB),))
     workspace = Workspace(id="w", user=UserName("ann"), secret="", template="", setup=setup)
     unused: Any = None
     return Instance(
-        workspace, sandbox, unused, FakeClock(), variables={}, temp_dir=str(directory), fail=unused
+        workspace, sandbox, store, FakeClock(), variables={}, temp_dir=str(directory), fail=unused
     )
 
 
@@ -133,3 +133,23 @@ def test_the_last_output_waits_for_the_commit_and_comes_with_the_end():
     process.run(lambda: None, commit)
     output = reads[0].result()
     assert (output.chunks, output.end) == ((("stdout", b"42"),), End(exit_code=0))
+
+
+class WritingSandbox(FakeSandbox):
+    """Each layer has 3,000 bytes that cannot be compressed."""
+
+    def request(self, verb, *fields, fds=(), **_):
+        os.write(fds[0], os.urandom(3000))
+        return super().request(verb, *fields)
+
+
+def test_layers_are_inline_while_the_document_has_room_but_never_for_a_build(tmp_path):
+    updates = []
+    store = SimpleNamespace(
+        upload=lambda *_: Content(digest=Digest("b" * 64), size=3000),
+        commit=lambda update, _: updates.append(update),
+    )
+    instance = make_instance(WritingSandbox(), tmp_path, store)
+    for merges_all in (False, False, False, True):
+        instance.commit(merges_all=merges_all)
+    assert [bool(update.layers[-1].inline) for update in updates] == [True, True, False, False]

@@ -5,8 +5,9 @@ import pytest
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.apps.workspaces.protocol import Update, Updates
+from accord.core.model.errors import StorageFull
 from accord.core.model.ids import UserName
-from accord.core.model.result import Content
+from accord.core.model.result import Content, inline_content
 from tests.support.judicator_harness import JudicatorHarness
 
 ANN = UserName("ann")
@@ -57,3 +58,12 @@ def test_old_layers_outlast_their_merge_so_that_a_running_backup_finds_them(tmp_
     update = Update(workspace="w", generation=0, commit_count=1, layers=layers)
     world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
     assert count_lasting_blobs(world) == 2
+
+
+def test_an_inline_layer_counts_toward_the_quota(tmp_path):
+    create_workspace(world := JudicatorHarness(tmp_path, user_storage=20_000))
+    world.work()
+    layers = (inline_content(bytes(20_000)),)
+    update = Update(workspace="w", generation=0, commit_count=1, layers=layers)
+    with pytest.raises(StorageFull):
+        world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
