@@ -2,11 +2,16 @@
 
 import io
 import os
+import resource
 import stat
+import tarfile
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from accord.apps.workspaces.guest import agent
 from accord.apps.workspaces.guest.layers import (
     MAX_PATH_CHARS,
     ChangeTracker,
@@ -125,3 +130,30 @@ def test_what_a_process_replaces_during_a_commit_is_left_for_the_next(tmp_path):
 
     layer = save(tmp_path, replace_with_loop)
     assert not layer.strip(b"\0")
+
+
+@pytest.mark.parametrize("moment", ["during the scan", "during a merge"])
+def test_what_a_process_renames_during_a_commit_is_stored(tmp_path, monkeypatch, moment):
+    Path("upper/old").mkdir(parents=True)
+    os.chdir("upper")
+    Path("old/acknowledged").touch()
+    unused: Any = None
+    saver = agent.Agent(unused, -1, {resource.RLIMIT_FSIZE: 1 << 20})
+
+    def commit(number, first):
+        fd = os.open(path := tmp_path / f"layer-{number}", os.O_WRONLY | os.O_CREAT)
+        request: Any = SimpleNamespace(fields=[number, first], fds=[fd])
+        saver._handle_save(request)
+        with tarfile.open(path) as layer:
+            return layer.getnames()
+
+    def scan_and_rename():
+        monkeypatch.setattr(agent, "scan", scan)
+        entries = scan()
+        Path("old").rename("new")
+        return {} if moment == "during the scan" else entries
+
+    commit(0, 0)
+    Path("other").touch()
+    monkeypatch.setattr(agent, "scan", scan_and_rename)
+    assert "new/acknowledged" in commit(1, 0 if moment == "during a merge" else 1)

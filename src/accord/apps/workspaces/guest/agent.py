@@ -45,6 +45,7 @@ _KEPT_CAPABILITIES = (1, 3)
 """CAP_DAC_OVERRIDE and CAP_FOWNER, so that root can change its read-only files. They apply to no others."""
 _TIOCSPTLCK, _TIOCGPTPEER = 0x4004_5431, 0x5441
 _PR_SET_DUMPABLE = 4
+_MAX_SAVE_ATTEMPTS = 4
 _DEFAULT_SIGNALS = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT, _signal.SIGCHLD)
 
 
@@ -108,17 +109,28 @@ class Agent:
 
     def _handle_save(self, request: SandboxFrame) -> tuple[Any, Any]:
         number, first = map(int, request.fields)
-        mapped, entries = {*_list_mapped_files()}, scan()
-        size = measure(entries.values())
-        is_forced = first < 0
-        if size <= self._limits[resource.RLIMIT_FSIZE] and (
-            self._tracker.record(entries, number, mapped) or is_forced
-        ):
-            if first <= 0 and (number or is_forced):  # all of it, relative to the image
-                self._tracker = ChangeTracker()
-                self._tracker.record(entries, 0, mapped)
-            with open(request.fds.pop(), "wb") as file:
-                self._tracker.write_layer(file, max(0, first))
+        is_forced, has_changes, known = first < 0, False, self._tracker.list_inodes()
+        has_processes, mapped, entries = bool(_list_pids()), {*_list_mapped_files()}, scan()
+        with open(request.fds.pop(), "wb") as file:
+            for _ in range(_MAX_SAVE_ATTEMPTS):
+                if (size := measure(entries.values())) > self._limits[resource.RLIMIT_FSIZE]:
+                    break
+                has_changes |= self._tracker.record(entries, number, mapped)
+                if not (has_changes or is_forced):
+                    break
+                if first <= 0 and (number or is_forced):  # all of it, relative to the image
+                    self._tracker = ChangeTracker()
+                    self._tracker.record(entries, 0, mapped)
+                file.seek(0)
+                skipped = self._tracker.write_layer(file, max(0, first))
+                file.truncate()
+                # What a process has renamed meanwhile is stored under neither of its names.
+                missing = skipped | (known - self._tracker.list_inodes())
+                if not (missing and has_processes):
+                    break
+                known, entries = known | skipped, scan()
+                if missing.isdisjoint(status.st_ino for status in entries.values()):
+                    break
         return (size, len(_list_pids())), ()
 
     # -- processes ---------------------------------------------------------------------------

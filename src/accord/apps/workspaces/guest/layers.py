@@ -158,8 +158,14 @@ class ChangeTracker:
         _wait_for_next_tick(max((status.st_ctime_ns for status in entries.values()), default=0))
         return has_changes
 
-    def write_layer(self, file: IO[bytes], first: int) -> None:
-        """Write the changes of the layers from this number on, as one layer that gets that number."""
+    def list_inodes(self) -> set[int]:
+        return {saved[0][0] for saved in self._saved.values()}
+
+    def write_layer(self, file: IO[bytes], first: int) -> set[int]:
+        """Write the changes of the layers from this number on, as one layer that gets that number.
+
+        Return the inodes that it lacks, because a process has just removed or renamed them.
+        """
         deleted = {path for path, number in self._deleted.items() if number >= first}
         # Applying an entry would cut its hard links, and change its directory's time. So they come too.
         inodes = {saved[0][0] for saved in self._saved.values() if saved[2] >= first}
@@ -170,12 +176,15 @@ class ChangeTracker:
             if deleted.isdisjoint(_list_parents(path)):
                 _write_header(file, _describe_deletion(path))
         links: dict[int, str] = {}
+        skipped = set()
         for path in changed:
             if not _write_entry(file, path, self._saved[path][0][1], links):
                 self._saved[path] = self._saved[path][0], 0, first
+                skipped.add(self._saved[path][0][0])
         file.write(bytes(2 * tarfile.BLOCKSIZE))
         self._deleted.update(dict.fromkeys(deleted, first))
         self._saved.update({path: (*self._saved[path][:2], first) for path in changed})
+        return skipped
 
 
 def _list_parents(path: str) -> Iterator[str]:
