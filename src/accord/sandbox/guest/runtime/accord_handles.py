@@ -395,6 +395,8 @@ class Program(objects.Peer):
         """Return whether an exception comes from a check of the tests, and is not meant for the program."""
         place, module = error.__traceback__, ""
         while place is not None:
+            if place.tb_frame.f_code is Program.request.__code__:
+                return False  # it comes from the program; deeper callbacks have been looked at
             if analysis.is_asserting(*self._locate(place)):
                 return True
             module, place = str(place.tb_frame.f_globals.get("__name__")), place.tb_next
