@@ -104,21 +104,13 @@ def test_invalid_form_keeps_its_input(page: Page) -> None:
 def test_pages_fit_a_phone_without_horizontal_scrolling(page: Page, stuck: Batch) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     overflow = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-    for path in (
-        *(
-            "/",
-            "/submit",
-            "/tasks",
-            "/batches",
-            "/dead-letters",
-            "/executors",
-            "/api/start",
-            "/api/swagger",
-        ),
-        *(f"/batches/{stuck.id}", f"/tasks?batch={stuck.id}"),
-    ):
+    paths = ["/", "/submit", "/tasks", "/batches", "/dead-letters", "/executors", "/api/start"]
+    for path in (*paths, f"/batches/{stuck.id}", f"/tasks?batch={stuck.id}"):
         page.goto(path)
         assert page.evaluate(overflow) == 0, path
+    page.goto("/api/swagger")
+    page.locator(".opblock").first.wait_for()
+    assert page.evaluate(overflow) == 0
 
 
 def test_api_examples_run_as_written(page: Page) -> None:

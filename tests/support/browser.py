@@ -30,7 +30,8 @@ CHROMIUM_FLAGS = [
 ]
 
 
-TIMEOUT_MILLISECONDS = 40_000  # milliseconds
+TIMEOUT_MILLISECONDS = 90_000
+"""Beside the cluster tests, the browser gets less than a tenth of a core."""
 
 
 def launch_browser() -> Iterator[Browser]:
@@ -58,6 +59,13 @@ def open_page(browser: Browser, server: RunningServer) -> Iterator[Page]:
     yield page
     context.close()
     assert errors == []
+
+
+def skip_api_reference(page: Page) -> None:
+    """Keep Swagger UI from listing the endpoints. That takes seconds of CPU time, and blocks navigation."""
+    page.route(
+        "**/swagger-ui-bundle.js", lambda route: route.fulfill(body="SwaggerUIBundle = Object")
+    )
 
 
 def _is_script_error(message: ConsoleMessage) -> bool:

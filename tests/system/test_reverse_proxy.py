@@ -174,7 +174,7 @@ def browser() -> Iterator[Browser]:
 def test_website_works_in_a_browser(published: Published, browser: Browser) -> None:
     url = published.url
     context = browser.new_context(ignore_https_errors=True)
-    context.set_default_timeout(3 * TIMEOUT_MILLISECONDS)  # Swagger UI is slow on a busy machine
+    context.set_default_timeout(TIMEOUT_MILLISECONDS)
     requested: list[str] = []
     context.on("request", lambda request: requested.append(request.url))
     page = context.new_page()

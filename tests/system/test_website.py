@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from accord.client import Batch, Client, spec
 from tests.e2e import test_website
 from tests.e2e.test_website import BATCH_TIMEOUT_MS, open_form, wait_for_batch_end
-from tests.support.browser import launch_browser, open_page
+from tests.support.browser import launch_browser, open_page, skip_api_reference
 from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer
 
@@ -229,8 +229,12 @@ def test_a_live_page_says_when_it_is_not_up_to_date(page: Page) -> None:
 
 
 def test_a_page_is_light_or_dark_as_the_device_is(page: Page) -> None:
+    skip_api_reference(page)
     for scheme in ("light", "dark"):
         page.emulate_media(color_scheme=scheme)
         for path in ("/tasks", "/api/swagger"):
             page.goto(path)
             assert page.evaluate("document.documentElement.dataset.bsTheme") == scheme
+        expect(page.locator("html.dark-mode")).to_have_count(
+            int(scheme == "dark")
+        )  # for Swagger UI

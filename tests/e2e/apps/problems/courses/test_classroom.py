@@ -218,7 +218,7 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     ]
     teacher.get_by_label("Packages").set_input_files(files)
     teacher.get_by_role("button", name="Upload and verify").click(no_wait_after=True)
-    teacher.locator("#finished").wait_for(timeout=5 * TIMEOUT_MILLISECONDS)
+    teacher.locator("#finished").wait_for(timeout=2 * TIMEOUT_MILLISECONDS)
     text = teacher.locator("main").inner_text()
     assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
     assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
