@@ -32,8 +32,11 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests and programs patch the
 
 _RUNTIME_DIR = os.path.dirname(__file__)
 _MAIN_FILE = "main.py"
-_COMMON_MODULES = ("math", "typing")
-"""With what they import, such as ``re`` and ``collections``, they take longer than most tests."""
+_COMMON_MODULES = ("math", "typing", "_ast")
+"""With what they import, such as ``re`` and ``collections``, they take longer than most tests.
+
+Without ``_ast``, the first ``compile`` creates the classes of all syntax nodes.
+"""
 _ERROR_FIELDS = ("name", "path", "code", "value")
 """Built-in exceptions keep these outside their dictionary."""
 _MAX_VARIED_DEPTH = 4
