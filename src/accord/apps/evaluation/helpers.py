@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import symtable
 import warnings
 from collections.abc import Collection
 
@@ -18,7 +19,25 @@ def parse(code: str) -> ast.Module:
         return ast.Module([], [])
 
 
-def list_read_names(tree: ast.AST) -> set[str]:
+def list_undefined_names(code: str) -> set[str]:
+    r"""Return the global names that code reads but does not define; none if it is not valid Python.
+
+    >>> sorted(list_undefined_names("import os\ndef check(f): assert close(f(os), N)\nN = 1\ncheck(half)"))
+    ['close', 'half']
+    """
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            scopes = [symtable.symtable(code, "<test>", "exec")]
+    except (SyntaxError, ValueError, RecursionError):
+        return set()
+    defined = {s.get_name() for s in scopes[0].get_symbols() if s.is_assigned() or s.is_imported()}
+    for scope in scopes:  # it grows meanwhile
+        scopes += scope.get_children()
+    symbols = (symbol for scope in scopes for symbol in scope.get_symbols())
+    return {s.get_name() for s in symbols if s.is_referenced() and s.is_global()} - defined
+
+
+def _list_read_names(tree: ast.AST) -> set[str]:
     names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
     return {name.id for name in names if isinstance(name.ctx, ast.Load)}
 
@@ -57,5 +76,5 @@ def extract_helpers(tree: ast.Module, wanted: Collection[str], excluded: Collect
         seen |= pending
         found = {n for n, bound in enumerate(bindings) if bound & (pending | {"*"})} - kept
         kept |= found
-        pending = set[str]().union(*(list_read_names(tree.body[n]) for n in found)) - seen
+        pending = set[str]().union(*(_list_read_names(tree.body[n]) for n in found)) - seen
     return "\n".join(ast.unparse(tree.body[n]) for n in sorted(kept))

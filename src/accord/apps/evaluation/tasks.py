@@ -175,8 +175,7 @@ def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[li
 
     MBPP names no entry point. A function of its reference that may only check another's result is both.
     """
-    test_tree, reference = helpers.parse(test), reference_program(problem)
-    wanted = helpers.list_read_names(test_tree) - helpers.list_bound_names(test_tree)
+    wanted, reference = helpers.list_undefined_names(test), reference_program(problem)
     if isinstance(problem, MbppProblem):
         tree = helpers.parse(reference or "")
         entry_points = helpers.list_definitions(tree) & wanted
@@ -189,7 +188,7 @@ def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[li
     wanted -= vars(builtins).keys() - helpers.list_bound_names(tree)
     # A stub tells the test that a capitalized name is no class, whose objects it would trust more.
     stubs = [f"def {name}(): ..." for name in sorted(excluded & functions) if name[0].isupper()]
-    code = helpers.extract_helpers(tree, wanted - {"candidate"}, excluded)
+    code = helpers.extract_helpers(tree, wanted, excluded)
     return sorted(entry_points), "\n".join(filter(None, [code, *stubs]))
 
 
