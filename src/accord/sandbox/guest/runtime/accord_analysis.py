@@ -454,6 +454,9 @@ class TestPlan:
         untrusted = self.checkers & self.program_names - helper_names
         if self._entry_points:
             untrusted |= self.program_names - {*self._entry_points}
+        elif candidates := _list_candidates(self._trees[0], self.test.bound) & self.program_names:
+            functions = self.program_names & self.test.called - helper_names
+            untrusted |= {name for name in functions - candidates if not name[0].isupper()}
         if untrusted:
             name = min(untrusted)
             return f"relies on {name}, which the program defines. Define it in the test to keep it isolated"
@@ -474,6 +477,13 @@ class TestPlan:
 
 def _list_names(root: Any) -> set[str]:
     return {node.id for node in _walk(root) if type(node) is _ast.Name}
+
+
+def _list_candidates(tree: Any, defined: Collection[str]) -> set[str]:
+    """Return ``f`` for a test that ends with ``check(f)``, which names its entry point that way."""
+    call: Any = getattr(tree.body[-1], "value", None) if tree.body else None
+    is_check = type(call) is _ast.Call and _dotted_name(call.func) in defined
+    return {*map(_dotted_name, call.args)} if is_check else set()
 
 
 def _find_unpassed_variable(tree: Any) -> str:
@@ -641,7 +651,7 @@ class _RoleFinder:
                     self._mark(node)
             elif callee.endswith("Equal") and len(node.args) > 1:
                 self._visit_comparison(*node.args[:2])
-            elif callee in ("abs", "all", "bool") or callee.endswith(".assertTrue"):
+            elif callee in ("abs", "all", "bool") or callee.endswith(("fabs", ".assertTrue")):
                 parts = node.args
         elif type(node) is _ast.Compare and isinstance(node.ops[0], (_ast.Eq, _ast.Is)):
             self._visit_comparison(node.left, node.comparators[0])

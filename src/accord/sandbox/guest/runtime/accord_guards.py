@@ -362,11 +362,14 @@ class Guards:
         if objects.is_handle(other):
             return self._compare_handles(question)
         self.roles[handle].uses.add(question.name)
-        if other is None or type(other) is object:
+        is_sentinel = other is None or type(other) is object
+        is_comparable = values.is_plain(other) and not hasattr(other, "__array__")
+        # The view comes first, because a decoy shows the type of the expected value.
+        view = converted = self._find_view(handle) if is_sentinel or is_comparable else _UNKNOWN
+        if is_sentinel:
             self._compare_with_decoy(question, _UNKNOWN)
-        if hasattr(other, "__array__") or not values.is_plain(other):  # mock.ANY decides itself
+        if not is_comparable:  # mock.ANY decides itself
             return NotImplemented
-        view = converted = self._find_view(handle)
         if type(view) in _COLLECTION_TYPES and type(other) in _COLLECTION_TYPES:
             is_sequence = isinstance(view, (list, tuple)) == isinstance(other, (list, tuple))
             converted = type(other)(view) if is_sequence else view
@@ -533,6 +536,10 @@ class Guards:
             return self._iterate(question, question.ask())
         if name == "__getitem__" and type(question.args[0]) is not slice:
             return self._read_item(question)
+        if name in ("__bool__", "__len__") and not self.roles.is_expected(handle):
+            self._find_view(
+                handle
+            )  # or it could be true where that is asked, and equal False elsewhere
         if name == "__bool__":
             return self._hold(question, _TRUTH, question.ask())
         if name == "__len__":

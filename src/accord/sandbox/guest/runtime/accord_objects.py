@@ -321,14 +321,18 @@ class Peer(Channel):
             return object.__new__(subject)
         if type(subject) is not int or subject < 0:
             raise ValueError("malformed reference")
-        if kind == "yours":
-            return self._own[subject]
-        if kind != "mine":
-            if subject in self._stand_ins:  # another object could get the old one's id
-                raise ValueError("not a new number")
-            stand_in = self._create_stand_in(kind, *description)
-            self._stand_ins[subject], self._stand_in_numbers[id(stand_in)] = stand_in, subject
-        return self._stand_ins[subject]
+        if kind in ("yours", "mine"):
+            value = (self._own if kind == "yours" else self._stand_ins)[subject]
+            if self.codec.is_container(
+                value
+            ):  # it could be filled as a new one, which is no change
+                raise ValueError("a container without its number")
+            return value
+        if subject in self._stand_ins:  # another object could get the old one's id
+            raise ValueError("not a new number")
+        stand_in = self._create_stand_in(kind, *description)
+        self._stand_ins[subject], self._stand_in_numbers[id(stand_in)] = stand_in, subject
+        return stand_in
 
     def _create_stand_in(self, kind: str, *description: Any) -> Any:
         if kind == "class":
@@ -367,6 +371,11 @@ class Peer(Channel):
                 members[member] = _MEMBERS_BY_SPECIAL_NAME[member] if is_defined else None
             elif not member.startswith("_"):
                 members[member] = _ForwardedAttribute(member)
+        if (
+            "__eq__" in members or "__ne__" in members
+        ):  # an inherited one could contradict the other
+            for member in ("__eq__", "__ne__", "__hash__"):
+                members.setdefault(member, _MEMBERS_BY_SPECIAL_NAME[member])
         members.update({name: _MEMBERS_BY_SPECIAL_NAME[name] for name in self.forwarded_methods})
         members.update({n: _forward_field(n, i) for i, n in enumerate(fields) if n[0] != "_"})
         if (module, name) == ("builtins", _FUNCTION_TYPE.__name__):
@@ -385,9 +394,12 @@ class Peer(Channel):
         return next(natives, None) if module == "builtins" else None
 
     def _create_handle(self, kind: Any, content: Any) -> Any:
-        if not self._may_extend(kind):
+        base = find_native_base(kind) if self._may_extend(kind) else None
+        # A plain value must not get a number here, by which it could be sent again unexamined.
+        if base is None or not (
+            isinstance(kind, Mirror) or kind is object or issubclass(base, BaseException)
+        ):
             raise ValueError("malformed object")
-        base = find_native_base(kind)
         if issubclass(base, BaseException):
             error = _create_error(kind, base, *require_tuple(content))
             for name, value in content[1]:

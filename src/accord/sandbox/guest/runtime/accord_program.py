@@ -330,7 +330,9 @@ def _find_view(value: Any) -> tuple[Any, ...]:
     kind = type(value)
     conversions: list[Callable[[Any], Any]] = []
     if hasattr(kind, "__len__") and not hasattr(kind, "__next__"):
-        conversions += dict, list, tuple, set
+        islice = __import__("itertools").islice  # without __iter__, a ring buffer never ends
+        conversions += [dict] * hasattr(kind, "keys")
+        conversions += [lambda v, to=to: to(islice(v, len(v))) for to in (list, tuple, set)]  # type: ignore[misc]
     conversions += convert_to_base, int, float, complex, str, lambda value: value.to_pydatetime()
     attributes = tuple(_list_attributes(value).values())
     conversions += [lambda _, item=item: item for item in (attributes, *attributes)]  # type: ignore[misc]

@@ -351,6 +351,10 @@ class Codec:
             )
         return self._container_kinds[kind]
 
+    def is_container(self, value: Any) -> bool:
+        """Return whether a value is shared once it has been sent."""
+        return self._find_container_kind(type(value)) is not None
+
     def _allocate_number(self, value: Any) -> int:
         self._last_number += self._sign
         self._numbers[id(value)] = self._last_number
@@ -525,7 +529,8 @@ class Codec:
             shared, items = self._shared[number], self._read_tuple(next_token)
             if shared.items != ():
                 self.overwritten.append((shared.container, shared.kind, shared.items))
-                self._note_change(shared.container)
+                self.change_count += 1
+                self.note_change(shared.container)
             _replace_items(shared.container, shared.kind, items)
             for index in range(0, len(items) if shared.kind is object else 0, 2):
                 self.check_attribute(items[index], items[index + 1])
@@ -537,10 +542,6 @@ class Codec:
             raise ValueError("a container without contents")
         del self._unfilled[start:]
         return value
-
-    def _note_change(self, container: Any) -> None:
-        self.change_count += 1
-        self.note_change(container)
 
     def _read(self, next_token: Callable[[], str]) -> Any:
         token = next_token()
@@ -583,7 +584,7 @@ class Codec:
                 and parts[0] not in _COLLECTION_BUILDERS
                 and _are_valid_arguments(*parts)
             )
-            if not is_flat or is_array or self._find_container_kind(type(value)):
+            if not is_flat or is_array or self.is_container(value):
                 raise ValueError("not an immutable value")
             self._remembered[number] = value
         else:
@@ -592,10 +593,6 @@ class Codec:
                 raise ValueError("not a new container")
             self._shared[number] = _Shared(value, kind)
             self._unfilled.append(self._shared[number])
-            if not is_plain(value) and _list_items(
-                value, kind
-            ):  # it was released, and will be refilled
-                self._note_change(value)
         self._numbers[id(value)] = number
         return value
 
