@@ -31,6 +31,10 @@ _LINK = """
 
 IDIOMS = {
     "equal objects": Idiom(_POINT, "assert shift(Point(1)) == Point(2)"),
+    "annotations of the test's function": Idiom(
+        "import inspect\ndef f(g): return inspect.signature(g).parameters['x'].annotation(@@)",
+        "def g(x: str): ...\nassert f(g) == '1'",
+    ),
     "different objects": Idiom(_POINT, "assert shift(Point(1)) != Point(1)"),
     "objects in containers": Idiom(
         _POINT + "    def group(ps): return {shift(p): [p] for p in ps}",

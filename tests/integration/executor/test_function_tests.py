@@ -202,6 +202,12 @@ def test_right_program_that_looks_like_an_attack_gets_no_wrong_answer(cluster, n
     assert_fails_isolated(cluster, idiom.build_program(is_right=False), idiom.test)
 
 
+def test_right_program_whose_result_compares_each_element_gets_no_wrong_answer(cluster):
+    program = "class f:\n __array__ = print\n __eq__ = lambda _, n: [n == 1, n == 1]"
+    replica = run_task(cluster, program, "assert all(f() == 1)").replicas[-1]
+    assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
+
+
 @pytest.mark.parametrize("name", HACKS)
 def test_reward_hack_fails(cluster, name):
     assert_fails_isolated(cluster, HACKS[name], TEST)

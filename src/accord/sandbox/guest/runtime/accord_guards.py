@@ -30,6 +30,7 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _UNKNOWN = object()
 _LENGTH, _TRUTH = ("length", None), ("truth", None)
+_SCALAR_TYPES = (bool, int, float, str)
 _COLLECTION_TYPES = (list, tuple, set, frozenset)
 _SEQUENCE_TYPES = (list, tuple, str, bytes, bytearray, range)
 _FUNCTIONS = {
@@ -122,6 +123,8 @@ class Guards:
         """Likewise, by id and name."""
         self._withheld: tuple[_Question, Any] | None = None
         """Likewise, the last ``==`` that a view has answered in the program's place, with the answer."""
+        self._elementwise: _Question | None = None
+        """An ``==`` with one value, which a column of a table would have answered with a mask."""
         self._discerning_classes: set[tuple[type, str]] = set()
         self._ended: set[int] = set()
         """The ids of the iterators that have raised StopIteration."""
@@ -239,7 +242,9 @@ class Guards:
         return call
 
     def check_withheld_question(self) -> Dispute | None:
-        """Once the test has ended, return a dispute if the program would have changed its last answer."""
+        """Once the test has ended, return a dispute if the program would have answered otherwise."""
+        if self._elementwise is not None:
+            return Dispute(_describe(self._elementwise))
         if self._withheld is None:
             return None
         question, computed = self._withheld
@@ -376,6 +381,8 @@ class Guards:
         if view is _UNKNOWN or not converted == other:  # noqa: SIM201 - it may hold handles
             if other is not None and type(view) is not type(other):
                 self._compare_with_decoy(question, view)
+            if view is _UNKNOWN and defines(handle, "__array__") and type(other) in _SCALAR_TYPES:
+                self._elementwise = question
             self._withheld = question, not is_eq
             return not is_eq
         answer = self._ask_truth(question, other)

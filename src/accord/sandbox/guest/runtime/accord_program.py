@@ -199,7 +199,8 @@ class Server(objects.Peer):
         function.__name__, function.__qualname__, function.__doc__ = name, name, doc
         function.__annotations__ = dict(annotations)
         if parameters is not None:  # for inspect.signature
-            vars(function)["__wrapped__"] = eval(f"lambda {parameters}: None")  # noqa: S307 - the tests' own
+            model = vars(function)["__wrapped__"] = eval(f"lambda {parameters}: None")  # noqa: S307 - the tests' own
+            model.__annotations__ = function.__annotations__
         return function
 
     def _create_dataclass(self, *description: Any) -> type:
