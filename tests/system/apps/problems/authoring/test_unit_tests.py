@@ -138,6 +138,21 @@ def test_submission_gets_only_the_capabilities_of_the_reference(server, student,
     assert [task.score for task in tasks] == [1, 0]
 
 
+def test_a_crash_of_pytest_after_a_subtest_is_no_pass(server, student, tmp_path):
+    package = {
+        "submissions/accepted/work.py": "def half(n): return n // 2",
+        "unit_tests/test_work.py": "import unittest, work\nclass Tests(unittest.TestCase):\n"
+        " def test_half(self):\n  for n in (0, 4):\n   with self.subTest(n): assert 2 * work.half(n) == n",
+    }
+    assert push(server, tmp_path, package).returncode == 0
+    source = (
+        "import collections.abc\nclass Notes(collections.abc.Sequence):\n"
+        " __len__, __iter__ = lambda _: 1, lambda self: self\n __getitem__ = __next__ = lambda *_: 1 / 0\n"
+        "def half(n):\n error = ValueError()\n error.__notes__ = Notes()\n if n: raise error\n return 0"
+    )
+    assert submit(student, tmp_path.name, source).score == 0
+
+
 SHAPES_PACKAGE = {
     "accord.yaml": "unit_tests: {visible: [test_extend]}",
     "submissions/accepted/shapes.py": "from math import isclose\n"

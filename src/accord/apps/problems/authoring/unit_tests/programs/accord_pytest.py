@@ -59,7 +59,10 @@ def run_pytest(*arguments: str, plugins: tuple[object, ...] = ()) -> dict[str, t
     import pytest  # slow, and not needed to remove tests
 
     outcomes = _Outcomes()
-    pytest.main([*_OPTIONS, *arguments], plugins=[outcomes, *plugins])
+    exit_code = pytest.main([*_OPTIONS, *arguments], plugins=[outcomes, *plugins])
+    if exit_code and all(outcome == "passed" for outcome, _ in outcomes.by_id.values()):
+        # A program's exception can crash it while it reports a failure, after a subtest has passed.
+        return dict.fromkeys(outcomes.by_id, ("failed", f"pytest ended with code {exit_code:d}."))
     return outcomes.by_id
 
 
