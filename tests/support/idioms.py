@@ -35,6 +35,11 @@ IDIOMS = {
         "import inspect\ndef f(g): return inspect.signature(g).parameters['x'].annotation(@@)",
         "def g(x: str): ...\nassert f(g) == '1'",
     ),
+    "inequality that only the right operand knows": Idiom(
+        "class A:\n    __eq__ = lambda *_: NotImplemented\n"
+        "class B:\n    def __init__(self, n): self.n = n\n    __eq__ = lambda b, a: b.n == @@",
+        "assert A() != B(2) and not A() != B(1)",
+    ),
     "different objects": Idiom(_POINT, "assert shift(Point(1)) != Point(1)"),
     "objects in containers": Idiom(
         _POINT + "    def group(ps): return {shift(p): [p] for p in ps}",

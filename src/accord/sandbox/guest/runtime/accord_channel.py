@@ -88,7 +88,7 @@ class Channel(abc.ABC):
         os.dup2(null_fd, 0)
         os.close(null_fd)
         self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
-        self._is_decoding = False
+        self.is_decoding = False
         self._open_requests = 0
         self._known_limits = self._read_limits()
         """Those that the other side has."""
@@ -139,7 +139,7 @@ class Channel(abc.ABC):
                 raise RecursionError("maximum recursion depth exceeded")
             self._count_request(1)
             try:
-                self.send(_LOOKUP if self._is_decoding else _REQUEST, request)
+                self.send(_LOOKUP if self.is_decoding else _REQUEST, request)
                 while (message := self._receive())[0] not in (_RETURN, _RAISE):
                     self._answer(message)
             finally:
@@ -210,7 +210,7 @@ class Channel(abc.ABC):
         header = self._reader.readline(_MAX_HEADER_BYTES)
         if not header:
             raise self._fail("ended")
-        was_decoding, self._is_decoding = self._is_decoding, True
+        was_decoding, self.is_decoding = self.is_decoding, True
         try:
             text = self._reader.read(max(0, int(header))).decode("utf-8", "surrogatepass")
             for path, alias in self._path_aliases:
@@ -218,7 +218,7 @@ class Channel(abc.ABC):
             self._note_text(text)
             kind, *tokens = text.split("\n")
             changes, value = require_tuple(_call_deeply(self.codec.decode, tokens))
-            self._is_decoding = was_decoding
+            self.is_decoding = was_decoding
             for change in require_tuple(changes):
                 self._apply_change(*require_tuple(change))
         except Exception:  # noqa: BLE001 - the bytes are untrusted, and may cause any error

@@ -123,6 +123,8 @@ class Guards:
         """Likewise, by id and name."""
         self._withheld: tuple[_Question, Any] | None = None
         """Likewise, the last ``==`` that a view has answered in the program's place, with the answer."""
+        self._key_views: dict[int, Any] = {}
+        """The views of the keys in the program's sets and dictionaries, by id. These never change."""
         self._elementwise: _Question | None = None
         """An ``==`` with one value, which a column of a table would have answered with a mask."""
         self._discerning_classes: set[tuple[type, str]] = set()
@@ -131,7 +133,7 @@ class Guards:
 
     def forget(self) -> None:
         """Let objects change, because the test has acted. The program cannot bring that about."""
-        if not self._open_questions:
+        if not (self._open_questions or self._peer.is_decoding):
             self._views, self._facts, self._attributes, self._withheld = {}, {}, {}, None
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
@@ -313,6 +315,8 @@ class Guards:
         """Return the content of a subclass of a built-in type, or else what the object says it equals."""
         if not objects.is_handle(value):
             return value
+        if id(value) in self._key_views:
+            return self._key_views[id(value)]
         if (key := ("equal", id(value))) not in self._views:
             view = _UNKNOWN
             if has_content(value):
@@ -414,8 +418,9 @@ class Guards:
         is_built = any(map(self.roles.is_built, question.handles))
         views = () if is_built else [*map(self._find_view, question.handles)]
         # The operator would tell it which answer is expected.
-        was_equal = question.name == "__ne__" and attempt(self._are_equal, handle, other) is True
+        was_equal = question.name == "__ne__" and attempt(_operator.eq, handle, other) is not False
         answer = self._ask_truth(question, other)
+        answer = False if was_equal and answer is NotImplemented else answer
         is_equal = answer is (question.name == "__eq__")
         if was_equal and not is_equal:
             self.disputes.append(Dispute(_describe(question), is_attack=lambda: True))
@@ -431,13 +436,6 @@ class Guards:
                 self.roles.note_attribute(operand, "==")
         return answer
 
-    def _are_equal(self, first: Any, second: Any) -> bool:
-        """Ask as ``==`` does."""
-        answer = self._ask_truth(self._pose(first, "__eq__"), second)
-        if answer is NotImplemented:
-            answer = self._ask_truth(self._pose(second, "__eq__"), first)
-        return answer is True
-
     def _check_discernment(self, handle: Any, other: Any, name: str) -> None:
         """Raise AssertionError if a comparison that has said yes cannot say no.
 
@@ -452,6 +450,8 @@ class Guards:
     def _hash(self, question: _Question) -> Any:
         """Strings have other hashes in each process, and a handle must find its view in a set."""
         view = self._find_view(question.handle)
+        if self._peer.is_decoding and not self.roles.is_built(question.handle):
+            self._key_views[id(question.handle)] = view
         computed = _UNKNOWN if view is _UNKNOWN else attempt(hash, view)
         if computed is not _UNKNOWN and not isinstance(view, (int, float)):
             is_broken = self.roles.is_built(question.handle) and not self._ask(

@@ -243,12 +243,15 @@ class Program(objects.Peer):
         self.has_influence |= not has_returned or not (
             is_function or operation in _LOOKUP_OPERATIONS
         )
-        if self._arrivals and not self._is_decoding:
+        if self._arrivals and not self.is_decoding:
             self._note_arrivals(value, operation, *args)
-        if self._old_states and not (self._guards.open_callbacks or self._is_decoding):
+        if self._old_states and not (self._guards.open_callbacks or self.is_decoding):
             self._restore_objects(value)
+        is_next = operation == "special" and args[1] == "__next__"
         if operation != "call":
             self.codec.check_loops(change_count)
+        if is_next or operation == "getattr":
+            self._note_rewritten_results(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
             failed, self._failed_assertion = self._failed_assertion, None
             if has_returned or value is not failed:
@@ -256,9 +259,15 @@ class Program(objects.Peer):
                 self._guards.disputes.append(Dispute(reason))
         if has_returned:
             return value
-        error = self._check_error(value, is_next=operation == "special" and args[1] == "__next__")
+        error = self._check_error(value, is_next=is_next)
         self._errors[id(error)] = error, operation
         raise error
+
+    def _note_rewritten_results(self, start: int) -> None:
+        """Only a method that the test calls may change a subclass of a container unnoticed."""
+        changed = (container for container, _, _ in self.codec.overwritten[start:])
+        if any(objects.is_handle(c) and not self.roles.is_built(c) for c in changed):
+            self._guards.capabilities.add("changes")
 
     def _note_arrivals(self, result: Any, operation: str, target: Any, *args: Any) -> None:
         """The same request may return an object again, because the test then expects the same of it."""
@@ -274,11 +283,11 @@ class Program(objects.Peer):
         origin: Any = None
         is_namespace = id(target) in self._modules or (name and self.roles.is_named_class(target))
         is_class_name = is_namespace and name[:1].isupper() and name not in self.function_names
-        if is_class_name and callable(result):
-            origin = roles.CLASS_NAME
-        elif operation == "call" and self.roles.is_named_class(target):
-            _remove_once(arrivals, result)  # only that one is built, perhaps again
-            self.roles.note_arrivals([result] * objects.is_handle(result), id(target))
+        is_class = is_class_name and callable(result)
+        if is_class or (operation == "call" and self.roles.is_named_class(target)):
+            _remove_once(arrivals, result)  # only that one is a class or is built, perhaps again
+            own_origin = roles.CLASS_NAME if is_class else id(target)
+            self.roles.note_arrivals([result] * objects.is_handle(result), own_origin)
         elif operation in ("getattr", "call") or name == "__getitem__":
             label = self._labels.get(id(target)) if operation == "call" else id(target)
             origin = (label, repr(args)) if is_literal(args) else None
@@ -377,7 +386,7 @@ class Program(objects.Peer):
 
     def _check_not_decoding(self) -> None:
         """A message must not make this side use a handle, as if the test had done so."""
-        if self._is_decoding:
+        if self.is_decoding:
             raise ValueError("a handle in place of a plain value")
 
     def _exit_context(self, handle: Any, _kind: Any, error: Any, traceback: Any) -> bool:
@@ -691,6 +700,8 @@ class Program(objects.Peer):
             for kind in reference[2:3] if reference[0] == "object" else reference[4]:
                 _remove_once(self._arrivals, kind)
         self._arrivals += [value] * objects.is_handle(value)
+        if reference[0] == "mine" and objects.is_handle(value):  # a tuple's subclass holds others
+            self._arrivals += [item for item in self.codec.list_handles(value) if item is not value]
         return value
 
     def _note_container(self, container: Any) -> None:

@@ -142,10 +142,10 @@ class Snapshots(guards.Guards):
         if not objects.is_handle(value) or self.roles.is_constructed(value):
             return value
         # If only this one were taken, the program would learn which of its results the test picks.
-        taken: set[int] = set()
         while self.roles.arrivals and not self._open_questions:
-            if id(handle := self.roles.arrivals.pop()) not in taken:
-                taken.add(id(handle))
+            handle = self.roles.arrivals.pop()
+            if (key := ("snapshot", id(handle))) not in self._views:  # until the test acts again
+                self._views[key] = None
                 self._renew_snapshot(handle)
         self._take_snapshot(value)
         snapshot = self._snapshots[id(value)]
@@ -173,5 +173,5 @@ class Snapshots(guards.Guards):
             guards.defines(handle, "__iter__") or guards.defines(handle, "__getitem__")
         ):
             self._snapshots[id(handle)] = _Stream(lambda: self._ask("iter", handle))
-        else:
+        elif not guards.defines(handle, "__next__"):  # a plain iterator is always true
             self._truths[id(handle)] = guards.attempt(self._ask, "truth", handle) is not False
