@@ -23,6 +23,13 @@ LIST_TREE = (
     "find /data /home -exec stat -c '%N %F %a %h' {} + | sort; "
     "find /data -type f -exec md5sum {} + | sort; stat -c %Y /data/old"
 )
+MOVE_FOREVER = """
+import itertools, os, sys, time
+for n in itertools.count():
+    os.rename("ab"[n % 2] + f"/{n}", "ba"[n % 2] + f"/{n + 1}")
+    open("moving", "a").close()
+    time.sleep(float(sys.argv[1]))
+"""
 
 
 class Mirror(http.server.BaseHTTPRequestHandler):
@@ -147,6 +154,41 @@ def test_hard_links_exact_times_and_the_removal_of_a_deep_tree_survive_a_pause(c
     workspace.call("POST", "pause")
     workspace.call("POST", "resume")
     assert workspace.run(describe) == before
+
+
+@pytest.mark.parametrize("seconds", [0, 0.01], ids=["busy", "mostly asleep"])
+def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
+    workspace = create()
+    workspace.run("mkdir -p a/0 b; touch a/0/file-{1..300}")
+    workspace.api.start(workspace.id, f"python3 -c '{MOVE_FOREVER}' {seconds}")
+    workspace.run("until [ -e moving ]; do :; done")
+    for _ in range(3):
+        fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
+        assert fork.run("find -name 'file-*' | wc -l") == "300\n"
+
+
+def test_commits_disturb_neither_job_control_nor_stopped_nor_sleeping_processes(create):
+    workspace = create()
+    # A process that waits for a child of vfork cannot be stopped.
+    spawn = "os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, 'pipe', 0, 0)])"
+    script = f"""
+        set -m; mkfifo pipe; python3 -c "import os; {spawn}" &
+        sleep 600 & kill -STOP $!; stopped=$!
+        sh -c ': > busy; until [ -e done ]; do :; done'
+        echo $? $(grep State /proc/$stopped/status)
+    """
+    process = workspace.api.start(workspace.id, f"{{ {script} }} 2> /dev/null")
+    workspace.run("until [ -e busy ] && grep -q 'State:.D' /proc/*/status; do :; done 2> /dev/null")
+    for number in range(5):
+        workspace.run(f"echo {number} > file")
+    workspace.run("touch done")
+    assert workspace.wait(process)[0] == "0 State: T (stopped)\n"
+
+    workspace = create()
+    asleep = "until grep -q 'State:.S' /proc/$!/status && grep -q sleep /proc/$!/comm; do :; done"
+    count = "grep ctxt /proc/$(< pid)/status"
+    before = workspace.run(f"sleep 600 & echo $! > pid; {asleep}; {count}")
+    assert workspace.run(count) == before
 
 
 def test_the_calls_of_package_managers_and_su_seem_to_succeed(create):

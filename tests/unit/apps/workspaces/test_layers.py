@@ -2,16 +2,11 @@
 
 import io
 import os
-import resource
 import stat
-import tarfile
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
-from accord.apps.workspaces.guest import agent
 from accord.apps.workspaces.guest.layers import (
     MAX_PATH_CHARS,
     ChangeTracker,
@@ -28,14 +23,13 @@ def _enter_tmp_path(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def save(directory, meanwhile=lambda: None):
+def save(directory):
     """Return a layer with all that a directory holds."""
     os.chdir(directory)
     entries = {f"{directory}/{path}"[1:]: status for path, status in scan().items()}
     os.chdir("/")
     tracker, layer = ChangeTracker(), io.BytesIO()
     tracker.record(entries, 0, set())
-    meanwhile()
     tracker.write_layer(layer, 0)
     os.chdir(directory)
     return layer.getvalue()
@@ -118,42 +112,3 @@ def test_hard_links_to_symbolic_links_and_pipes_are_kept(tmp_path):
         os.link(name, f"{name}-twin", follow_symlinks=False)
     save_and_restore(tmp_path)
     assert [os.lstat(name).st_nlink for name in ("link", "pipe")] == [2, 2]
-
-
-def test_what_a_process_replaces_during_a_commit_is_left_for_the_next(tmp_path):
-    (directory := tmp_path / "directory").mkdir()
-    (directory / "file").touch()
-
-    def replace_with_loop():
-        remove(str(directory))
-        directory.symlink_to(directory)
-
-    layer = save(tmp_path, replace_with_loop)
-    assert not layer.strip(b"\0")
-
-
-@pytest.mark.parametrize("moment", ["during the scan", "during a merge"])
-def test_what_a_process_renames_during_a_commit_is_stored(tmp_path, monkeypatch, moment):
-    Path("upper/old").mkdir(parents=True)
-    os.chdir("upper")
-    Path("old/acknowledged").touch()
-    unused: Any = None
-    saver = agent.Agent(unused, -1, {resource.RLIMIT_FSIZE: 1 << 20})
-
-    def commit(number, first):
-        fd = os.open(path := tmp_path / f"layer-{number}", os.O_WRONLY | os.O_CREAT)
-        request: Any = SimpleNamespace(fields=[number, first], fds=[fd])
-        saver._handle_save(request)
-        with tarfile.open(path) as layer:
-            return layer.getnames()
-
-    def scan_and_rename():
-        monkeypatch.setattr(agent, "scan", scan)
-        entries = scan()
-        Path("old").rename("new")
-        return {} if moment == "during the scan" else entries
-
-    commit(0, 0)
-    Path("other").touch()
-    monkeypatch.setattr(agent, "scan", scan_and_rename)
-    assert "new/acknowledged" in commit(1, 0 if moment == "during a merge" else 1)

@@ -31,6 +31,7 @@ import warnings  # noqa: F401 - os.execvpe imports it
 
 from accord.apps.workspaces.guest.helpers import run_helper
 from accord.apps.workspaces.guest.layers import ChangeTracker, apply_layer, measure, scan
+from accord.apps.workspaces.guest.processes import call_exclusively, list_pids
 from accord.apps.workspaces.guest.root import add_defaults, enter_root
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.image_init import call_libc, drop_capabilities, load_filter
@@ -39,13 +40,12 @@ from accord.sandbox.guest.init import WRITABLE_DIRS, create_listener, protect_in
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any, NoReturn
+    from typing import IO, Any, NoReturn
 
 _KEPT_CAPABILITIES = (1, 3)
 """CAP_DAC_OVERRIDE and CAP_FOWNER, so that root can change its read-only files. They apply to no others."""
 _TIOCSPTLCK, _TIOCGPTPEER = 0x4004_5431, 0x5441
 _PR_SET_DUMPABLE = 4
-_MAX_SAVE_ATTEMPTS = 4
 _DEFAULT_SIGNALS = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT, _signal.SIGCHLD)
 
 
@@ -105,33 +105,28 @@ class Agent:
         return (), ()
 
     def _handle_measure(self, _request: SandboxFrame) -> tuple[Any, Any]:
-        return (measure([*scan().values(), *_list_deleted_files()]), len(_list_pids())), ()
+        return (measure([*scan().values(), *_list_deleted_files()]), len(list_pids())), ()
 
     def _handle_save(self, request: SandboxFrame) -> tuple[Any, Any]:
         number, first = map(int, request.fields)
-        is_forced, has_changes, known = first < 0, False, self._tracker.list_inodes()
-        has_processes, mapped, entries = bool(_list_pids()), {*_list_mapped_files()}, scan()
         with open(request.fds.pop(), "wb") as file:
-            for _ in range(_MAX_SAVE_ATTEMPTS):
-                if (size := measure(entries.values())) > self._limits[resource.RLIMIT_FSIZE]:
-                    break
-                has_changes |= self._tracker.record(entries, number, mapped)
-                if not (has_changes or is_forced):
-                    break
-                if first <= 0 and (number or is_forced):  # all of it, relative to the image
-                    self._tracker = ChangeTracker()
-                    self._tracker.record(entries, 0, mapped)
-                file.seek(0)
-                skipped = self._tracker.write_layer(file, max(0, first))
-                file.truncate()
-                # What a process has renamed meanwhile is stored under neither of its names.
-                missing = skipped | (known - self._tracker.list_inodes())
-                if not (missing and has_processes):
-                    break
-                known, entries = known | skipped, scan()
-                if missing.isdisjoint(status.st_ino for status in entries.values()):
-                    break
-        return (size, len(_list_pids())), ()
+            size, self._tracker = call_exclusively(lambda: self._save(file, number, first))
+        return (size, len(list_pids())), ()
+
+    def _save(self, file: IO[bytes], number: int, first: int) -> tuple[int, ChangeTracker]:
+        """Return the size of the files, and the tracker for the next save. It can be called again."""
+        file.seek(0)
+        file.truncate()
+        tracker, mapped, entries = self._tracker.copy(), {*_list_mapped_files()}, scan()
+        size, is_forced = measure(entries.values()), first < 0
+        if size <= self._limits[resource.RLIMIT_FSIZE] and (
+            tracker.record(entries, number, mapped) or is_forced
+        ):
+            if first <= 0 and (number or is_forced):  # all of it, relative to the image
+                tracker = ChangeTracker()
+                tracker.record(entries, 0, mapped)
+            tracker.write_layer(file, max(0, first))
+        return size, tracker
 
     # -- processes ---------------------------------------------------------------------------
 
@@ -208,13 +203,9 @@ def _open_terminal(fds: list[int]) -> int:
     return master
 
 
-def _list_pids() -> list[str]:
-    return [name for name in os.listdir("/proc") if name.isdigit() and name != "1"]
-
-
 def _list_deleted_files() -> Iterator[os.stat_result]:
     """Yield the files that take up space only because a process has them open."""
-    for pid in _list_pids():
+    for pid in list_pids():
         try:
             for fd in os.listdir(f"/proc/{pid}/fd"):
                 status = os.stat(f"/proc/{pid}/fd/{fd}")
@@ -226,7 +217,7 @@ def _list_deleted_files() -> Iterator[os.stat_result]:
 
 def _list_mapped_files() -> Iterator[str]:
     """Yield the files that processes can write through shared memory, relative to the root."""
-    for pid in _list_pids():
+    for pid in list_pids():
         try:
             with open(f"/proc/{pid}/maps", "rb") as file:
                 mappings = [line.split(None, 5) for line in file if b"s " in line[:40]]

@@ -125,6 +125,11 @@ class ChangeTracker:
         self._deleted: dict[str, int] = {}
         """By path: the number of the layer that deletes it."""
 
+    def copy(self) -> ChangeTracker:
+        tracker = ChangeTracker()
+        tracker._saved, tracker._deleted = {**self._saved}, {**self._deleted}
+        return tracker
+
     def record(self, entries: dict[str, os.stat_result], number: int, mapped: set[str]) -> bool:
         """Assign the changes to the layer with this number, and return whether there are any.
 
@@ -158,13 +163,10 @@ class ChangeTracker:
         _wait_for_next_tick(max((status.st_ctime_ns for status in entries.values()), default=0))
         return has_changes
 
-    def list_inodes(self) -> set[int]:
-        return {saved[0][0] for saved in self._saved.values()}
-
-    def write_layer(self, file: IO[bytes], first: int) -> set[int]:
+    def write_layer(self, file: IO[bytes], first: int) -> None:
         """Write the changes of the layers from this number on, as one layer that gets that number.
 
-        Return the inodes that it lacks, because a process has just removed or renamed them.
+        The layer is valid only if no file has changed since the scan. Raises OSError.
         """
         deleted = {path for path, number in self._deleted.items() if number >= first}
         # Applying an entry would cut its hard links, and change its directory's time. So they come too.
@@ -176,15 +178,12 @@ class ChangeTracker:
             if deleted.isdisjoint(_list_parents(path)):
                 _write_header(file, _describe_deletion(path))
         links: dict[int, str] = {}
-        skipped = set()
         for path in changed:
-            if not _write_entry(file, path, self._saved[path][0][1], links):
-                self._saved[path] = self._saved[path][0], 0, first
-                skipped.add(self._saved[path][0][0])
+            with _shorten(path) as short:
+                _write_entry(file, path, short, links)
         file.write(bytes(2 * tarfile.BLOCKSIZE))
         self._deleted.update(dict.fromkeys(deleted, first))
         self._saved.update({path: (*self._saved[path][:2], first) for path in changed})
-        return skipped
 
 
 def _list_parents(path: str) -> Iterator[str]:
@@ -221,41 +220,29 @@ def _write_header(file: IO[bytes], info: tarfile.TarInfo) -> None:
     file.write(info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
 
 
-def _write_entry(file: IO[bytes], path: str, file_type: int, links: dict[int, str]) -> bool:
-    """Return False if a process has removed or replaced it since it had that type."""
-    if file_type not in _TYPES:  # a whiteout or a socket
-        return True
-    status, info = _lstat(path), tarfile.TarInfo(path)
-    if status is None or stat.S_IFMT(status.st_mode) != file_type:
-        return False
+def _write_entry(file: IO[bytes], path: str, short: str, links: dict[int, str]) -> None:
+    status, info = os.lstat(short), tarfile.TarInfo(path)
+    if (file_type := stat.S_IFMT(status.st_mode)) not in _TYPES:  # a whiteout or a socket
+        return
     info.type, info.mode = _TYPES[file_type], stat.S_IMODE(status.st_mode)
     info.mtime = status.st_mtime
-    if not info.isdir() and status.st_nlink > 1 and status.st_ino in links:
+    if not info.isdir() and links.setdefault(status.st_ino, path) != path:
         info.type, info.linkname = tarfile.LNKTYPE, links[status.st_ino]
-    try:
-        with _shorten(path) as short:
-            xattrs = _read_xattrs(short) if info.isreg() or info.isdir() else {}
-            info.linkname = os.readlink(short) if info.issym() else info.linkname
-            fd = os.open(short, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK) if info.isreg() else -1
-    except OSError as error:
-        if error.errno in _GONE_ERRNOS or _lstat(path) != status:
-            return False
-        raise
+    elif info.issym():
+        info.linkname = os.readlink(short)
+    xattrs = _read_xattrs(short) if info.isreg() or info.isdir() else {}
     info.pax_headers = {**xattrs, _MTIME_HEADER: str(status.st_mtime_ns)}
-    if fd < 0:
+    if info.isreg():
+        _write_file(file, info, short, status)
+    else:
         _write_header(file, info)
-    elif not _write_file(file, info, fd):
-        return False
-    if not info.isdir():
-        links.setdefault(status.st_ino, path)
-    return True
 
 
-def _write_file(file: IO[bytes], info: tarfile.TarInfo, fd: int) -> bool:
-    """Write a header and the content, and close ``fd``. Return False unless it is a regular file."""
+def _write_file(file: IO[bytes], info: tarfile.TarInfo, path: str, status: os.stat_result) -> None:
+    fd = os.open(
+        path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+    )  # it may just have been replaced
     try:
-        if not stat.S_ISREG((status := os.fstat(fd)).st_mode):
-            return False
         extents = _find_data(fd, status)
         info.size = sum(size for _, size in extents)
         if info.size < status.st_size:  # GNU tar's format 0.1
@@ -264,12 +251,11 @@ def _write_file(file: IO[bytes], info: tarfile.TarInfo, fd: int) -> bool:
             headers = {f"GNU.sparse.{key}": str(value) for key, value in sparse.items()}
             info.pax_headers = {**info.pax_headers, **headers}
         _write_header(file, info)
-        for offset, count in _split_extents(extents):  # a process may truncate it meanwhile
-            file.write(os.pread(fd, count, offset).ljust(count, b"\0"))
+        for offset, count in _split_extents(extents):
+            file.write(os.pread(fd, count, offset))
         file.write(bytes(-info.size % tarfile.BLOCKSIZE))
     finally:
         os.close(fd)
-    return True
 
 
 def _find_data(fd: int, status: os.stat_result) -> list[tuple[int, int]]:
@@ -300,16 +286,10 @@ def _list_xattrs(path: str) -> list[str]:
 
 
 def _read_xattrs(path: str) -> dict[str, str]:
-    xattrs = {}
-    for name in _list_xattrs(path):
-        try:
-            value = os.getxattr(path, name, follow_symlinks=False)
-        except OSError as error:
-            if error.errno != errno.ENODATA:  # a process has just removed it
-                raise
-        else:
-            xattrs[_encode_xattr_name(name)] = os.fsdecode(value)
-    return xattrs
+    return {
+        _encode_xattr_name(name): os.fsdecode(os.getxattr(path, name, follow_symlinks=False))
+        for name in _list_xattrs(path)
+    }
 
 
 def _encode_xattr_name(name: str) -> str:
