@@ -191,6 +191,11 @@ def test_commits_disturb_neither_job_control_nor_stopped_nor_sleeping_processes(
     assert workspace.run(count) == before
 
 
+def test_a_process_cannot_make_its_agent_the_first_to_be_killed_for_memory(create):
+    for directory in ("/proc/1", "/proc/1/task/1"):
+        assert "Read-only" in create().run(f"! echo 1000 > {directory}/oom_score_adj")
+
+
 def test_the_calls_of_package_managers_and_su_seem_to_succeed(create):
     calls = "os.chown('.', 5, 5); os.setpriority(0, 0, 5); os.setuid(5); print(os.getuid())"
     assert create().run(f'python3 -c "import os; {calls}"') == "0\n"

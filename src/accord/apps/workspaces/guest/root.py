@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 STATE_DIR = b"/.image/state"
 """bubblewrap mounts the workspace's directory here."""
 _EMPTY_DIR = STATE_DIR + b"/empty"
-_MS_RDONLY_NOSUID_NODEV = 7
+_MS_RDONLY_NOSUID_NODEV, _MS_REMOUNT_BIND_NOEXEC = 7, 0x1028
 HOST_BIN_DIR = "/opt/accord/bin"
 """For additional commands if /usr is the host's, and so read-only."""
 _SUDO_SCRIPT = """#!/bin/sh
@@ -62,6 +62,10 @@ def enter_root(layers: Sequence[bytes], kept_paths: Sequence[bytes]) -> tuple[in
     call_libc("umount2", SCAFFOLD_DIR, MNT_DETACH)
     os.mkdir(_EMPTY_DIR)
     exposed = [path for path in mounts if not _mount_privately(path)]
+    # Root owns the agent's files there, and could make it the first to be killed for memory.
+    agent = NEW_ROOT + b"/proc/1"
+    call_libc("mount", agent, agent, None, MS_RECURSIVE_BIND, None)
+    call_libc("mount", None, agent, None, _MS_REMOUNT_BIND_NOEXEC | _MS_RDONLY_NOSUID_NODEV, None)
     pivot_to_new_root()
     return upper_fd, not exposed
 
