@@ -20,11 +20,14 @@ from accord.ports.clock import Clock
 COMMANDS_PER_WORKSPACE = 50
 _COMMANDS_IN_FLIGHT = 32
 _MEMORY_BYTES = 16 << 20
+_BALLAST_BYTES = (12_000, 0, 0, 0)
+"""By workspace, in turn. That is too much for the document, so each merge of the layers becomes a blob."""
 _OUTAGE_TIMEOUT_SECONDS = 240.0
 _RETRY_SECONDS = 0.2
 _SCRIPT = """
 echo $ACCORD_WORKSPACE {number} >> {ledger}
 echo {number} >> log
+[ -e ballast ] || head -c {ballast_bytes} /dev/urandom > ballast
 [ -e /dev/shm/started ] || {{ sleep 1d & : > /dev/shm/started; }}
 echo $ACCORD_RESTARTS $(< /proc/sys/kernel/random/boot_id) $(< log)
 """
@@ -62,6 +65,7 @@ class WorkspaceWorkload:
         self._ledger, self._sandbox_ledger = ledger, sandbox_ledger
         self._numbers, self._stop = itertools.count(), threading.Event()
         self._observations: dict[str, list[Observation]] = {}
+        self._ballast_bytes: dict[str, int] = {}
         self._turns: queue.SimpleQueue[str] = queue.SimpleQueue()
         self.waits: list[float] = []
         """The seconds until each acknowledgment, in the order of their arrival."""
@@ -74,11 +78,12 @@ class WorkspaceWorkload:
 
     def __enter__(self) -> WorkspaceWorkload:
         """Raises AccordClientError."""
-        for _ in range(self._count):
+        for size in itertools.islice(itertools.cycle(_BALLAST_BYTES), self._count):
             created = self._workspaces.call(
                 "POST", "workspaces", memory=_MEMORY_BYTES, timeout=86400
             )
             self._observations[created["id"]] = []
+            self._ballast_bytes[created["id"]] = size
             self._turns.put(created["id"])
         for thread in self._threads:
             thread.start()
@@ -143,7 +148,9 @@ class WorkspaceWorkload:
     def _run_command(self, workspace: str) -> Observation | None:
         """Return None if the fault has killed one of its processes, as any user can."""
         number, output = next(self._numbers), bytearray()
-        command = _SCRIPT.format(number=number, ledger=self._sandbox_ledger)
+        command = _SCRIPT.format(
+            number=number, ledger=self._sandbox_ledger, ballast_bytes=self._ballast_bytes[workspace]
+        )
         process = self._workspaces.start(workspace, command)
         end = self._workspaces.wait(workspace, process, lambda _, data: output.extend(data))
         match output.decode().split():
