@@ -5,17 +5,55 @@ from functools import partial
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.protocol import Call, Host, Outcome
 from accord.clock import call_in_thread
+from accord.core.model.errors import Unavailable
+from accord.ports.calls import HandlerChannel
 from tests.support.clock import FakeClock
 
+HOST = Host(name="e", session="s", architecture="", cores=1, max_memory=1, free_memory=1)
+CALL = Call(id="c", executor="e", session="s", workspace="w", generation=1, operation=b"")
 
-def test_a_call_stops_waiting_once_its_executor_is_absent():
+
+def test_a_call_stops_waiting_soon_after_the_last_poll_of_its_executor():
     relay = Relay(clock := FakeClock(), dict, lambda _: None)
-    host = Host(name="e", session="s", architecture="", cores=1, max_memory=1, free_memory=1)
-    relay.poll_calls("e", host, 0.0)
-    clock.advance(4.0)
-    call = Call(id="c", executor="e", session="s", workspace="w", generation=1, operation=b"")
-    reply = call_in_thread(partial(relay.relay_call, call, 4.0))
+    relay.poll_calls("e", HOST, 0.0)
+    clock.advance(1.0)
+    reply = call_in_thread(partial(relay.relay_call, CALL, 4.0))
     clock.wait_for_waiters()
     assert clock.deadlines() == [1.0]
     clock.advance(1.0)
     assert reply.result().outcome is Outcome.NOT_STARTED
+
+
+def test_a_call_does_not_follow_an_old_route():
+    clock = FakeClock()
+    old, new = (Relay(clock, dict, lambda _: None) for _ in range(2))
+    peers = {"old": HandlerChannel([old]), "new": HandlerChannel([new])}
+    relay = Relay(clock, lambda: peers, lambda _: None)
+    old.poll_calls("e", HOST, 0.0)
+    assert relay.has_session("e", "s")
+    clock.advance(3.0)
+    new.poll_calls("e", HOST, 0.0)
+    new.close()  # so that the call returns at once
+    peers["old"] = HandlerChannel([])  # any call to it fails the test
+    assert relay.relay_call(CALL, 0.0).outcome is Outcome.NOT_STARTED
+
+
+class FailingRelay(Relay):
+    is_failing = False
+
+    def list_hosts(self):
+        if self.is_failing:
+            raise Unavailable
+        return super().list_hosts()
+
+
+def test_a_judicator_keeps_its_executors_if_one_answer_is_missing():
+    peer = FailingRelay(clock := FakeClock(), dict, lambda _: None)
+    relay = Relay(clock, partial(dict, peer=HandlerChannel([peer])), lambda _: None)
+    peer.poll_calls("e", HOST, 0.0)
+    assert relay.has_session("e", "s")
+    peer.is_failing = True
+    clock.advance(1.0)
+    assert (relay.has_session("e", "s"), relay.has_silent_peer) == (True, False)
+    clock.advance(2.0)
+    assert (relay.has_session("e", "s"), relay.has_silent_peer) == (False, True)

@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping
 from concurrent import futures
 from functools import partial
 
+from cachetools import TTLCache
+
 from accord.apps.workspaces.interface import RelayCalls
 from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Outcome, Reply
 from accord.clock import call_in_thread
@@ -21,12 +23,14 @@ from accord.ports.calls import Channel
 from accord.ports.clock import Clock
 
 POLL_SECONDS = 3.0
-_PRESENCE_SECONDS = POLL_SECONDS + 2.0
-"""An executor is present for this long after its poll has begun."""
+_PRESENCE_SECONDS = 2.0
+"""An executor is present during a poll, and for this long after it."""
 _MAX_WAIT_SECONDS = 10.0
 _MAX_CALLS_PER_POLL = 16
 _PEER_TIMEOUT_SECONDS = 1.0
 _PEER_CACHE_TTL_SECONDS = 0.5
+_MAX_ROUTE_AGE_SECONDS = 3.0
+"""An older route may lead to a judicator that hangs, which would hold the call until it times out."""
 _REGISTRY_TIMEOUT_SECONDS = 0.2
 """After this, the last known judicators are asked."""
 
@@ -65,8 +69,12 @@ class Relay(RelayCalls):
         """By executor and call."""
         self._remote_hosts: Mapping[str, tuple[Host, Channel]] = {}
         self._remote_hosts_at = float("-inf")
+        self._answers: TTLCache[Channel, Hosts] = TTLCache(
+            math.inf, _MAX_ROUTE_AGE_SECONDS, clock.monotonic
+        )
+        """The oldest first. They outlast one late answer, so that a busy judicator does not seem to hang."""
         self.has_silent_peer = False
-        """Whether a judicator has not responded to the last request for its executors."""
+        """Whether a judicator has not said lately which executors it has."""
         self._is_closed = False
 
     def close(self) -> None:
@@ -86,14 +94,16 @@ class Relay(RelayCalls):
             if self._is_closed:
                 raise Unavailable("The judicator is stopping.")
             mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
-            mailbox.host, mailbox.absent_at = host, self._clock.monotonic() + _PRESENCE_SECONDS
+            mailbox.host = host
+            mailbox.absent_at = self._clock.monotonic() + POLL_SECONDS + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1
             mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
             if not mailbox.calls:
                 self._clock.wait(mailbox.has_calls, min(wait, POLL_SECONDS))
-            count = (
-                min(len(mailbox.calls), _MAX_CALLS_PER_POLL) if mailbox.poll_count == number else 0
-            )
+            if mailbox.poll_count != number:
+                return Calls(())
+            mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
+            count = min(len(mailbox.calls), _MAX_CALLS_PER_POLL)
             return Calls(tuple(mailbox.calls.popleft() for _ in range(count)))
 
     def send_reply(self, executor: str, reply: Reply) -> None:
@@ -111,6 +121,7 @@ class Relay(RelayCalls):
                 call.executor, call.session
             ):
                 return reply
+        self._refresh_remote_hosts(_MAX_ROUTE_AGE_SECONDS)
         host, peer = self._remote_hosts.get(call.executor) or (None, None)
         if host is None or peer is None or host.session != call.session:
             self._refresh_remote_hosts()
@@ -138,7 +149,7 @@ class Relay(RelayCalls):
         deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
         # Return once the executor is absent: only the caller's next request starts to count it as lost.
         while (seconds := min(deadline, mailbox.absent_at) - self._clock.monotonic()) > 0:
-            if self._clock.wait_event(waiter.done, seconds):
+            if self._clock.wait_event(waiter.done, min(seconds, _PRESENCE_SECONDS)):
                 break
         with self._lock:
             if self._waiters.get(key) is waiter:
@@ -179,18 +190,25 @@ class Relay(RelayCalls):
         is_found = mailbox and mailbox.host.session == session and self._is_present(mailbox)
         return mailbox if is_found else None
 
-    def _refresh_remote_hosts(self) -> None:
-        if self._clock.monotonic() >= self._remote_hosts_at + _PEER_CACHE_TTL_SECONDS:
+    def _refresh_remote_hosts(self, max_age: float = _PEER_CACHE_TTL_SECONDS) -> None:
+        if self._clock.monotonic() >= self._remote_hosts_at + max_age:
             self._refresh.start().result()
 
     def _ask_peers(self) -> None:
-        """A judicator that does not respond counts as having no executors. They soon poll another."""
+        """A judicator without a recent answer counts as having no executors. They soon poll another."""
         known = self._peers.ask(_REGISTRY_TIMEOUT_SECONDS, math.inf)
         peers = (known or {}).values()
-        answers = {call_in_thread(partial(p.call, RelayCalls.list_hosts)): p for p in peers}
-        done = [a for a in futures.wait(answers, _PEER_TIMEOUT_SECONDS).done if not a.exception()]
-        self.has_silent_peer = known is None or len(done) < len(answers)
+        asking = [call_in_thread(partial(self._ask_peer, peer)) for peer in peers]
+        futures.wait(asking, _PEER_TIMEOUT_SECONDS)
+        with self._lock, self._answers.timer:  # nothing expires meanwhile
+            answers = {peer: hosts for peer, hosts in self._answers.items() if peer in peers}
+        self.has_silent_peer = known is None or len(answers) < len(peers)
         self._remote_hosts = {
-            host.name: (host, answers[answer]) for answer in done for host in answer.result().items
+            host.name: (host, peer) for peer, hosts in answers.items() for host in hosts.items
         }
         self._remote_hosts_at = self._clock.monotonic()
+
+    def _ask_peer(self, peer: Channel) -> None:
+        hosts = peer.call(RelayCalls.list_hosts)
+        with self._lock:
+            self._answers[peer] = hosts
