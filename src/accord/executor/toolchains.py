@@ -288,8 +288,11 @@ class Toolchains:
         """Return everything that a successful probe depends on, or None if that cannot be known.
 
         An operator's mounts and toolchains may hold version managers, whose choice no file's date shows.
+        A writable mount without commands holds data.
         """
-        if not self._use_cache or self._shared_mounts or preset != PRESETS.get(preset.name):
+        mounts = self._shared_mounts
+        has_tools = _search_path(mounts) != DEFAULT_PATH or not all(m.writable for m in mounts)
+        if not self._use_cache or has_tools or preset != PRESETS.get(preset.name):
             return None
         system = (os.uname().release, provider.isolation().level)
         return (

@@ -7,6 +7,7 @@ import logging
 import pytest
 
 from accord.config import ToolchainSettings
+from accord.core.model import languages
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import Preset
 from accord.core.model.limits import MIB, Limits
@@ -45,6 +46,23 @@ def test_only_working_languages_are_offered_and_failures_are_logged(tmp_path, ca
     assert reason["broken"] == "The box broke."
     assert "limit wall" in reason["slow"]
     assert all(sandbox.closed for sandbox in provider.sandboxes)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_writable", "is_cached"),
+    [("data", True, True), ("data", False, False), ("bin", True, False)],
+)
+def test_versions_are_cached_unless_a_mount_may_hold_tools(
+    tmp_path, monkeypatch, name, is_writable, is_cached
+):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    mounts = [Mount(source=str(tmp_path / name), writable=is_writable)]
+    for version in (b"1", b"2"):
+        toolchains = Toolchains(
+            mounts, tmp_path, {"bash": languages.PRESETS["bash"]}, use_cache=True
+        )
+        toolchains.probe(ScriptedSandboxProvider({"bash": ScriptedProgram(stdout=version)}), 1)
+    assert toolchains.versions == {"bash": "1" if is_cached else "2"}
 
 
 def test_a_version_on_stderr_counts(tmp_path):
