@@ -1,5 +1,6 @@
 """What an executor concludes from the responses of a workspace's agent."""
 
+import contextlib
 import os
 import threading
 from functools import partial
@@ -15,9 +16,9 @@ from accord.apps.workspaces.executor.process import Process
 from accord.apps.workspaces.executor.sandbox import SandboxLimits
 from accord.apps.workspaces.executor.tenant import Tenant
 from accord.apps.workspaces.model import Setup, Workspace
-from accord.apps.workspaces.protocol import End, Start, Update
+from accord.apps.workspaces.protocol import READ_WAIT_SECONDS, End, Start, Update
 from accord.clock import call_in_thread
-from accord.core.model.errors import Corrupt, DamagedInput, NotFound
+from accord.core.model.errors import Corrupt, DamagedInput, NotFound, SandboxError
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
@@ -67,6 +68,30 @@ def test_killing_a_process_that_was_not_yet_counted_is_a_restart(tmp_path):
     tenant.instance = make_instance(FakeSandbox(), tmp_path)
     tenant.save_and_end("Its executor was stopped.")
     assert [update.restart_reason for update in updates] == ["Its executor was stopped."]
+
+
+def test_killing_all_processes_waits_for_one_that_is_starting(tmp_path):
+    lock, has_progressed, refusals = threading.Lock(), threading.Event(), []
+
+    @contextlib.contextmanager
+    def report_waiting():
+        has_progressed.set()
+        with lock:
+            yield
+
+    def refuse_during_spawn(*_, **__):
+        instance._lock = report_waiting()
+        refusals.append(call_in_thread(instance.refuse_starts))
+        refusals[0].add_done_callback(lambda _: has_progressed.set())
+        has_progressed.wait()
+        raise SandboxError("It has waited." if not refusals[0].done() else "It was too early.")
+
+    instance: Any = make_instance(SimpleNamespace(request=refuse_during_spawn), tmp_path)
+    instance._lock = lock
+    with pytest.raises(SandboxError, match="waited"):
+        instance.perform("p", Start(argv=("true",), cwd="/"))
+    refusals[0].result()
+    assert instance.is_stopping
 
 
 def test_work_is_not_dropped_when_no_thread_can_start(monkeypatch):
@@ -127,7 +152,7 @@ def test_the_last_output_waits_for_the_commit_and_comes_with_the_end():
     def commit(_end):
         reads.append(call_in_thread(partial(process.read, 0)))
         clock.wait_for_waiters()
-        assert clock.deadlines() == [1.0]
+        assert clock.deadlines() == [READ_WAIT_SECONDS]
         return True
 
     process.run(lambda: None, commit)

@@ -54,7 +54,7 @@ def serve(
 
     clock = SystemClock()
     relay = connect(settings, response_timeout=_RELAY_TIMEOUT_SECONDS, max_idle=16)
-    store = connect(settings)
+    store = connect(settings, max_idle=16)
 
     def abort_calls() -> None:
         relay.reset()

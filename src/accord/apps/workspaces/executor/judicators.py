@@ -22,7 +22,7 @@ T = TypeVar("T")
 _OUTAGE_TIMEOUT_SECONDS = 60.0
 _UPLOAD_CHUNK_BYTES = 1 << 20
 _POLL_SECONDS = 3.0
-_MAX_CONCURRENT_STORE_CALLS = 4
+_MAX_CONCURRENT_STORE_CALLS = 8
 """More wait here. At a busy judicator they would time out, and their retries would add to its load."""
 
 
@@ -40,6 +40,8 @@ class Judicators:
         self._store_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         self._upload_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         """For large layers, which would hold up every other call."""
+        self._urgent_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
+        """For the calls around a command's turn in those queues, so that it waits in them only once."""
         self._clock, self._ids = clock, ids
         self.stop = threading.Event()
         """Ends the retries."""
@@ -76,14 +78,15 @@ class Judicators:
         arguments = self._name, workspace_id, generation
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.open_workspace, *arguments),
-            self._store_permits,
+            self._urgent_permits,
         )
 
     def update(self, *updates: Update, cancel: threading.Event | None = None) -> Leases:
+        follows_upload = any(update.layers and not update.layers[-1].inline for update in updates)
         arguments = self._name, Updates(updates)
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.update_workspaces, *arguments),
-            self._store_permits,
+            self._urgent_permits if follows_upload else self._store_permits,
             cancel,
         )
 

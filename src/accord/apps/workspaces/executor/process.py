@@ -36,8 +36,6 @@ _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
 """A read that has some output waits this long for more, or for the end. That saves most commands a call."""
-_COMMIT_LINGER_SECONDS = 1.0
-"""The same once the process has exited, so that only its commit is missing."""
 
 
 class Process:
@@ -186,10 +184,9 @@ class Process:
             self._changed.notify_all()
             deadline = self._read_at + wait
             while self.ended_at == math.inf and self._next_offset - offset < MAX_CHUNK_BYTES:
-                if self._next_offset > offset:
+                # Once it has exited, only its commit is missing.
+                if self._next_offset > offset and not self.has_exited:
                     linger = 0.0 if self.start.terminal else _LINGER_SECONDS
-                    if self.has_exited:
-                        linger = _COMMIT_LINGER_SECONDS
                     deadline = min(deadline, self._clock.monotonic() + linger)
                 if (seconds := deadline - self._clock.monotonic()) <= 0:
                     break
