@@ -87,6 +87,7 @@ class Session:
         )
         self.generation = generation
         """Of the sandbox that it is bound to, or 0."""
+        self._was_read_empty = False
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
@@ -231,11 +232,12 @@ class Session:
     def read(self, process: str, offset: int) -> Output:
         """Return a process's output, or none after a few seconds.
 
-        A workspace that is paused meanwhile raises.
+        If the workspace was paused during an empty read, the next one raises.
         """
-        output = self.call(protocol.Read(process=process, offset=offset), Output)
-        if not output.chunks and output.end is None:
+        if self._was_read_empty:
             self._place()
+        output = self.call(protocol.Read(process=process, offset=offset), Output)
+        self._was_read_empty = not output.chunks and output.end is None
         return output
 
     def follow(self, process: ProcessInfo) -> Generator[Output]:
