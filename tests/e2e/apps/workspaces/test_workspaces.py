@@ -156,15 +156,15 @@ def test_hard_links_exact_times_and_the_removal_of_a_deep_tree_survive_a_pause(c
     assert workspace.run(describe) == before
 
 
-@pytest.mark.parametrize("seconds", [0, 0.01], ids=["busy", "mostly asleep"])
+@pytest.mark.parametrize("seconds", [0, 0.002], ids=["busy", "mostly asleep"])
 def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
     workspace = create()
-    workspace.run("mkdir -p a/0 b; touch a/0/file-{1..300}")
+    workspace.run("mkdir -p a/0 b; touch a/0/moved {a,b}/slow-to-scan-{1..200}")
     workspace.api.start(workspace.id, f"python3 -c '{MOVE_FOREVER}' {seconds}")
     workspace.run("until [ -e moving ]; do :; done")
-    for _ in range(3):
+    for _ in range(4):
         fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
-        assert fork.run("find -name 'file-*' | wc -l") == "300\n"
+        assert fork.run("find -name moved | wc -l") == "1\n"
 
 
 def test_commits_disturb_neither_job_control_nor_stopped_nor_sleeping_processes(create):

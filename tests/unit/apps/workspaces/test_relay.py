@@ -24,20 +24,6 @@ def test_a_call_stops_waiting_soon_after_the_last_poll_of_its_executor():
     assert reply.result().outcome is Outcome.NOT_STARTED
 
 
-def test_a_call_does_not_follow_an_old_route():
-    clock = FakeClock()
-    old, new = (Relay(clock, dict, lambda _: None) for _ in range(2))
-    peers = {"old": HandlerChannel([old]), "new": HandlerChannel([new])}
-    relay = Relay(clock, lambda: peers, lambda _: None)
-    old.poll_calls("e", HOST, 0.0)
-    assert relay.has_session("e", "s")
-    clock.advance(3.0)
-    new.poll_calls("e", HOST, 0.0)
-    new.close()  # so that the call returns at once
-    peers["old"] = HandlerChannel([])  # any call to it fails the test
-    assert relay.relay_call(CALL, 0.0).outcome is Outcome.NOT_STARTED
-
-
 class FailingRelay(Relay):
     is_failing = False
 
@@ -45,6 +31,9 @@ class FailingRelay(Relay):
         if self.is_failing:
             raise Unavailable
         return super().list_hosts()
+
+    def deliver_call(self, *_):
+        raise Unavailable(done="unknown")
 
 
 def test_a_judicator_keeps_its_executors_if_one_answer_is_missing():
@@ -57,3 +46,13 @@ def test_a_judicator_keeps_its_executors_if_one_answer_is_missing():
     assert (relay.has_session("e", "s"), relay.has_silent_peer) == (True, False)
     clock.advance(2.0)
     assert (relay.has_session("e", "s"), relay.has_silent_peer) == (False, True)
+
+
+def test_a_call_does_not_follow_an_old_route():
+    peer = FailingRelay(clock := FakeClock(), dict, lambda _: None)
+    relay = Relay(clock, partial(dict, peer=HandlerChannel([peer])), lambda _: None)
+    peer.poll_calls("e", HOST, 0.0)
+    assert relay.has_session("e", "s")
+    peer.is_failing = True
+    clock.advance(3.0)
+    assert relay.relay_call(CALL, 0.0).outcome is Outcome.NOT_STARTED
