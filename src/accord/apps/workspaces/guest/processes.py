@@ -11,6 +11,8 @@ import contextlib
 import os
 import time
 
+from accord.sandbox.guest.image_init import call_libc
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -19,8 +21,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 _STOP_TIMEOUT_SECONDS, _POLL_SECONDS = 30.0, 0.0005
-_STOP_SIGNALS = (_signal.SIGSTOP, _signal.SIGTSTP, _signal.SIGTTIN, _signal.SIGTTOU)
-_STOP_SIGNAL_MASK = sum(1 << (number - 1) for number in _STOP_SIGNALS)
+_TGKILL_SYSCALL = {"x86_64": 234, "aarch64": 131}[os.uname().machine]
 _STOPPED_STATES = (b"T", b"t", b"Z", b"X")
 _VFORK_WAIT_CHANNELS = (b"kernel_clone", b"wait_for_vfork_done")
 
@@ -31,16 +32,15 @@ class _Thread:
     def __init__(self, pid: str, tid: str) -> None:
         directory = f"/proc/{pid}/task/{tid}"
         status = dict(line.split(b":", 1) for line in _read(f"{directory}/status").split(b"\n"))
-        self.pid, self.parent = int(pid), int(status[b"PPid"])
+        self.pid, self.tid, self.parent = int(pid), int(tid), int(status[b"PPid"])
         self.state = status[b"State"].strip()[:1]
         switches = status[b"voluntary_ctxt_switches"], status[b"nonvoluntary_ctxt_switches"]
         self.activity = tid, self.state, switches
         """The same at two moments only if it has not run, or has not paused, in between."""
-        pending = int(status[b"SigPnd"], 16) | int(status[b"ShdPnd"], 16)
-        stop_signals = pending & ~int(status[b"SigBlk"], 16) & _STOP_SIGNAL_MASK
         self.is_stopped = self.state in _STOPPED_STATES
-        self.is_stopping = self.state == b"T" or bool(stop_signals and not self.is_stopped)
-        """Whether all threads of its process stop without another signal."""
+        has_sigstop = int(status[b"ShdPnd"], 16) >> (_signal.SIGSTOP - 1) & 1
+        self.is_stopping = self.state == b"T" or bool(has_sigstop)
+        """Whether its process has been told to stop."""
         # The caller of vfork takes no signal until its child goes on, and that may be stopped.
         self.is_held = self.is_stopped or (
             self.state == b"D" and _read(f"{directory}/wchan").startswith(_VFORK_WAIT_CHANNELS)
@@ -84,17 +84,18 @@ def call_exclusively(function: Callable[[], T]) -> T:
             result = function()
             if _observe()[1] == activity:
                 return result
-    stopped: dict[int, None] = {}
+    stopped: dict[int, bool] = {}
     try:
         _stop_all(stopped)
         return function()
     finally:
-        for pid in reversed(stopped):
-            _send(pid, _signal.SIGCONT)
+        for pid in filter(stopped.get, reversed(stopped)):
+            with contextlib.suppress(ProcessLookupError):  # it has been killed
+                os.kill(pid, _signal.SIGCONT)
 
 
-def _stop_all(stopped: dict[int, None]) -> None:
-    """Stop all processes, and add them to ``stopped`` in that order, unless someone else is stopping them.
+def _stop_all(stopped: dict[int, bool]) -> None:
+    """Stop all processes, and add them to ``stopped`` in that order: with False if someone else was first.
 
     A parent stops before its children, and must continue after them. Otherwise ``wait`` would report the
     stop, and a shell would put its foreground job in the background.
@@ -107,14 +108,11 @@ def _stop_all(stopped: dict[int, None]) -> None:
             return
         stopping = {thread.pid for thread in threads if thread.is_stopping}
         for thread in threads:
-            if not (thread.is_stopped or thread.pid in stopping or thread.parent in running):
-                stopped[thread.pid] = None
-                _send(thread.pid, _signal.SIGSTOP)
+            if not (thread.is_stopped or thread.parent in running):
+                stopped.setdefault(thread.pid, thread.pid not in stopping)
+                # A signal to the process can get stuck in one thread, such as one that is traced.
+                with contextlib.suppress(ProcessLookupError):  # it has ended
+                    call_libc("syscall", _TGKILL_SYSCALL, thread.pid, thread.tid, _signal.SIGSTOP)
         previous = activity
         time.sleep(_POLL_SECONDS)
     raise TimeoutError(f"A process did not stop within {_STOP_TIMEOUT_SECONDS:.0f} s")
-
-
-def _send(pid: int, number: int) -> None:
-    with contextlib.suppress(ProcessLookupError):  # it has ended
-        os.kill(pid, number)
