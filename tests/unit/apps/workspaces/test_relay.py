@@ -13,10 +13,10 @@ HOST = Host(name="e", session="s", architecture="", cores=1, max_memory=1, free_
 CALL = Call(id="c", executor="e", session="s", workspace="w", generation=1, operation=b"")
 
 
-def test_a_call_stops_waiting_soon_after_the_last_poll_of_its_executor():
+def test_a_call_stops_waiting_once_its_executor_is_absent():
     relay = Relay(clock := FakeClock(), dict, lambda _: None)
     relay.poll_calls("e", HOST, 0.0)
-    clock.advance(1.0)
+    clock.advance(4.0)
     reply = call_in_thread(partial(relay.relay_call, CALL, 4.0))
     clock.wait_for_waiters()
     assert clock.deadlines() == [1.0]

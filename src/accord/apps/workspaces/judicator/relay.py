@@ -23,8 +23,8 @@ from accord.ports.calls import Channel
 from accord.ports.clock import Clock
 
 POLL_SECONDS = 3.0
-_PRESENCE_SECONDS = 2.0
-"""An executor is present during a poll, and for this long after it."""
+_PRESENCE_SECONDS = POLL_SECONDS + 2.0
+"""An executor is present for this long after its poll has begun."""
 _MAX_WAIT_SECONDS = 10.0
 _MAX_CALLS_PER_POLL = 16
 _PEER_TIMEOUT_SECONDS = 1.0
@@ -94,16 +94,14 @@ class Relay(RelayCalls):
             if self._is_closed:
                 raise Unavailable("The judicator is stopping.")
             mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
-            mailbox.host = host
-            mailbox.absent_at = self._clock.monotonic() + POLL_SECONDS + _PRESENCE_SECONDS
+            mailbox.host, mailbox.absent_at = host, self._clock.monotonic() + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1
             mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
             if not mailbox.calls:
                 self._clock.wait(mailbox.has_calls, min(wait, POLL_SECONDS))
-            if mailbox.poll_count != number:
-                return Calls(())
-            mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
-            count = min(len(mailbox.calls), _MAX_CALLS_PER_POLL)
+            count = (
+                min(len(mailbox.calls), _MAX_CALLS_PER_POLL) if mailbox.poll_count == number else 0
+            )
             return Calls(tuple(mailbox.calls.popleft() for _ in range(count)))
 
     def send_reply(self, executor: str, reply: Reply) -> None:
@@ -149,7 +147,7 @@ class Relay(RelayCalls):
         deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
         # Return once the executor is absent: only the caller's next request starts to count it as lost.
         while (seconds := min(deadline, mailbox.absent_at) - self._clock.monotonic()) > 0:
-            if self._clock.wait_event(waiter.done, min(seconds, _PRESENCE_SECONDS)):
+            if self._clock.wait_event(waiter.done, seconds):
                 break
         with self._lock:
             if self._waiters.get(key) is waiter:
