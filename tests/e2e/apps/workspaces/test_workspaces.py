@@ -167,14 +167,14 @@ def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
         assert fork.run("find -name moved | wc -l") == "1\n"
 
 
-def test_commits_disturb_neither_job_control_nor_stopped_nor_sleeping_processes(create):
+def test_commits_disturb_neither_job_control_nor_stopped_processes(create):
     workspace = create()
     # A process that waits for a child of vfork cannot be stopped.
     spawn = "os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, 'pipe', 0, 0)])"
     script = f"""
         set -m; mkfifo pipe; python3 -c "import os; {spawn}" &
         sleep 600 & kill -STOP $!; stopped=$!
-        sh -c ': > busy; until [ -e done ]; do :; done'
+        sh -c 'until [ -e done ]; do : > busy; done'
         echo $? $(grep State /proc/$stopped/status)
     """
     process = workspace.api.start(workspace.id, f"{{ {script} }} 2> /dev/null")
@@ -184,11 +184,43 @@ def test_commits_disturb_neither_job_control_nor_stopped_nor_sleeping_processes(
     workspace.run("touch done")
     assert workspace.wait(process)[0] == "0 State: T (stopped)\n"
 
+
+@pytest.mark.parametrize("work", [":", ": > changing"], ids=["computes", "changes files"])
+def test_commits_do_not_cut_a_blocked_write_short_while_another_process(create, work):
     workspace = create()
-    asleep = "until grep -q 'State:.S' /proc/$!/status && grep -q sleep /proc/$!/comm; do :; done"
-    count = "grep ctxt /proc/$(< pid)/status"
-    before = workspace.run(f"sleep 600 & echo $! > pid; {asleep}; {count}")
-    assert workspace.run(count) == before
+    writer = "(echo $BASHPID > pid; exec python3 -c 'import os; os.write(1, bytes(1_000_000))')"
+    reader = "(head -c1; : > /dev/shm/started; read < /dev/shm/go; cat)"
+    process = workspace.api.start(workspace.id, f"mkfifo /dev/shm/go; {writer} | {reader} | wc -c")
+    workspace.run(
+        "until [ -e /dev/shm/started ] && grep -q State:.S /proc/$(< pid)/status; do :; done"
+    )
+    workspace.api.start(workspace.id, f"until [ -e done ]; do {work}; done")
+    for number in range(5):
+        workspace.run(f"echo {number} > file")
+    workspace.run("touch done; echo > /dev/shm/go")
+    assert workspace.wait(process)[0] == "1000000\n"
+
+
+@pytest.mark.parametrize(
+    "preparation",
+    ["os.link('f', 'g'); os.unlink('f')", "end = ctypes.CDLL(None).pthread_exit"],
+    ids=["under another name", "after the main thread has ended"],
+)
+def test_a_write_to_a_mapped_file_is_stored(create, preparation):
+    workspace = create()
+    script = f"""
+import ctypes, mmap, os, signal, threading
+file, end = open('f', 'w+b'), int
+file.truncate(3); memory = mmap.mmap(file.fileno(), 3); memory[:] = b'old'; {preparation}
+def write():
+    open('/dev/shm/go').read(); memory[:] = b'new'; open('/dev/shm/done', 'w'); signal.pause()
+os.mkfifo('/dev/shm/go'); threading.Thread(target=write).start(); end(0)
+"""
+    workspace.api.start(workspace.id, f'python3 -c "{script}"')
+    workspace.run("until [ -e /dev/shm/go ]; do :; done")
+    workspace.run("echo > /dev/shm/go; until [ -e /dev/shm/done ]; do :; done")
+    fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
+    assert fork.run("cat [fg]") == "new"
 
 
 def test_a_process_cannot_make_its_agent_the_first_to_be_killed_for_memory(create):

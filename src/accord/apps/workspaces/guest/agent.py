@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # built in; signal itself costs 5 ms
 import _socket
+import contextlib
 import fcntl
 import json
 import os
@@ -30,8 +31,14 @@ import termios
 import warnings  # noqa: F401 - os.execvpe imports it
 
 from accord.apps.workspaces.guest.helpers import run_helper
-from accord.apps.workspaces.guest.layers import ChangeTracker, apply_layer, measure, scan
-from accord.apps.workspaces.guest.processes import call_exclusively, list_pids
+from accord.apps.workspaces.guest.layers import (
+    ChangeTracker,
+    apply_layer,
+    is_same_scan,
+    measure,
+    scan,
+)
+from accord.apps.workspaces.guest.processes import call_consistently, list_pids
 from accord.apps.workspaces.guest.root import add_defaults, enter_root
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.image_init import call_libc, drop_capabilities, load_filter
@@ -39,13 +46,15 @@ from accord.sandbox.guest.init import WRITABLE_DIRS, create_listener, protect_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from typing import IO, Any, NoReturn
 
 _KEPT_CAPABILITIES = (1, 3)
 """CAP_DAC_OVERRIDE and CAP_FOWNER, so that root can change its read-only files. They apply to no others."""
 _TIOCSPTLCK, _TIOCGPTPEER = 0x4004_5431, 0x5441
 _PR_SET_DUMPABLE = 4
+_MEMORY_PREFIXES = (b"/dev/", b"/memfd:", b"/SYSV")
+"""Of shared mappings that are not on the disk."""
 _DEFAULT_SIGNALS = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT, _signal.SIGCHLD)
 
 
@@ -110,14 +119,17 @@ class Agent:
     def _handle_save(self, request: SandboxFrame) -> tuple[Any, Any]:
         number, first = map(int, request.fields)
         with open(request.fds.pop(), "wb") as file:
-            size, self._tracker = call_exclusively(lambda: self._save(file, number, first))
+            size, self._tracker = call_consistently(lambda: self._save(file, number, first))
         return (size, len(list_pids())), ()
 
-    def _save(self, file: IO[bytes], number: int, first: int) -> tuple[int, ChangeTracker]:
-        """Return the size of the files, and the tracker for the next save. It can be called again."""
+    def _save(
+        self, file: IO[bytes], number: int, first: int
+    ) -> tuple[tuple[int, ChangeTracker], Callable[[], bool]]:
+        """Return the size of the files and the tracker for the next save, as ``call_consistently`` needs."""
         file.seek(0)
         file.truncate()
-        tracker, mapped, entries = self._tracker.copy(), {*_list_mapped_files()}, scan()
+        tracker, (paths, inodes), entries = self._tracker.copy(), _list_mapped_files(), scan()
+        mapped = {p for p, status in entries.items() if p in paths or status.st_ino in inodes}
         size, is_forced = measure(entries.values()), first < 0
         if size <= self._limits[resource.RLIMIT_FSIZE] and (
             tracker.record(entries, number, mapped) or is_forced
@@ -126,7 +138,7 @@ class Agent:
                 tracker = ChangeTracker()
                 tracker.record(entries, 0, mapped)
             tracker.write_layer(file, max(0, first))
-        return size, tracker
+        return (size, tracker), lambda: not mapped and is_same_scan(entries, scan())
 
     # -- processes ---------------------------------------------------------------------------
 
@@ -215,17 +227,30 @@ def _list_deleted_files() -> Iterator[os.stat_result]:
             continue
 
 
-def _list_mapped_files() -> Iterator[str]:
-    """Yield the files that processes can write through shared memory, relative to the root."""
+def _list_mapped_files() -> tuple[set[str], set[int]]:
+    """Return the files that processes can write through shared memory: paths below the root, and inodes.
+
+    The inodes are those of files that have lost the name under which they were mapped.
+    """
+    paths, inodes = set(), set()
     for pid in list_pids():
-        try:
-            with open(f"/proc/{pid}/maps", "rb") as file:
-                mappings = [line.split(None, 5) for line in file if b"s " in line[:40]]
-        except OSError:  # it has ended
-            continue
-        for fields in mappings:
+        for fields in (line.split(None, 5) for line in _read_maps(pid) if b"s " in line[:40]):
             if len(fields) == 6 and b"w" in fields[1]:
-                yield os.fsdecode(fields[5][1:-1])
+                paths.add(os.fsdecode(fields[5][1:-1]))
+                is_unlinked = fields[5].endswith(b" (deleted)\n")
+                if is_unlinked and not fields[5].startswith(_MEMORY_PREFIXES):
+                    inodes.add(int(fields[4]))
+    return paths, inodes
+
+
+def _read_maps(pid: str) -> list[bytes]:
+    """The main thread has none once it has ended. Nobody can read those of an undumpable process."""
+    with contextlib.suppress(OSError):
+        for tid in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{tid}/maps", "rb") as file:
+                if lines := file.readlines():
+                    return lines
+    return []
 
 
 def main(

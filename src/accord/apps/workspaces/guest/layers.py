@@ -83,6 +83,14 @@ def scan() -> dict[str, os.stat_result]:
     return found
 
 
+def is_same_scan(first: dict[str, os.stat_result], second: dict[str, os.stat_result]) -> bool:
+    """Return whether no entry has changed between two scans. A rename changes its directories' ctime."""
+    return first.keys() == second.keys() and all(
+        (status.st_ino, status.st_ctime_ns) == (second[path].st_ino, second[path].st_ctime_ns)
+        for path, status in first.items()
+    )
+
+
 def _list_directory(path: str) -> Iterator[tuple[str, os.stat_result]]:
     """Leaves out what a process has just removed."""
     try:

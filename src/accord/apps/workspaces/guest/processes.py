@@ -1,7 +1,7 @@
-"""Lets a workspace's pid 1 work while no other process runs, so that it sees the files at one instant.
+"""Lets a workspace's pid 1 see the files at one instant, although other processes may be changing them.
 
-An ordinary user has no cgroup freezer, so this uses SIGSTOP. A process can notice that, so it is spared
-if all of them sleep anyway.
+An ordinary user has no cgroup freezer, so this uses SIGSTOP. That cuts blocking system calls short, so it is
+the last resort, and spares the processes that sleep.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from accord.sandbox.guest.image_init import call_libc
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Collection, Iterator
     from typing import TypeVar
 
     T = TypeVar("T")
 
 _STOP_TIMEOUT_SECONDS, _POLL_SECONDS = 30.0, 0.0005
+_MAX_PARTIAL_ATTEMPTS = 3
+"""After these, even the sleeping processes are stopped."""
 _TGKILL_SYSCALL = {"x86_64": 234, "aarch64": 131}[os.uname().machine]
 _STOPPED_STATES = (b"T", b"t", b"Z", b"X")
 _VFORK_WAIT_CHANNELS = (b"kernel_clone", b"wait_for_vfork_done")
@@ -33,6 +35,7 @@ class _Thread:
         directory = f"/proc/{pid}/task/{tid}"
         status = dict(line.split(b":", 1) for line in _read(f"{directory}/status").split(b"\n"))
         self.pid, self.tid, self.parent = int(pid), int(tid), int(status[b"PPid"])
+        self.group, self.session = (int(status[name].split()[-1]) for name in (b"NSpgid", b"NSsid"))
         self.state = status[b"State"].strip()[:1]
         switches = status[b"voluntary_ctxt_switches"], status[b"nonvoluntary_ctxt_switches"]
         self.activity = tid, self.state, switches
@@ -46,6 +49,7 @@ class _Thread:
             self.state == b"D" and _read(f"{directory}/wchan").startswith(_VFORK_WAIT_CHANNELS)
         )
         """Whether it cannot run, even if what it waits for arrives."""
+        self.is_idle = self.is_held or self.state == b"S"
 
 
 def _read(path: str) -> bytes:
@@ -66,49 +70,81 @@ def _list_threads() -> Iterator[_Thread]:
                     yield _Thread(pid, tid)
 
 
-def _observe() -> tuple[list[_Thread], object]:
-    """Return the threads, and a value that changes if any has run, even one that the list has missed."""
-    latest_pid = _read("/proc/loadavg").split()[-1]
-    threads = [*_list_threads()]
-    return threads, (latest_pid, [thread.activity for thread in threads])
+def _read_latest_pid() -> bytes:
+    """It changes for any new thread, even one that has ended before a list could show it."""
+    return _read("/proc/loadavg").split()[-1]
 
 
-def call_exclusively(function: Callable[[], T]) -> T:
-    """Return the result of a call during which no other process has run. It may be the second call.
+def call_consistently(read: Callable[[], tuple[T, Callable[[], bool]]]) -> T:
+    """Return the result of a call of ``read`` that no process has disturbed.
 
-    Raises OSError if that call does, or if a process does not stop.
+    ``read`` also returns a function that tells whether what it has read is still the same. If it is not, the
+    processes that have run are stopped for another call. Raises OSError if the last call does, or if a
+    process does not stop.
     """
-    threads, activity = _observe()
-    if all(thread.is_held or thread.state == b"S" for thread in threads):
-        with contextlib.suppress(OSError):  # a process may have caused it
-            result = function()
-            if _observe()[1] == activity:
-                return result
     stopped: dict[int, bool] = {}
     try:
-        _stop_all(stopped)
-        return function()
+        for _ in range(_MAX_PARTIAL_ATTEMPTS):
+            latest_pid, before = _read_latest_pid(), [*_list_threads()]
+            with contextlib.suppress(OSError):  # a process may have caused it
+                result, is_unchanged = read()
+                has_run = _list_sleepers(before) != {thread.pid for thread in before}
+                if (not has_run and _read_latest_pid() == latest_pid) or is_unchanged():
+                    return result
+            _stop(stopped, spared=_list_sleepers(before))
+        _stop(stopped, spared=())
+        return read()[0]
     finally:
         for pid in filter(stopped.get, reversed(stopped)):
             with contextlib.suppress(ProcessLookupError):  # it has been killed
                 os.kill(pid, _signal.SIGCONT)
 
 
-def _stop_all(stopped: dict[int, bool]) -> None:
-    """Stop all processes, and add them to ``stopped`` in that order: with False if someone else was first.
+def _list_sleepers(before: list[_Thread]) -> set[int]:
+    """Return the pids of those among these threads' processes that have not run since."""
+    now = {thread.activity for thread in _list_threads()}
+    active = {thread.pid for thread in before if not (thread.is_idle and thread.activity in now)}
+    return {thread.pid for thread in before} - active
 
-    A parent stops before its children, and must continue after them. Otherwise ``wait`` would report the
-    stop, and a shell would put its foreground job in the background.
+
+def _list_guardians(threads: list[_Thread]) -> dict[int, set[int]]:
+    """Return, by pid, the processes that must stop before it and continue after it.
+
+    A parent's ``wait`` would report the stop, and a shell would put its foreground job in the background.
+    And a process group with a stopped member gets SIGHUP when its last link to the rest of its session exits.
+    """
+    by_pid = {thread.pid: thread for thread in threads}
+    links: dict[int, set[int]] = {}
+    for child in by_pid.values():
+        parent = by_pid.get(child.parent)
+        if parent and parent.session == child.session and parent.group != child.group:
+            links.setdefault(child.group, set()).add(child.pid)
+    return {
+        pid: {thread.parent} if thread.parent in by_pid else links.get(thread.group, set())
+        for pid, thread in by_pid.items()
+    }
+
+
+def _stop(stopped: dict[int, bool], spared: Collection[int]) -> None:
+    """Stop all processes but the spared ones that guard no other.
+
+    Add them to ``stopped`` in that order: with False if someone else was first.
     """
     deadline, previous = time.monotonic() + _STOP_TIMEOUT_SECONDS, None
     while time.monotonic() < deadline:
-        threads, activity = _observe()
+        latest_pid, threads = _read_latest_pid(), [*_list_threads()]
+        guardians = _list_guardians(threads)
+        targets = guardians.keys() - spared
+        while more := set().union(*(guardians[pid] for pid in targets)) - targets:
+            targets |= more
+        threads = [thread for thread in threads if thread.pid in targets]
         running = {thread.pid for thread in threads if not thread.is_held}
-        if not running and activity == previous:
+        activity = latest_pid, [thread.activity for thread in threads]
+        if not running and (spared or activity == previous):  # the caller checks a partial stop
             return
         stopping = {thread.pid for thread in threads if thread.is_stopping}
         for thread in threads:
-            if not (thread.is_stopped or thread.parent in running):
+            if not thread.is_stopped and running.isdisjoint(guardians[thread.pid]):
                 stopped.setdefault(thread.pid, thread.pid not in stopping)
                 # A signal to the process can get stuck in one thread, such as one that is traced.
                 with contextlib.suppress(ProcessLookupError):  # it has ended
