@@ -125,7 +125,16 @@ def not_hidden(module):
 
 
 def shared_memory_of_the_host(disk):
-    return [*layout_scratch(disk), "--ro-bind", "/dev/shm", "/dev/shm"]
+    """Only the test's own directory, because other programs' files would count toward the disk limit."""
+    return [*layout_scratch(disk), "--ro-bind", tempfile.gettempdir(), tempfile.gettempdir()]
+
+
+@pytest.fixture
+def temp_dir_in_shared_memory(monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        Path(directory).chmod(0o755)
+        monkeypatch.setattr(tempfile, "tempdir", directory)
+        yield
 
 
 layout_isolation, layout_scratch = mounts.isolation_args, mounts.scratch_mount_args
@@ -153,9 +162,9 @@ shipping_source = code_bundle.read_source
     ],
     ids=["network", "filter", "init", "files", "processes"],
 )
+@pytest.mark.usefixtures("temp_dir_in_shared_memory")
 def test_leaky_sandbox_fails_the_self_test(module, name, broken, detected_by, monkeypatch):
     monkeypatch.setattr(module, name, broken)
-    monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")
     provider = make_provider()
     try:
         with pytest.raises(SandboxError, match="not safe") as raised:
