@@ -33,11 +33,11 @@ from accord.core.model.result import CAPABILITIES, MAX_REASON_CHARS
 DEFAULT_TIMEOUT_SECONDS = {
     HumanEvalProblem: 3.0,
     LeetCodeProblem: 3.0,
-    MbppProblem: 10.0,
+    MbppProblem: 20.0,
     EvalPlusProblem: 60.0,
     BigCodeBenchProblem: 240.0,
 }
-"""Those of each harness. MBPP has none, and some of its own solutions need several."""
+"""Those of each harness. MBPP has none, and one of its own solutions needs 10 s on a slow machine."""
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
 
