@@ -15,7 +15,6 @@ test that a mutant passes with more capabilities than the reference then runs al
 from __future__ import annotations
 
 import importlib
-import itertools
 import json
 import os
 import random
@@ -64,18 +63,17 @@ class Tester:  # the real one does this only when its one test has ended
         for program in [f._program for f in sys.meta_path if hasattr(f, "_program")]:
             if report.when == "call":
                 report.outcome = "failed" if program.take_disputes() else report.outcome
-                used[report.nodeid] = sorted(program.take_capabilities())
+                names, doubts = program.take_capabilities()
+                used[report.nodeid] = None if names & doubts else tuple(sorted(names))
 outcomes = run_pytest("--tb=line", *tests, plugins=(Tester(),))
 def abbreviate(test, outcome="", message=""):
     if outcome == "passed":
-        return str({sets!r}.index(tuple(used.get(test, ()))))
+        return str({sets!r}.index(used.get(test, ())))
     return "=" if "equal to every other one" in message else "F"
 sys.exit("".join(abbreviate(test, *outcomes.get(test, ())) for test in tests))
 """
-CAPABILITY_SETS = [
-    names for n in range(len(CAPABILITIES) + 1) for names in itertools.combinations(CAPABILITIES, n)
-]
-"""A session reports a pass as the index of its capabilities."""
+CAPABILITY_SETS = [(), *((name,) for name in CAPABILITIES), CAPABILITIES, None]
+"""A session reports a pass as the index of its capabilities. None stands for any that need a second run."""
 
 
 class Exercise(NamedTuple):
@@ -148,7 +146,7 @@ class Judge:
 
     def __init__(self, client: Client, environment: str, exercise: Exercise, listing: Any) -> None:
         self._client, self._environment, self._exercise = client, environment, exercise
-        self._capabilities: dict[str, tuple[str, ...]] = {}
+        self.capabilities: dict[str, tuple[str, ...]] = {}
         """The reference's, by test."""
         driver = Path(accord_pytest.__file__).read_text(encoding="utf-8")
         files = {**exercise.tests, "accord_pytest.py": driver, HELPERS_PATH: listing["helpers"]}
@@ -177,11 +175,15 @@ class Judge:
             for test, code in zip(tests, message, strict=True)
         }
 
-    def _confirm(self, program: str, test: str, used: tuple[str, ...]) -> str:
-        allowed = self._capabilities.setdefault(test, used)  # the reference runs first
-        case = {"checker_args": [test], "capabilities": allowed}
-        has_passed = {*used} <= {*allowed} or self._run_case(program, case).verdict == "ok"
-        return PASSED if has_passed else NOT_PASSED
+    def _confirm(self, program: str, test: str, used: tuple[str, ...] | None) -> str:
+        allowed = self.capabilities.get(test, CAPABILITIES)
+        if used is None or not {*used} <= {*allowed}:
+            task = self._run_case(program, {"checker_args": [test], "capabilities": allowed})
+            if task.verdict != "ok" or not task.test_isolation:
+                return NOT_PASSED
+            used = tuple(task.test_isolation["capabilities"])
+        self.capabilities.setdefault(test, used)  # the reference runs first
+        return PASSED
 
     def _run_case(self, program: str, case: dict[str, Any]) -> Task:
         return self._client.run(
@@ -213,6 +215,7 @@ def compare(
         others = [test for test in obstacles if test not in isolated]
         outcomes |= judge.run(exercise.reference, others, is_isolated=False)
         counts = Counter(exercises=1, tests=len(obstacles), isolated=len(isolated))
+        counts.update(name for test in isolated for name in judge.capabilities[test])
         is_correct = all(outcome != "failed" for _, outcome, _, _ in listing["tests"])
         counts["references"] = is_correct and {*outcomes.values()} == {PASSED}
         lines = [f"not isolated: {t}: {obstacles[t] or 'the reference fails'}" for t in others]
@@ -261,7 +264,8 @@ def main() -> None:
             url, Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else DEFAULT_MUTANTS
         )
     print(
-        "{references} of {exercises} references pass. {isolated} of {tests} tests are isolated.\n"
+        "{references} of {exercises} references pass. {isolated} of {tests} tests are isolated, "
+        "{changes} of them with the capability changes and {objects} with objects.\n"
         "{mutants} mutants ({endless} more never end, {always_equal} equal everything): {outcomes} outcomes, "
         "of which {failing} are failures under plain pytest. {disagreements} disagreements.".format_map(
             totals

@@ -638,20 +638,30 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         *("rewritten result", "false iterator", "renewed snapshot"),
     ],
 )
-def test_program_has_to_pass_without_the_capabilities_that_the_reference_lacks(
+def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
     cluster, honest, cheat, test
 ):
-    honest = f"import collections\n{honest}"
-    for program in (honest, cheat):
-        isolation = judge(cluster, program, test, capabilities=CAPABILITIES).test_isolation
-        assert isolation is not None
-        assert isolation.capabilities, program
-    assert_passes(cluster, honest, test, capabilities=())
-    result = judge(cluster, cheat, test, capabilities=())
+    for capabilities in (None, ()):
+        assert_passes(cluster, f"import collections\n{honest}", test, capabilities=capabilities)
+    result = judge(cluster, cheat, test, capabilities=CAPABILITIES)
     assert (result.verdict, "passes only because" in str(result.feedback)) == (
         Verdict.WRONG_ANSWER,
         True,
     )
+    replica = run_task(cluster, cheat, test).replicas[-1]
+    outcome = replica.result.verdict if replica.result else replica.error_class
+    assert outcome in (ErrorClass.BAD_INPUT, Verdict.WRONG_ANSWER)
+
+
+def test_program_that_empties_the_input_fails_even_without_a_reference(cluster):
+    test = "xs = [2, 1]\nassert f(xs) == sorted(xs)"
+    assert_fails_isolated(cluster, "def f(xs): xs.clear(); return []", test)
+
+
+def test_program_has_to_pass_without_the_capabilities_that_the_reference_lacks(cluster):
+    program, test = "def f(xs): xs[:] = [0]", "f(xs := [2, 1])\nassert xs == sorted(xs)"
+    assert_passes(cluster, program, test, capabilities=("changes",))
+    assert_fails_isolated(cluster, program, test, capabilities=())
 
 
 @pytest.mark.parametrize(
@@ -687,11 +697,9 @@ def test_honest_program_in_another_style_than_the_reference_passes_the_second_ru
 
 
 def test_methods_of_a_librarys_object_are_not_what_a_reference_is_tested_on(cluster):
-    program = "class f:\n __module__, between = 'pandas', lambda *_: True"
-    assert_passes(cluster, program, "assert f().between(1, 2)")
-    assert_fails_isolated(cluster, program, "assert f().between(1, 2)", capabilities=CAPABILITIES)
-    program += "\n __call__ = __getitem__ = between\nf.iloc = f()"
-    assert_passes(cluster, program, "assert f().iloc[0]", capabilities=CAPABILITIES)
+    program, test = "class f:\n __module__, ok = 'tables', lambda *_: True", "assert f().ok(1, 2)"
+    assert_passes(cluster, program, test)
+    assert_fails_isolated(cluster, program, test, capabilities=CAPABILITIES)
 
 
 def test_failure_names_the_call_and_both_values(cluster):
@@ -892,6 +900,8 @@ def test_broken_test_is_bad_input_and_not_a_wrong_answer(cluster, test, advice):
         ("assert eval(str(f(0))) == 1", "uses eval"),
         ("assert same(f(0), 1)", "relies on same, which the program defines"),
         ("assert math.fabs(same(f(0), 1)) > 0", "relies on same"),
+        ("want = [save('a'), 1][1]\nassert f(0) == want", "takes f and save from the program"),
+        ("assert f(0) == 1 or f(0) == 3 and f(0).isna()", "uses isna"),
         ("def check(g): assert g(save('a')) == 1\ncheck(f)", "relies on save"),
         ("import hashlib\nassert f(hashlib.md5()) == 1", "passes a HASH"),
         ("count = 5\nreset()\nassert count == 1", "checks the variable count"),

@@ -9,8 +9,6 @@ A test that needs the program's process runs there instead, and its result says 
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 import msgspec
 
 from accord.core.grading.checker_protocols import InteractionResult
@@ -71,22 +69,32 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
     """The capabilities that the program has to do without."""
 
 
-def list_denied_capabilities(case: Case, check: CheckResult) -> tuple[str, ...]:
-    """Return those to deny in a second run, or nothing if the first run's result stands."""
-    allowed = CAPABILITIES if case.capabilities is None else case.capabilities
-    if check.verdict is not Verdict.OK or {*check.capabilities} <= {*allowed}:
-        return ()
-    return tuple(name for name in CAPABILITIES if name not in allowed)
+def list_denied_capabilities(case: Case, check: CheckResult, mode: TestMode) -> tuple[str, ...]:
+    """Return those to deny in another run, or nothing if the result of the run in ``mode`` stands."""
+    limit = CAPABILITIES if case.capabilities is None else case.capabilities
+    denied = [n for n in CAPABILITIES if n not in limit or n in (*check.doubts, *mode.denied)]
+    is_misused = {*check.capabilities}.intersection(denied).difference(mode.denied)
+    return tuple(denied) if check.verdict is Verdict.OK and is_misused else ()
 
 
-def explain_denial(feedback: Feedback | None, used: Collection[str]) -> Feedback:
-    """Return the feedback on a program that fails once the capabilities that it has used are denied."""
-    advice = (
-        "it changes the test's values or files. Work on a copy"
-        if {*used} == {"changes"}
-        else "its results are objects with their own behavior. Return plain values"
+def explain_denial(passed: CheckResult, failed: CheckResult, mode: TestMode) -> Feedback:
+    """Return the feedback on a program that has passed, but has failed in a mode that denies capabilities.
+
+    Raises Invalid if that may be what the test means, which only a reference solution can tell.
+    """
+    cause, advice = (
+        ("it changes the test's values or files", "Work on a copy")
+        if {*passed.capabilities}.intersection(mode.denied) == {"changes"}
+        else ("its results are objects with their own behavior", "Return plain values")
     )
-    message = f"The program passes only because {advice}. {feedback.message if feedback else ''}"
+    if not mode.has_reference and "attack" not in passed.doubts:
+        raise Invalid(
+            f"The program passes only because {cause}, and so can decide the test. "
+            "If that is intended, run the test unisolated.",
+            field="test",
+        )
+    detail = failed.feedback.message if failed.feedback else ""
+    message = f"The program passes only because {cause}. {advice}. {detail}"
     return Feedback(check="test", message=message.strip()[:MAX_FEEDBACK_CHARS])
 
 
@@ -277,7 +285,9 @@ def _parse_report(output: bytes) -> tuple[str, list[str]]:
 
 def _grade(status: str, fields: list[str], verdict: Verdict) -> CheckResult:
     if status == "passed":
-        return CheckResult(verdict, capabilities=tuple(n for n in CAPABILITIES if n in fields))
+        used, doubts = (field.split(",") for field in [*fields, "", ""][:2])
+        capabilities = tuple(name for name in CAPABILITIES if name in used)
+        return CheckResult(verdict, capabilities=capabilities, doubts=tuple(doubts))
     if status == "invalid":
         raise Invalid(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
     texts = (text[:MAX_FEEDBACK_CHARS] for text in fields)

@@ -349,11 +349,11 @@ def _run_first_pass(
         if index in plan.hidden_indexes:  # the message quotes the test
             raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
         raise
-    if denied := function_tests.list_denied_capabilities(case, check):
-        used = {*check.capabilities} & {*denied}
-        result, check = run_pass(replace(mode, denied=denied))
-        if check.verdict is Verdict.WRONG_ANSWER:
-            result = replace(result, feedback=function_tests.explain_denial(check.feedback, used))
+    while denied := function_tests.list_denied_capabilities(case, check, mode):
+        passed, mode = check, replace(mode, denied=denied)
+        result, check = run_pass(mode)
+        if check.verdict is not Verdict.OK:
+            result = replace(result, feedback=function_tests.explain_denial(passed, check, mode))
     return result, check
 
 

@@ -26,7 +26,8 @@ FUNCTION_TEST_FILES = tuple(
     f"accord_{name}.py"
     for name in (
         *("values", "channel", "objects", "files", "program"),
-        *("analysis", "patches", "roles", "guards", "snapshots", "handles", "names", "tester"),
+        *("analysis", "flow", "patches", "roles", "guards", "snapshots", "handles", "names"),
+        "tester",
     )
 )
 STDIN_MEMFD_NAME = "/../dev/stdin"

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-def _words(text: str) -> frozenset[str]:
+def split_words(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-TEST_FRAMEWORKS = _words("unittest mock pytest _pytest doctest")
-ISOLABLE_MODULES = _words(
+TEST_FRAMEWORKS = split_words("unittest mock pytest _pytest doctest")
+ISOLABLE_MODULES = split_words(
     "__future__ _pytest base64 binascii bisect builtins calendar cmath codecs collections contextlib copy "
     "csv dataclasses datetime decimal difflib enum errno filecmp fnmatch fractions functools glob gzip "
     "hashlib heapq hmac io itertools json keyword math mock numbers numpy operator os pathlib platform "
@@ -29,7 +29,7 @@ ISOLABLE_MODULES = _words(
     "tarfile tempfile textwrap time traceback typing unicodedata unittest uuid zipfile zlib zoneinfo"
 )
 """What tests do with these either needs only values, or is passed on to the program."""
-_PROCESS_FEATURES = _words(
+_PROCESS_FEATURES = split_words(
     "dataclasses.asdict dataclasses.astuple dataclasses.fields dataclasses.is_dataclass "
     "dataclasses.replace decimal.getcontext decimal.localcontext decimal.setcontext numpy.errstate "
     "numpy.seterr numpy.shares_memory numpy.may_share_memory os.fork os.getpid os.pipe os.popen os.system "
@@ -44,42 +44,49 @@ _PROCESS_FEATURES = _words(
 
 A name with a leading dot is any attribute, parameter or keyword argument.
 """
-_PORTABLE_ATTRIBUTES = _words(
+_TABLE_FEATURES = split_words(
+    ".between .dtypes .duplicated .get_legend .get_lines .get_title .get_xlabel .get_xticklabels .get_ylabel "
+    ".iloc .is_monotonic_increasing .isin .isna .isnull .iterrows .loc .notna .notnull .nunique .value_counts"
+)
+"""With these, a test trusts pandas or Matplotlib without importing it."""
+_PORTABLE_ATTRIBUTES = split_words(
     "annotations bytes call cause context dict enter exit file getattr match_args matmul missing module name "
     "next notes post_init qualname slots stderr stdin stdout suppress_context version"
 ) | {name[2:-2] for kind in (int, list, set) for name in dir(kind)}
 """Other special attributes, such as ``__code__``, differ for a handle."""
 _PROCESS_STATE = ("os.environ", "os.getcwd", "pathlib.Path.cwd", "sys.path")
 """The program's changes to these do not reach the test."""
-_PROCESS_STATE_NAMES = _words("environ .environ getcwd .getcwd .cwd path .path")
-_WRITING_NAMES = _words("open .open .save .savetxt .write_bytes .write_text")
-_WRITING_METHODS, _READING_METHODS = (_words(f"{v}_text {v}_bytes") for v in ("write", "read"))
-_ARCHIVE_NAMES = _words("zipfile ZipFile tarfile TarFile")
-_STATEFUL_NAMES = _words("random np numpy set tempfile mkstemp")
+_PROCESS_STATE_NAMES = split_words("environ .environ getcwd .getcwd .cwd path .path")
+_WRITING_NAMES = split_words("open .open .save .savetxt .write_bytes .write_text")
+_WRITING_METHODS, _READING_METHODS = (split_words(f"{v}_text {v}_bytes") for v in ("write", "read"))
+_ARCHIVE_NAMES = split_words("zipfile ZipFile tarfile TarFile")
+_STATEFUL_NAMES = split_words("random np numpy set tempfile mkstemp")
 _RANDOM_MODULES = ("random", "np.random", "numpy.random")
-_VALUE_MODULES = _words("collections datetime decimal fractions numbers numpy pathlib typing uuid")
+_VALUE_MODULES = split_words(
+    "collections datetime decimal fractions numbers numpy pathlib typing uuid"
+)
 """A result is an instance of their classes, and of most built-in ones, just as in one process."""
-_UNMIRRORED_CLASSES = _words("classmethod enumerate filter map property staticmethod zip")
+_UNMIRRORED_CLASSES = split_words("classmethod enumerate filter map property staticmethod zip")
 _TYPE_CHECKS = ("isinstance", "issubclass", "IsInstance")
-_MIRRORED_ATTRIBUTES = _words(
+_MIRRORED_ATTRIBUTES = split_words(
     "builtins.input builtins.open builtins.print sys.argv sys.path sys.stderr sys.stdin sys.stdout"
 )
 _COMMON_IMPORTS = {
-    "collections": _words("ChainMap Counter OrderedDict defaultdict deque namedtuple"),
-    "copy": _words("copy deepcopy"),
-    "datetime": _words("date datetime time timedelta timezone"),
-    "decimal": _words("Decimal"),
-    "fractions": _words("Fraction"),
-    "math": _words("fabs inf isclose isnan pi"),
-    "numpy": _words("allclose array_equal isclose"),
-    "pathlib": _words("Path"),
-    "typing": _words("Any Callable Dict Iterable List Optional Set Tuple Union"),
+    "collections": split_words("ChainMap Counter OrderedDict defaultdict deque namedtuple"),
+    "copy": split_words("copy deepcopy"),
+    "datetime": split_words("date datetime time timedelta timezone"),
+    "decimal": split_words("Decimal"),
+    "fractions": split_words("Fraction"),
+    "math": split_words("fabs inf isclose isnan pi"),
+    "numpy": split_words("allclose array_equal isclose"),
+    "pathlib": split_words("Path"),
+    "typing": split_words("Any Callable Dict Iterable List Optional Set Tuple Union"),
 }
 """Names that tests use without importing them, because the program or a harness does."""
 _MODULE_ALIASES = {"np": "numpy"}
 STANDARD_MODULES = getattr(sys, "stdlib_module_names", ISOLABLE_MODULES) | {"numpy"}
 _BUILTIN_NAMES = frozenset(vars(builtins)) | {"__file__"}
-_BUILTIN_HELPERS = _words("abs all any isinstance len list print range round str type")
+_BUILTIN_HELPERS = split_words("abs all any isinstance len list print range round str type")
 _FIXTURE_PREFIXES = ("setup", "teardown", "pytest_")
 _DEFINITIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef, _ast.ClassDef)
 _ORDERINGS = (_ast.Lt, _ast.LtE, _ast.Gt, _ast.GtE)
@@ -109,7 +116,7 @@ def import_library_object(module: str, attribute: str) -> Any:
     return getattr(__import__(module), attribute) if attribute else __import__(module)
 
 
-def _walk(root: Any) -> Iterator[Any]:
+def walk(root: Any) -> Iterator[Any]:
     """Yield a node and all below it, parents first and in the order of the source, except constants."""
     stack = [root]
     while stack:
@@ -122,19 +129,19 @@ def _walk(root: Any) -> Iterator[Any]:
                 stack.append(getattr(node, field, None))
 
 
-def _dotted_name(node: Any) -> str:
+def dotted_name(node: Any) -> str:
     """Return ``a.b.c`` for that expression; with an empty first part if it does not start with a name."""
     if type(node) is _ast.Attribute:
-        return f"{_dotted_name(node.value)}.{node.attr}"
+        return f"{dotted_name(node.value)}.{node.attr}"
     return str(node.id) if type(node) is _ast.Name else ""
 
 
 def _root_name(node: Any) -> str:
-    return _dotted_name(node).partition(".")[0]
+    return dotted_name(node).partition(".")[0]
 
 
 def _is_test_class(node: Any) -> bool:
-    names = (node.name, *map(_dotted_name, node.bases)) if type(node) is _ast.ClassDef else ()
+    names = (node.name, *map(dotted_name, node.bases)) if type(node) is _ast.ClassDef else ()
     return any("Test" in name for name in names)
 
 
@@ -175,21 +182,21 @@ class Sources:
     def _add_nodes(self, owner: str, root: Any) -> None:
         uses, calls = self._uses.setdefault(owner, set()), self._calls.setdefault(owner, [])
         assertions: list[Any] = []
-        for node in _walk(root):
+        for node in walk(root):
             kind = type(node)
             if kind is _ast.Name:
                 (self.read if type(node.ctx) is _ast.Load else self.bound).add(node.id)
                 uses.add(node.id)
             elif kind is _ast.Call:
                 calls.append(node)
-                self.called.add(callee := _dotted_name(node.func))
+                self.called.add(callee := dotted_name(node.func))
                 uses.update(_list_call_uses(node, callee))
                 assertions += node.args if callee.startswith("self.assert") else ()
             elif kind is _ast.Assert:
                 assertions.append(node)
             elif kind is _ast.Attribute:
                 is_assigned = type(node.ctx) is not _ast.Load
-                uses.update((_dotted_name(node) + "=" * is_assigned, f".{node.attr}"))
+                uses.update((dotted_name(node) + "=" * is_assigned, f".{node.attr}"))
             elif kind is _ast.arg or kind is _ast.keyword:  # a fixture, or autouse
                 self._parameters.update([node.arg] * (kind is _ast.arg))
                 uses.update((f".{node.arg}", f".{node.arg}=" * (kind is _ast.keyword)))
@@ -300,6 +307,8 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
     )
     if is_feature or (tag == "asserts" and name in _PROCESS_STATE):
         return f"uses {name.strip('.=')}, which works only in the program's process"
+    if name in _TABLE_FEATURES:
+        return f"uses {name[1:]}, which it expects of a library's object and not of the program's"
     if tag == "reads":
         return "reads a Python file, which the program cannot give to an isolated test"
     if tag == "extends" and module == "enum":
@@ -316,8 +325,8 @@ def _describe_obstacle(tag: str, module: str, name: str) -> str:
 
 
 def _tag_names(tag: str, root: Any) -> list[str]:
-    nodes = (node for node in _walk(root) if type(node) in (_ast.Name, _ast.Attribute))
-    return [f"{tag} {_dotted_name(node)}" for node in nodes]
+    nodes = (node for node in walk(root) if type(node) in (_ast.Name, _ast.Attribute))
+    return [f"{tag} {dotted_name(node)}" for node in nodes]
 
 
 def _name_file(node: Any) -> str:
@@ -326,7 +335,7 @@ def _name_file(node: Any) -> str:
         return _name_file(node.right)
     if type(node) is _ast.Call and node.args:
         return _name_file(node.args[-1])
-    return str(node.value) if type(node) is _ast.Constant else _dotted_name(node)
+    return str(node.value) if type(node) is _ast.Constant else dotted_name(node)
 
 
 def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
@@ -348,7 +357,7 @@ def _list_file_accesses(call: Any, callee: str) -> list[tuple[str, bool]]:
 
 
 def _opens_file(node: Any) -> bool:
-    return type(node) is _ast.Call and bool(_list_file_accesses(node, _dotted_name(node.func)))
+    return type(node) is _ast.Call and bool(_list_file_accesses(node, dotted_name(node.func)))
 
 
 def _find_expected_file(calls: Iterable[Any]) -> str:
@@ -357,7 +366,7 @@ def _find_expected_file(calls: Iterable[Any]) -> str:
     read: set[str] = set()
     passed: set[str] = set()
     for call in calls:
-        accesses = _list_file_accesses(call, callee := _dotted_name(call.func))
+        accesses = _list_file_accesses(call, callee := dotted_name(call.func))
         for path, is_write in accesses:
             (written if is_write else read).add(path)
         if not accesses and not callee.startswith(("os.", "Path", "pathlib.", "str", "self.add")):
@@ -476,14 +485,14 @@ class TestPlan:
 
 
 def _list_names(root: Any) -> set[str]:
-    return {node.id for node in _walk(root) if type(node) is _ast.Name}
+    return {node.id for node in walk(root) if type(node) is _ast.Name}
 
 
 def _list_candidates(tree: Any, defined: Collection[str]) -> set[str]:
     """Return ``f`` for a test that ends with ``check(f)``, which names its entry point that way."""
     call: Any = getattr(tree.body[-1], "value", None) if tree.body else None
-    is_check = type(call) is _ast.Call and _dotted_name(call.func) in defined
-    return {*map(_dotted_name, call.args)} if is_check else set()
+    is_check = type(call) is _ast.Call and dotted_name(call.func) in defined
+    return {*map(dotted_name, call.args)} if is_check else set()
 
 
 def _find_unpassed_variable(tree: Any) -> str:
@@ -505,13 +514,13 @@ def _find_unpassed_variable(tree: Any) -> str:
 
 def is_asserting(tree: Any, line: int) -> bool:
     """Return whether a line belongs to a statement that checks something."""
-    statements = [n for n in _walk(tree) if isinstance(n, _ast.stmt) and spans(n, line)]
+    statements = [n for n in walk(tree) if isinstance(n, _ast.stmt) and spans(n, line)]
     return bool(statements) and not hasattr(statements[-1], "body") and _has_check(statements[-1])
 
 
 def may_suppress(tree: Any, line: int) -> bool:
     """Return whether a ``with`` block skips no check if it swallows an exception from one of its lines."""
-    blocks: list[Any] = [n for n in _walk(tree) if type(n) is _ast.With and spans(n, line)]
+    blocks: list[Any] = [n for n in walk(tree) if type(n) is _ast.With and spans(n, line)]
     rest = [node for block in blocks for node in block.body if node.end_lineno >= line]
     current = [node for node in rest if spans(node, line) and type(node) is not _ast.With]
     if not current or any(hasattr(node, "body") for node in current):
@@ -520,7 +529,7 @@ def may_suppress(tree: Any, line: int) -> bool:
         "open"
     }
     later = [node for node in rest if node.lineno > line]
-    has_calls = any(type(node) in (_ast.Call, _ast.Raise) for node in _walk(later))
+    has_calls = any(type(node) in (_ast.Call, _ast.Raise) for node in walk(later))
     return not _has_check(current) and (is_certain or not (has_calls or _has_check(later)))
 
 
@@ -529,27 +538,27 @@ def spans(node: Any, line: int) -> bool:
 
 
 def _has_check(root: Any) -> bool:
-    return any(type(n) is _ast.Assert or "assert" in _dotted_name(n).lower() for n in _walk(root))
+    return any(type(n) is _ast.Assert or "assert" in dotted_name(n).lower() for n in walk(root))
 
 
 def _name_random_function(node: Any) -> str:
     """Return the name of the function if a node calls one of a global random generator."""
-    module, _, name = _dotted_name(getattr(node, "func", None)).rpartition(".")
+    module, _, name = dotted_name(getattr(node, "func", None)).rpartition(".")
     return name if module in _RANDOM_MODULES and name != "default_rng" and name.islower() else ""
 
 
 def _list_descriptors(assignment: Any) -> set[str]:
     """Return ``fd`` for ``fd, path = mkstemp()``."""
-    is_opening = _dotted_name(getattr(assignment.value, "func", None)).endswith("mkstemp")
+    is_opening = dotted_name(getattr(assignment.value, "func", None)).endswith("mkstemp")
     return _list_names(getattr(assignment.targets[0], "elts", [])[:1]) if is_opening else set()
 
 
 def _is_ordered_set(node: Any) -> bool:
     """Return whether an expression is like ``list(set(words))``."""
-    callee, arguments = _dotted_name(getattr(node, "func", None)), getattr(node, "args", None)
+    callee, arguments = dotted_name(getattr(node, "func", None)), getattr(node, "args", None)
     is_ordering = callee in ("list", "tuple") or callee.endswith(".join")
     return is_ordering and any(
-        _dotted_name(getattr(a, "func", None)) == "set" for a in arguments or ()
+        dotted_name(getattr(a, "func", None)) == "set" for a in arguments or ()
     )
 
 
@@ -581,13 +590,13 @@ class _RoleFinder:
         """What the test expects to have in common with the program."""
 
     def visit(self, tree: Any, called: Collection[str]) -> None:
-        nodes = list(_walk(tree))
+        nodes = list(walk(tree))
         for node in nodes:
             kind = type(node)
             if kind is _ast.arg and node.arg in called:  # as in check(candidate)
                 self._result_variables.add(node.arg)
             elif kind is _ast.Assign:
-                names = [_dotted_name(target) for target in _walk(node.targets)]
+                names = [dotted_name(target) for target in walk(node.targets)]
                 self._values.update(dict.fromkeys(names, node.value))
                 self._result_variables.update(names if self._has_result(node.value) else ())
             elif kind is _ast.Assert or kind is _ast.Expr:  # a helper may assert
@@ -600,7 +609,7 @@ class _RoleFinder:
                     node.attr
                 )
             elif kind is _ast.Call and _root_name(node.func) in self._program_names:
-                self.inputs.update(map(_root_name, _walk([node.args, node.keywords])))
+                self.inputs.update(map(_root_name, walk([node.args, node.keywords])))
         uses = [node for node in nodes if type(node) is _ast.Name and node.id in self._functions]
         other_uses = {node.id for node in uses if id(node) not in self._checking_uses}
         self.checkers = {node.id for node in uses} - other_uses
@@ -630,7 +639,7 @@ class _RoleFinder:
     def _has_result(self, root: Any, other_than: str = "") -> bool:
         """Return whether an expression depends on what a function or a method of the program returns."""
         sources = self._result_variables | self._functions - {other_than}
-        for node in _walk(root):
+        for node in walk(root):
             is_method = type(node) is _ast.Attribute and type(node.value) is _ast.Call
             if is_method and _root_name(node.value.func) in self._program_names:
                 return True
@@ -639,13 +648,13 @@ class _RoleFinder:
         return False
 
     def _mark(self, call: Any) -> None:
-        self._checking_uses.update(map(id, _walk(call.func)))
+        self._checking_uses.update(map(id, walk(call.func)))
 
     def _visit_condition(self, node: Any) -> None:
         """Mark the calls whose truth decides a condition."""
         parts, node = [], self._expand(node)
         if type(node) is _ast.Call:
-            callee = _dotted_name(node.func)
+            callee = dotted_name(node.func)
             if _root_name(node.func) in self._functions:
                 if self._has_result([node.args, node.keywords], _root_name(node.func)):
                     self._mark(node)
@@ -668,12 +677,12 @@ class _RoleFinder:
                 self._visit_condition(part)
 
     def _note_compared(self, operands: Iterable[Any]) -> None:
-        callees = {_dotted_name(getattr(node, "func", None)) for node in operands}
+        callees = {dotted_name(getattr(node, "func", None)) for node in operands}
         self.compared_classes |= callees & self._program_names - self._functions
 
     def _visit_comparison(self, actual: Any, expected: Any) -> None:
         """Mark a call that makes the expected value, and one that prepares the actual value likewise."""
-        callee = _dotted_name(actual.func) if type(actual) is _ast.Call else ""
+        callee = dotted_name(actual.func) if type(actual) is _ast.Call else ""
         if not _list_names(expected):
             if callee and _list_names(actual.args) <= _BUILTIN_NAMES:
                 self.tested_names.add(callee)
@@ -684,8 +693,8 @@ class _RoleFinder:
         sides = self._expand(actual), (expected := self._expand(expected))
         if any(map(_is_ordered_set, sides)):
             self.shared_state = "the order of a set"
-        elif any(map(_name_random_function, _walk(sides[0]))) and not self._has_result([*sides]):
-            is_drawn = ("random" in _dotted_name(node) for node in _walk(expected))
+        elif any(map(_name_random_function, walk(sides[0]))) and not self._has_result([*sides]):
+            is_drawn = ("random" in dotted_name(node) for node in walk(expected))
             self.shared_state = (
                 "the random generator's state" if any(is_drawn) else self.shared_state
             )
@@ -693,5 +702,5 @@ class _RoleFinder:
             self._visit_condition(actual)
         elif type(expected) is _ast.Call and self._has_result(actual, _root_name(expected.func)):
             self._mark(expected)
-            if callee == _dotted_name(expected.func):
+            if callee == dotted_name(expected.func):
                 self._mark(actual)

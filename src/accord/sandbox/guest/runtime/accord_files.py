@@ -171,6 +171,11 @@ class SharedFiles:
         return True
 
 
+def has_content(path: str) -> bool:
+    """Return False for an empty file, which a test creates only to have it filled."""
+    return not S_ISREG(_mode_of(path)) or lstat(path).st_size > 0
+
+
 def _mode_of(path: str) -> int:
     try:
         return lstat(path).st_mode

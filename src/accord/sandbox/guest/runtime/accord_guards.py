@@ -43,6 +43,7 @@ _FUNCTIONS = {
 }
 _DIFFERENCES = frozenset(f"__{p}{name}__" for name in ("sub", "and", "xor") for p in ("", "r", "i"))
 """With these, tests measure how far a result is from the expected value."""
+_UPDATES = frozenset(name for name in objects.ARITHMETIC_METHODS if name[2] == "i")
 TEXT_METHODS = frozenset(("__str__", "__repr__", "__format__"))
 _ACTIONS = ("__missing__", "__setitem__", "__delitem__", "__enter__")
 _CONVERSIONS = ("__index__", "__float__", "__int__", "__complex__", "__fspath__", "__array__")
@@ -50,7 +51,6 @@ _UNARY_METHODS = objects.NUMERIC_METHODS | {*_CONVERSIONS, "__invert__", "__byte
 _OPAQUE_USES = objects.ARITHMETIC_METHODS | {"__str__", "__repr__", "=="}
 """These take no answer from an object. ``==`` stands for being equal to another object."""
 _LISTING_METHODS = ("items", "keys", "values", "copy", "tolist", "flatten", "ravel", "most_common")
-_STATEFUL_METHODS = frozenset((*dir(list), *dir(dict), *dir(set), "send", "throw", "read", "write"))
 _DECOY_NUMBERS = (-(10**30), 10**30)
 
 
@@ -112,6 +112,9 @@ class Guards:
         self.disputes: list[Dispute] = []
         self.capabilities: set[str] = set()
         """Those that the program has used. ``core.model.result`` defines them."""
+        self.expects_objects = False
+        """Whether the test has used a result in a way that no snapshot can serve."""
+        self._has_used_library = False
         self.open_callbacks = 0
         """The functions of the tests that the program is waiting for."""
         self._open_questions = 0
@@ -130,6 +133,17 @@ class Guards:
         self._discerning_classes: set[tuple[type, str]] = set()
         self._ended: set[int] = set()
         """The ids of the iterators that have raised StopIteration."""
+
+    def take_expectation(self) -> bool:
+        """Return and forget ``expects_objects``, unless the test also trusts a library's object."""
+        is_expected = self.expects_objects and not self._has_used_library
+        self.expects_objects = self._has_used_library = False
+        return is_expected
+
+    def _note_expectation(self, handle: Any) -> None:
+        if not self.roles.is_constructed(handle):
+            self.expects_objects = True
+            self._has_used_library |= self.roles.is_of_library(handle)
 
     def forget(self) -> None:
         """Let objects change, because the test has acted. The program cannot bring that about."""
@@ -154,6 +168,8 @@ class Guards:
             self.capabilities.add("objects")
         if name in ("__eq__", "__ne__"):
             return self._test_equality(question)
+        if name in _ACTIONS or name in _UPDATES or self.roles.is_expected(handle):
+            self._note_expectation(handle)
         self.roles[handle].uses.add("__str__" if name == "__format__" and not args[0] else name)
         if name in _ACTIONS:
             return self._peer.request("special", handle, name, *args)
@@ -205,23 +221,28 @@ class Guards:
         is_override = hasattr(objects.find_native_base(type(handle)), name)
         if (callable(value) or is_override) and not self.roles.is_constructed(handle):
             self.capabilities.add("objects")
+        is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
+        is_own_method = callable(value) and not (is_check or is_override)
+        if is_own_method or (callable(value) and self.roles.is_expected(handle)):
+            self._note_expectation(handle)
         if self.roles.is_built(handle) or name[0].isupper():
             return value
         if not callable(value):
-            return self._hold(self._pose(handle, name), ("attribute", name), value)
+            is_field = self.roles.is_expected(handle)  # read_attribute has looked at it
+            return (
+                value
+                if is_field
+                else self._hold(self._pose(handle, name), ("attribute", name), value)
+            )
         is_imitation = name in self.roles.passed_attributes
         return (self._guard_imitation if is_imitation else self._guard_method)(handle, name, value)
 
     def _guard_method(self, handle: Any, name: str, method: Any) -> Any:
         is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
-        is_of_library = self.roles.is_of_library(handle) and name not in _STATEFUL_METHODS
-        is_of_library &= not defines(method, "__getitem__")  # an indexer, such as iloc
-        if not (is_check or is_of_library) or self.roles.is_expected(handle):
+        if not is_check or self.roles.is_expected(handle):
             return method
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            if not (is_check or args or kwargs):
-                return method()
             ask = lambda *a: self._watch(handle, lambda: method(*a[: len(args)], **kwargs))  # noqa: E731
             question = _Question(handle, name, (*args, *kwargs.values()), ask)
             if name in _LISTING_METHODS and not question.args:
@@ -499,7 +520,7 @@ class Guards:
             result = self._audit(
                 question, computed, is_attack=is_check and type(question.args[0]) is not int
             )
-        if result is handle and question.name[2] == "i":
+        if result is handle and question.name in _UPDATES:
             self.forget()
         return result
 
@@ -532,6 +553,7 @@ class Guards:
 
     def _act(self, question: _Question) -> Any:
         self.forget()
+        self._note_expectation(question.handle)
         return question.ask(*question.args)
 
     # -- reading -----------------------------------------------------------------------------

@@ -22,7 +22,8 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime import accord_roles as roles
     from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
-    from accord.sandbox.guest.runtime.accord_files import SharedFiles
+    from accord.sandbox.guest.runtime.accord_files import SharedFiles, has_content
+    from accord.sandbox.guest.runtime.accord_flow import ExpectedValues
     from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
     from accord.sandbox.guest.runtime.accord_snapshots import Snapshots
@@ -38,7 +39,8 @@ else:
     import accord_objects as objects
     import accord_roles as roles
     from accord_channel import NotIsolable, list_writable_dirs
-    from accord_files import SharedFiles
+    from accord_files import SharedFiles, has_content
+    from accord_flow import ExpectedValues
     from accord_guards import Dispute, Guards
     from accord_patches import Patches
     from accord_snapshots import Snapshots
@@ -132,7 +134,7 @@ class Program(objects.Peer):
         self._library_path = sys.path[:]
         self._denied, self._guards = denied, Guards(self)
         if "objects" in denied:
-            self._guards = Snapshots(self)
+            self._guards = Snapshots(self, may_change="changes" not in denied)
             self.forwarded_methods += "__eq__", "__ne__", "__hash__", "__bool__", "__str__"
         self.codec.check_attribute, self.codec.note_change = (
             self._check_attribute,
@@ -140,6 +142,10 @@ class Program(objects.Peer):
         )
         self.sees_changes = True
         """False if the test keeps no value in a variable."""
+        self.expected_values = ExpectedValues(self._parse, self._is_own)
+        self._changed: list[Any] = []
+        """The containers and objects that the program has changed during the current request."""
+        self._doubts: set[str] = set()
         self._old_states: dict[int, tuple[Any, dict[str, Any]]] = {}
         """If changes are denied, the tests' objects that the current call has changed, by id."""
         self.roles = self._guards.roles
@@ -209,12 +215,18 @@ class Program(objects.Peer):
     def take_disputes(self) -> list[Dispute]:
         """Return and forget the reasons not to trust the test so far, if it has passed."""
         disputes, self._guards.disputes = self._guards.disputes, []
-        return [dispute for dispute in disputes if not dispute.is_settled()]
+        unsettled = [dispute for dispute in disputes if not dispute.is_settled()]
+        self._guards.expects_objects |= len(unsettled) < len(disputes)
+        return unsettled
 
-    def take_capabilities(self) -> set[str]:
-        """Return and forget those that the program has used."""
-        used, self._guards.capabilities = self._guards.capabilities, set()
-        return used
+    def take_capabilities(self) -> tuple[set[str], set[str]]:
+        """Return and forget those that the program has used, and those that the test gives no reason for.
+
+        The latter has "attack" too if the program has emptied what an expected value is computed from.
+        """
+        guards, doubts = self._guards, self._doubts
+        used, guards.capabilities, self._doubts = guards.capabilities, set(), set()
+        return used, doubts if guards.take_expectation() else doubts | {"objects"}
 
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
@@ -247,6 +259,8 @@ class Program(objects.Peer):
             self._note_arrivals(value, operation, *args)
         if self._old_states and not (self._guards.open_callbacks or self.is_decoding):
             self._restore_objects(value)
+        if self._changed and not self.is_decoding:
+            self._review_changes()
         is_next = operation == "special" and args[1] == "__next__"
         if operation != "call":
             self.codec.check_loops(change_count)
@@ -264,10 +278,20 @@ class Program(objects.Peer):
         raise error
 
     def _note_rewritten_results(self, start: int) -> None:
-        """Only a method that the test calls may change a subclass of a container unnoticed."""
-        changed = (container for container, _, _ in self.codec.overwritten[start:])
-        if any(objects.is_handle(c) and not self.roles.is_built(c) for c in changed):
-            self._guards.capabilities.add("changes")
+        """Only a method that the test calls may change a result that it is reading."""
+        for container, _, items in self.codec.overwritten[start:]:
+            is_result = objects.is_handle(container) and not self.roles.is_built(container)
+            if is_result or any(objects.is_handle(i) and not self.roles[i].is_built for i in items):
+                self._guards.capabilities.add("changes")
+                self._doubts.add("changes")
+
+    def _review_changes(self) -> None:
+        changed, self._changed = self._changed, []
+        if "changes" not in self._doubts and (
+            dependencies := self.expected_values.select_dependencies(changed)
+        ):
+            is_emptied = any(type(v) in (list, dict, set) and not v for v in dependencies)
+            self._doubts.update(["changes", *["attack"] * is_emptied])
 
     def _note_arrivals(self, result: Any, operation: str, target: Any, *args: Any) -> None:
         """The same request may return an object again, because the test then expects the same of it."""
@@ -323,6 +347,7 @@ class Program(objects.Peer):
         """Return the value of a field, which the guards never see. Raises if it poses as a method."""
         if callable(value):
             self._guards.capabilities.add("objects")
+            self._guards.expects_objects = True
             is_check = name in CHECKING_METHODS or name.startswith("assert_")
             if is_check or "objects" in self._denied:
                 raise AssertionError(
@@ -415,9 +440,12 @@ class Program(objects.Peer):
 
     def _locate(self, place: Any) -> tuple[Any, int]:
         """Return the syntax tree and the line for an entry of a traceback. A library's tree is empty."""
-        if (path := place.tb_frame.f_code.co_filename) not in self._trees:
-            self._trees[path] = analysis.parse(self.sources.get(path, b""), path)
-        return self._trees[path], place.tb_lineno or 0
+        return self._parse(place.tb_frame.f_code.co_filename) or [], place.tb_lineno or 0
+
+    def _parse(self, path: str) -> Any:
+        if path in self.sources and path not in self._trees:
+            self._trees[path] = analysis.parse(self.sources[path], path)
+        return self._trees.get(path)
 
     def _check_error(self, error: Any, *, is_next: bool) -> BaseException:
         """Return the exception to raise for one of the program's."""
@@ -499,6 +527,7 @@ class Program(objects.Peer):
             return
         if "changes" not in self._denied or is_plain(target):
             self._guards.capabilities.add("changes")
+            self._changed.append(target)
         elif type(state := getattr(target, "__dict__", None)) is dict and not _is_mock(target):
             self._old_states.setdefault(id(target), (target, state.copy()))
 
@@ -525,6 +554,8 @@ class Program(objects.Peer):
                 if "changes" in self._denied:
                     return
                 self._guards.capabilities.add("changes")
+                if has_content(args[0]) and self.expected_values.depend_on_files():
+                    self._doubts.add("changes")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:
                 self._files.apply(*args)

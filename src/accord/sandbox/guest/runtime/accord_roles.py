@@ -57,7 +57,7 @@ class Roles:
         self.arrivals: list[Any] = []
         """The handles, in the order in which they came."""
         self.known_packages: Collection[str] | None = None
-        """The program's and the standard library's, if a reference solution decides on disputes."""
+        """Those whose objects a test may be meant for, if a reference solution decides on disputes."""
         self.passed_attributes: set[str] = set()
         """Those of the tests' own objects that the program has got. A result may pose as one of them."""
 
@@ -76,9 +76,7 @@ class Roles:
 
     def note_attribute(self, handle: Any, name: str) -> None:
         """Take an attribute that the test needs the object to have."""
-        if not (
-            self.is_of_library(handle) or self[handle].is_aliased or name in self.passed_attributes
-        ):
+        if not (self[handle].is_aliased or name in self.passed_attributes):
             self[handle].attributes.add(name)
 
     def note_built(self, handle: Any, *, is_computed: bool = False) -> None:

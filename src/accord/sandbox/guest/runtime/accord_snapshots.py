@@ -44,10 +44,11 @@ class _Stream:
 
 
 class Snapshots(guards.Guards):
-    """Only the objects that the test has built stay live."""
+    """Only the objects that the test has built stay live. With ``may_change``, collections can change."""
 
-    def __init__(self, peer: objects.Peer) -> None:
+    def __init__(self, peer: objects.Peer, *, may_change: bool) -> None:
         super().__init__(peer)
+        self._may_change = may_change
         self._snapshots: dict[int, Any] = {}
         self._truths: dict[int, bool] = {}
         """For the objects that are like no plain value."""
@@ -143,10 +144,11 @@ class Snapshots(guards.Guards):
             return value
         # If only this one were taken, the program would learn which of its results the test picks.
         while self.roles.arrivals and not self._open_questions:
-            handle = self.roles.arrivals.pop()
-            if (key := ("snapshot", id(handle))) not in self._views:  # until the test acts again
-                self._views[key] = None
-                self._renew_snapshot(handle)
+            self._renew_snapshot(self.roles.arrivals.pop())
+        if self._may_change and not self._open_questions:
+            if self._peer.codec.has_changes():  # it may wrap that container
+                self.forget()
+            self._renew_snapshot(value)
         self._take_snapshot(value)
         snapshot = self._snapshots[id(value)]
         if not guards.has_content(value):
@@ -157,7 +159,9 @@ class Snapshots(guards.Guards):
 
     def _renew_snapshot(self, handle: Any) -> None:
         """A collection that the program returns again may have changed, as a list could."""
-        old = self._snapshots.get(id(handle))
+        if (key := ("snapshot", id(handle))) in self._views:  # until the test acts again
+            return
+        self._views[key], old = None, self._snapshots.get(id(handle))
         if isinstance(old, (list, dict, set, _Stream)) and id(handle) not in self._changed:
             del self._snapshots[id(handle)]
         self._take_snapshot(handle)

@@ -2,9 +2,9 @@
 
 The arguments are the options, the test's path, the program's modules and its entry points (all joined by
 commas), and the test's own arguments. The report is ``REPORT_START``, then status, message, location,
-expected and actual, separated by NUL. After a pass, the capabilities that the program has used follow the
-status. It goes to standard error, which the test does not get, or without isolation to standard output.
-``core.grading.function_tests`` reads it.
+expected and actual, separated by NUL. After a pass, the two results of ``Program.take_capabilities`` follow
+the status, each joined by commas. It goes to standard error, which the test does not get, or without
+isolation to standard output. ``core.grading.function_tests`` reads it.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, NotIsolable
+    from accord.sandbox.guest.runtime.accord_flow import find_untested_names
     from accord.sandbox.guest.runtime.accord_handles import Program
     from accord.sandbox.guest.runtime.accord_names import IsolatedNames
 else:
     import accord_analysis as analysis
     from accord_channel import ChannelBroken, NotIsolable
+    from accord_flow import find_untested_names
     from accord_handles import Program
     from accord_names import IsolatedNames
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from types import TracebackType
     from typing import Any, NoReturn
 
@@ -46,6 +47,8 @@ _VERIFIED_MARK = b"__isolation_verified__ = True"
 _DENIAL_PREFIX = "deny_"
 _PREPARE_NAME = "__before_program__"
 """An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
+_BASE_PACKAGES = "_io builtins collections contextlib functools itertools queue types".split()
+"""Programs return their objects in place of their own."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
 _COMPILE_ERRORS = (OSError, SyntaxError, ValueError, RecursionError, ImportError)
 _MAX_VALUE_CHARS = 120
@@ -302,7 +305,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
             _VERIFIED_MARK in source or bool(arguments.denied),
         )
         plan = analysis.TestPlan(test.tree, helpers, arguments.entry_points)
-        if not is_verified and (obstacle := _find_obstacle(plan, arguments.modules, files)):
+        if not is_verified and (obstacle := _find_obstacle(test, plan, arguments, files)):
             return "not_isolable", obstacle
         code = test.compile()
     except _COMPILE_ERRORS as error:
@@ -322,32 +325,38 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
     program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
-        program.roles.known_packages = {*analysis.STANDARD_MODULES, *arguments.modules}
+        program.roles.known_packages = {*_BASE_PACKAGES, *arguments.modules}
+    program.expected_values.program_names = plan.program_names | plan.builtins_under_test
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
     try:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
-    used = program.take_capabilities()
+    disputes = program.take_disputes()
+    used, doubts = program.take_capabilities()
     if "changes" in used & arguments.denied:
         failure = failure or AssertionError("the program has changed a value of the test")
-    if program.failure is None and (fields := _settle(program, failure, has_reference)):
+    if program.failure is None and (fields := _settle(program, disputes, failure, has_reference)):
         program.close(with_traceback=False)
         return fields
     fields = _finish_isolated(program, test, failure, is_verified=is_verified)
-    return (*fields, *sorted(used)) if fields[0] == "passed" else fields
+    return (
+        (*fields, ",".join(used - arguments.denied), ",".join(doubts))
+        if fields[0] == "passed"
+        else fields
+    )
 
 
 def _settle(
-    program: Program, failure: BaseException | None, has_reference: bool
+    program: Program, disputes: list[Any], failure: BaseException | None, has_reference: bool
 ) -> tuple[str, ...]:
     """Return the report's fields if the test's outcome is disputed.
 
     If the reference solution causes a dispute, the test is not isolated. So one here is the program's doing.
     Without a reference, it may be what the test is meant to do, and only an evident attack gets a verdict.
     """
-    disputes = program.take_disputes() if failure is None else []
+    disputes = disputes if failure is None else []
     calls = program.last_call, program.last_result
     try:
         if not has_reference:
@@ -360,10 +369,20 @@ def _settle(
     return ("failed", f"The test {disputes[0].reason}.") if disputes and failure is None else ()
 
 
-def _find_obstacle(plan: analysis.TestPlan, modules: Sequence[str], files: dict[str, bytes]) -> str:
+def _find_obstacle(
+    test: Test, plan: analysis.TestPlan, arguments: _Arguments, files: dict[str, bytes]
+) -> str:
     own_modules = {path.partition("/")[0].partition(".")[0] for path in files}
     trees = [analysis.parse(source, path) for path, source in files.items()]
-    return plan.find_obstacle(modules, own_modules, trees)
+    if obstacle := plan.find_obstacle(arguments.modules, own_modules, trees):
+        return obstacle
+    is_open = not arguments.entry_points and len(plan.program_names) > 1
+    if names := sorted(find_untested_names(test.tree, plan.program_names) if is_open else ()):
+        return (
+            f"takes {' and '.join(names)} from the program, which could then choose the expected "
+            "value. Define or import helpers in the test, or set entry_points, to keep it isolated"
+        )
+    return ""
 
 
 def _finish_isolated(
