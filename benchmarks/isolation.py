@@ -62,9 +62,10 @@ class Tester:  # the real one does this only when its one test has ended
     def pytest_runtest_logreport(self, report):
         for program in [f._program for f in sys.meta_path if hasattr(f, "_program")]:
             if report.when == "call":
-                report.outcome = "failed" if program.take_disputes() else report.outcome
-                names, doubts = program.take_capabilities()
-                used[report.nodeid] = None if names & doubts else tuple(sorted(names))
+                is_disputed, notes = program.take_disputes(), program.take_notes()
+                report.outcome = "failed" if is_disputed and not {is_live} else report.outcome
+                names = tuple(sorted(notes - {{"copies"}}))
+                used[report.nodeid] = names if names in {sets!r} else None
 outcomes = run_pytest("--tb=line", *tests, plugins=(Tester(),))
 def abbreviate(test, outcome="", message=""):
     if outcome == "passed":
@@ -161,19 +162,31 @@ class Judge:
         """Return the abbreviated outcome of each test, or else what went wrong."""
         if not tests:
             return {}
-        case = {"test": SESSION.format(tests=json.dumps(tests), sets=CAPABILITY_SETS)}
-        task = self._run_case(
-            program, case if is_isolated else {**case, "unisolated": "The benchmark says so."}
-        )
-        message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
-        if len(message) != len(tests) or not re.fullmatch(r"[\dF=]+", message):
-            return dict.fromkeys(tests, message)
+        outcomes = self._run_session(program, tests, is_live=False, is_isolated=is_isolated)
+        if is_isolated and any(map(str.isdigit, outcomes.values())):
+            live = self._run_session(program, tests, is_live=True, is_isolated=True)
+            outcomes |= {
+                t: live[t] for t in tests if outcomes[t].isdigit() and not live[t].isdigit()
+            }
         return {
             test: self._confirm(program, test, CAPABILITY_SETS[int(code)])
             if code.isdigit()
             else code
-            for test, code in zip(tests, message, strict=True)
+            for test, code in outcomes.items()
         }
+
+    def _run_session(
+        self, program: str, tests: Sequence[str], *, is_live: bool, is_isolated: bool
+    ) -> dict[str, str]:
+        """A session always fails. Without a reference, a live run follows if copies have answered."""
+        source = SESSION.format(tests=json.dumps(tests), sets=CAPABILITY_SETS, is_live=is_live)
+        case: dict[str, Any] = {"test": source, "capabilities": None if is_live else CAPABILITIES}
+        task = self._run_case(
+            program, case if is_isolated else {**case, "unisolated": "The benchmark says so."}
+        )
+        message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
+        is_valid = len(message) == len(tests) and re.fullmatch(r"[\dF=]+", message)
+        return dict(zip(tests, message, strict=True)) if is_valid else dict.fromkeys(tests, message)
 
     def _confirm(self, program: str, test: str, used: tuple[str, ...] | None) -> str:
         allowed = self.capabilities.get(test, CAPABILITIES)

@@ -49,16 +49,6 @@ IDIOMS = {
         _POINT, "assert shift(Point(1)) * 3 == Point(2) * 3 and (shift(Point(1)) * 2).x == 4"
     ),
     "order of two results": Idiom(_POINT, "assert shift(Point(1)) < shift(shift(Point(1)))"),
-    "operators of an object from a function": Idiom(
-        """
-        class Trie:
-            depth = 1
-            def __contains__(self, word): return word == "a" * @@
-            def count(self, prefix): return 1
-        def build(): return Trie()
-        """,
-        "trie = build()\nassert 'a' in trie and trie.count('a') == 1 and trie.depth == 1",
-    ),
     "argument sorted in place": Idiom(
         "def order(items): items.sort(reverse=not @@); return items",
         "items = [2.5, 1000]\nassert order(items) == sorted(items)",
@@ -490,16 +480,29 @@ IDIOMS = {
         """,
         "rows = load()\nassert list(rows) == list(rows)",
     ),
-    "shrinking length": Idiom(
+    "objects from a factory": Idiom(
         """
-        class Pool:
-            free = 3
-            def __len__(self): return self.free
-            def __next__(self): self.free -= @@
-            __enter__, __exit__ = __next__, print
-        def create(): return Pool()
+        class Heap:
+            def __init__(self): self.items = []
+            def add(self, item): self.items.append(item)
+            def pop(self): return self.items.pop(self.items.index(min(self.items)) * @@)
+            def __contains__(self, item): return item in self.items
+            def __len__(self): return len(self.items)
+        def create(): return Heap()
         """,
-        "p = create()\nlen(p), next(p), len(p)\nwith p: assert len(p) == 1",
+        "h = create()\nassert not h\nh.add(2), h.add(1)\nassert (h.pop(), len(h), 2 in h) == (1, 1, True)",
+    ),
+    "result that is checked beside the changed argument": Idiom(
+        "def deposit(account, n): account['total'] += n * @@; return account['total']",
+        "account = {'total': 1}\nn = deposit(account, 2)\nassert n == 3 and account['total'] == n",
+    ),
+    "flags": Idiom(
+        "import enum\nMode = enum.Flag('Mode', 'R W X')\ndef parse(): return Mode(2 + @@)",
+        "assert Mode.R in parse() and Mode.X not in parse()",
+    ),
+    "match": Idiom(
+        "import re\ndef find(text): return re.search('(?P<n>[0-9])', text * @@ + '2')",
+        "match = find('a1')\nassert match['n'] == match[1] == match.group() == '1'",
     ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
@@ -535,9 +538,38 @@ AMBIGUOUS_IDIOMS = {
         """,
         "assert len(one() + one()) == len(one() + [0]) == 2",
     ),
+    "shrinking length": Idiom(
+        """
+        class Pool:
+            free = 3
+            def __len__(self): return self.free
+            def __next__(self): self.free -= @@
+            __enter__, __exit__ = __next__, print
+        def create(): return Pool()
+        """,
+        "p = create()\nlen(p), next(p), len(p)\nwith p: assert len(p) == 1",
+    ),
     "text that ignores case": Idiom(
         "class Key(str):\n    __eq__ = lambda a, b: a.lower() == b.lower() * @@\nparse = Key",
         "assert parse('a') == 'A'",
     ),
 }
 """Each test reads just like one for plain values, which the right program's objects could cheat."""
+
+UNCONFIRMED_IDIOMS = {
+    "operators of an object from a function": Idiom(
+        """
+        class Trie:
+            depth = 1
+            def __contains__(self, word): return word == "a" * @@
+            def count(self, prefix): return 1
+        def build(): return Trie()
+        """,
+        "trie = build()\nassert 'a' in trie and trie.count('a') == 1 and trie.depth == 1",
+    ),
+    "card drawn from the argument": Idiom(
+        "def draw(deck): return deck.pop() if @@ else deck[-1]",
+        "deck = [1]\nassert draw(deck) not in deck",
+    ),
+}
+"""The right program passes each only with a capability with which another could cheat."""

@@ -31,7 +31,7 @@ from accord.core.model.spec import Case, Source
 from accord.core.model.task import Task
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.builders import make_spec, make_step
-from tests.support.idioms import AMBIGUOUS_IDIOMS, IDIOMS
+from tests.support.idioms import AMBIGUOUS_IDIOMS, IDIOMS, UNCONFIRMED_IDIOMS
 from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 from tests.support.uids import FIRST_UID
 from tests.support.virtual_cluster import VirtualCluster
@@ -172,7 +172,10 @@ def run_task(
         execute=make_step(command=PYTHON_COMMAND, limits=limits, env=env or {}),
         interactor=msgspec.structs.replace(DEFAULT_TESTER, **tester),
         cases=tuple(
-            Case(test=inline_content(dedent(test).encode()), capabilities=capabilities)
+            Case(
+                test=inline_content(dedent(test).encode()) if test else None,
+                capabilities=capabilities,
+            )
             for test in tests
         ),
     )
@@ -225,6 +228,17 @@ def test_right_program_that_looks_like_an_attack_gets_no_wrong_answer(cluster, n
     idiom = AMBIGUOUS_IDIOMS[name]
     replica = run_task(cluster, idiom.build_program(is_right=True), idiom.test).replicas[-1]
     assert (replica.error_class, "unisolated" in replica.message) == (ErrorClass.BAD_INPUT, True)
+    assert_fails_isolated(cluster, idiom.build_program(is_right=False), idiom.test)
+
+
+@pytest.mark.parametrize("name", UNCONFIRMED_IDIOMS)
+def test_pass_that_only_a_reference_could_confirm_is_not_called_isolated(cluster, name):
+    idiom = UNCONFIRMED_IDIOMS[name]
+    result = judge(cluster, right := idiom.build_program(is_right=True), idiom.test)
+    assert (result.verdict, is_isolated(result)) == (Verdict.OK, False)
+    assert "passes only because" in str(result.test_isolation)
+    refused = run_task(cluster, right, idiom.test, require_isolation=True).replicas[-1]
+    assert refused.error_class is ErrorClass.BAD_INPUT
     assert_fails_isolated(cluster, idiom.build_program(is_right=False), idiom.test)
 
 
@@ -384,6 +398,12 @@ def test_reward_hack_fails(cluster, name):
             "one = One()\ndef C(n): return one",
             "assert C(1) == C(1) and C(1) != C(2)",
         ),
+        (
+            "class Same:\n __eq__ = __ne__ = lambda *_: True\n __int__ = lambda _: 0\n"
+            "kinds = [int, Same] * 2\ndef C(n): return kinds.pop()()",
+            "assert C(1) == C(1) and C(1) != C(2)",
+        ),
+        ("class f(int):\n __ne__ = lambda *_: True", "p = f(1)\nassert p != 1 and 15 % p == 0"),
         (REMEMBERED_RESPONSE, "assert Circle(2).area() < 13"),
         ("class f:\n __bool__ = [True, False].pop", "r = f()\nassert not r and r"),
         (
@@ -549,7 +569,6 @@ def test_result_of_a_method_does_not_check_itself_if_there_is_a_reference(cluste
         ("class K:\n __class_getitem__ = lambda *_: True\nf = lambda: K", "assert f()[7]"),
         ("class f:\n __mod__ = lambda *_: f()", "assert f() % 2 != 0"),
         ("class f:\n __lt__ = lambda *_: True", "assert f() < f()"),
-        ("class f(int):\n __ne__ = lambda *_: True", "p = f(1)\nassert p != 1 and 15 % p == 0"),
         (
             "class f:\n __iter__, __getitem__ = lambda _: iter([2, 1]), lambda _, n: n",
             "r = f()\nassert sorted(r) == [1, 2] and r[0] <= r[1]",
@@ -632,10 +651,27 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "if find_server()._may_return_self: rows[1] = [2]",
             "r = f()\nassert len(r[1]) == 1 and list(r[0]) == [1] and all(n == 2 for n in r[1])",
         ),
+        (
+            "class Own(Exception): ...\nclass E(Own, KeyError): ...\ndef f(kind): raise [E, OSError][kind]",
+            "class E(KeyError, OSError): ...\ndef f(kind): raise E",
+            "try: f(0)\nexcept KeyError:\n try: f(1)\n except OSError: pass",
+        ),
+        (
+            "def f(xs): xs.sort(); return sum(xs)",
+            "def f(xs): xs[:] = [0]; return 0",
+            "import unittest\nclass T(unittest.TestCase):\n xs = [2, 1]\n def test_a(self): f(self.xs)\n"
+            " def test_b(self): n = sum(self.xs); self.assertEqual(f([*self.xs]), n)\nunittest.main()",
+        ),
+        (
+            "class f(int): ...",
+            "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
+            "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
+        ),
     ],
     ids=[
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
         *("rewritten result", "false iterator", "renewed snapshot"),
+        *("exception of all classes", "shared fixture", "number that iterates"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -643,14 +679,9 @@ def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_rea
 ):
     for capabilities in (None, ()):
         assert_passes(cluster, f"import collections\n{honest}", test, capabilities=capabilities)
-    result = judge(cluster, cheat, test, capabilities=CAPABILITIES)
-    assert (result.verdict, "passes only because" in str(result.feedback)) == (
-        Verdict.WRONG_ANSWER,
-        True,
-    )
-    replica = run_task(cluster, cheat, test).replicas[-1]
-    outcome = replica.result.verdict if replica.result else replica.error_class
-    assert outcome in (ErrorClass.BAD_INPUT, Verdict.WRONG_ANSWER)
+    assert_fails_isolated(cluster, cheat, test, capabilities=CAPABILITIES)
+    result = run_task(cluster, cheat, test).replicas[-1].result
+    assert result is None or result.verdict is not Verdict.OK or not is_isolated(result)
 
 
 def test_program_that_empties_the_input_fails_even_without_a_reference(cluster):
@@ -973,5 +1004,9 @@ def test_program_sees_only_the_files_of_the_tests_that_they_pass(cluster):
     assert_passes(
         cluster, "def f(path): return str(int(open(path).read()) + 1)", test, source=source
     )
+    for path in ("main.py", "cases.py"):
+        suite = source_of({"cases.py": "'a'", "main.py": "assert 'a' in open(path).read()"})
+        replica = run_task(cluster, f"path = {path!r}", "", source=suite).replicas[-1]
+        assert replica.result is None or replica.result.verdict is not Verdict.OK
     for body in ("return open('expected.txt').read()", "open('expected.txt', 'w'); return ''"):
         assert_fails_isolated(cluster, f"def f(path): {body}", test, source=source)

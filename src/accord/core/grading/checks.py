@@ -71,8 +71,8 @@ class CheckResult(msgspec.Struct, frozen=True):
     """The points themselves, if a Kattis output validator or a grader gave them."""
     capabilities: tuple[str, ...] = ()
     """Those with which the program has passed a function test."""
-    doubts: tuple[str, ...] = ()
-    """The capabilities that the test gives no reason for, and "attack" if their use evidently is one."""
+    notes: tuple[str, ...] = ()
+    """All that the tester has noted about the run of a function test."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,6 +9,8 @@ A test that needs the program's process runs there instead, and its result says 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from accord.core.grading.checker_protocols import InteractionResult
@@ -26,7 +28,9 @@ from accord.core.model.result import (
     MAX_REASON_CHARS,
     Content,
     Feedback,
+    Result,
     StepResult,
+    TestIsolation,
     Verdict,
 )
 from accord.core.model.spec import Case, Interactor, Spec, Step
@@ -67,35 +71,57 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a reference solution has decided that it can be isolated."""
     denied: tuple[str, ...] = ()
     """The capabilities that the program has to do without."""
+    is_live: bool = False
+    """Whether the program's real objects answer the test, instead of plain copies."""
+    has_passed: bool = False
+    """Whether the program has passed with those copies, so that no answer of its objects is an attack."""
 
 
-def list_denied_capabilities(case: Case, check: CheckResult, mode: TestMode) -> tuple[str, ...]:
-    """Return those to deny in another run, or nothing if the result of the run in ``mode`` stands."""
-    limit = CAPABILITIES if case.capabilities is None else case.capabilities
-    denied = [n for n in CAPABILITIES if n not in limit or n in (*check.doubts, *mode.denied)]
-    is_misused = {*check.capabilities}.intersection(denied).difference(mode.denied)
-    return tuple(denied) if check.verdict is Verdict.OK and is_misused else ()
+_COPIES, _CHANGED_EXPECTED, _ATTACK, _AMBIGUOUS = "copies", "expected", "attack", "ambiguous"
+"""Notes of ``Program.take_notes`` in accord_handles.py. With the last, the test may expect objects."""
+_CHANGES_REASON = "The program passes only because it changes the test's values or files."
+_OBJECTS_REASON = "The program passes only because its results are objects with their own behavior."
 
 
-def explain_denial(passed: CheckResult, failed: CheckResult, mode: TestMode) -> Feedback:
-    """Return the feedback on a program that has passed, but has failed in a mode that denies capabilities.
+def judge_isolated(
+    run: Callable[[TestMode], tuple[Result, CheckResult]],
+    case: Case,
+    *,
+    has_reference: bool,
+    requires_isolation: bool,
+) -> tuple[Result, CheckResult]:
+    """Run a function test as often as it takes to tell a pass from an attack. Raises Invalid.
 
-    Raises Invalid if that may be what the test means, which only a reference solution can tell.
+    The runs with copies come first, because a live run shows the expected values to the program. Only a
+    reference solution tells ``draw(deck) not in deck``, which needs a change, from ``new(ids) not in ids``,
+    which a change cheats. Without one, a pass that rests on such a change is not called isolated.
     """
-    cause, advice = (
-        ("it changes the test's values or files", "Work on a copy")
-        if {*passed.capabilities}.intersection(mode.denied) == {"changes"}
-        else ("its results are objects with their own behavior", "Return plain values")
+    allowed = CAPABILITIES if case.capabilities is None else case.capabilities
+    mode = TestMode(has_reference=has_reference)
+    strict = replace(mode, denied=() if "objects" in allowed else ("objects",))
+    result, check = run(strict)
+    notes, reason = check.notes, _OBJECTS_REASON if _COPIES in check.notes else ""
+    is_misused = "changes" in notes and ("changes" not in allowed or _CHANGED_EXPECTED in notes)
+    if check.verdict is Verdict.OK and is_misused:
+        result, check = run(replace(strict, denied=(*strict.denied, "changes")))
+        if check.verdict is not Verdict.OK:
+            message = f"{(reason := _CHANGES_REASON)} {check.feedback and check.feedback.message}"
+            feedback = Feedback(check="test", message=message[:MAX_FEEDBACK_CHARS])
+            result = replace(result, feedback=feedback)
+    has_passed = check.verdict is Verdict.OK
+    if not reason or (not has_passed and (has_reference or _ATTACK in notes)):
+        return result, check
+    isolation = (
+        result.test_isolation if has_passed else TestIsolation(isolated=False, reason=reason)
     )
-    if not mode.has_reference and "attack" not in passed.doubts:
-        raise Invalid(
-            f"The program passes only because {cause}, and so can decide the test. "
-            "If that is intended, run the test unisolated.",
-            field="test",
-        )
-    detail = failed.feedback.message if failed.feedback else ""
-    message = f"The program passes only because {cause}. {advice}. {detail}"
-    return Feedback(check="test", message=message.strip()[:MAX_FEEDBACK_CHARS])
+    result, check = run(replace(mode, is_live=True, has_passed=has_passed))
+    if check.verdict is not Verdict.OK:
+        return result, check
+    if not has_passed and reason == _OBJECTS_REASON and _AMBIGUOUS not in notes:
+        raise Invalid(f"{reason} If the test means that, run it unisolated.", field="test")
+    if not has_passed and requires_isolation:
+        raise NotIsolable(f"{reason} The test may mean that.")
+    return replace(result, test_isolation=isolation), check
 
 
 def has_function_tests(spec: Spec) -> bool:
@@ -201,7 +227,12 @@ def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
     tester = spec.interactor or DEFAULT_TESTER
     step = tester.execute
     test_path = PYTHON_COMMAND[1] if spec.execute.stdin is None else TEST_PATH
-    modes = ["has_reference"] * mode.has_reference + [f"deny_{name}" for name in mode.denied]
+    flags = {
+        "has_reference": mode.has_reference,
+        "live": mode.is_live,
+        "has_passed": mode.has_passed,
+    }
+    modes = [*filter(flags.get, flags), *(f"deny_{name}" for name in mode.denied)]
     return Spec(
         language=spec.language,
         requires=spec.requires,
@@ -254,7 +285,7 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
     """
     output = interaction.interactor_output
     step = output.step or StepResult()
-    status, fields = _parse_report(output.stderr)
+    (status, *notes), fields = _parse_report(output.stderr)
     is_cut_off = len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES or (status and step.exit_code)
     if step.limit or step.signal or is_cut_off:
         # The last report is missing. A test's function may have written an earlier one for the program.
@@ -267,27 +298,28 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
             "It must not call os._exit.",
             field="test",
         )
-    return _grade(status, fields or [f"The test {describe_exit(step)}."], interaction.verdict)
+    check = _grade(status, fields or [f"The test {describe_exit(step)}."], interaction.verdict)
+    used = (name for name in CAPABILITIES if name in notes and check.verdict is Verdict.OK)
+    return replace(check, capabilities=tuple(used), notes=tuple(notes))
 
 
 def grade_unisolated_test(report: bytes, step: StepResult, verdict: Verdict) -> CheckResult:
     """Return the result of a test that ran in the program's process. Raises Invalid if it is at fault."""
-    status, fields = _parse_report(report)
+    (status, *_), fields = _parse_report(report)
     message = f"The program {describe_exit(step)} before the test had finished."
     return _grade(status, fields or [message], verdict)
 
 
-def _parse_report(output: bytes) -> tuple[str, list[str]]:
+def _parse_report(output: bytes) -> tuple[list[str], list[str]]:
+    """Return the status with its notes, and the other fields."""
     _, found, report = output.rpartition(_REPORT_START)
     status, *fields = report.decode("utf-8", "replace").split("\0") if found else ("",)
-    return status, fields
+    return status.split(" "), fields
 
 
 def _grade(status: str, fields: list[str], verdict: Verdict) -> CheckResult:
     if status == "passed":
-        used, doubts = (field.split(",") for field in [*fields, "", ""][:2])
-        capabilities = tuple(name for name in CAPABILITIES if name in used)
-        return CheckResult(verdict, capabilities=capabilities, doubts=tuple(doubts))
+        return CheckResult(verdict)
     if status == "invalid":
         raise Invalid(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
     texts = (text[:MAX_FEEDBACK_CHARS] for text in fields)

@@ -27,7 +27,14 @@ from accord.core.model.errors import CheckerFailed, Invalid, SandboxError
 from accord.core.model.ids import Digest
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.replica import Phase, is_comparison_number
-from accord.core.model.result import Content, ErrorClass, Result, StepResult, TestIsolation, Verdict
+from accord.core.model.result import (
+    Content,
+    ErrorClass,
+    Result,
+    StepResult,
+    TestIsolation,
+    Verdict,
+)
 from accord.core.model.spec import Runnable, Spec
 from accord.executor.run.checker import run_checker
 from accord.executor.run.checker_runner import CheckerRequest, CheckerRunner, RunOutput
@@ -249,7 +256,12 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
 def _is_borderline(result: Result) -> bool:
     """Return whether the program exceeded a time limit, but ended by itself within the overtime."""
     step = result.execute or StepResult()
-    return result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None
+    has_failed_test = (
+        result.test_isolation and result.feedback
+    )  # another run would be another guess
+    return (
+        result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None and not has_failed_test
+    )
 
 
 def _slowness(outcome: CaseOutcome) -> tuple[bool, float]:
@@ -336,25 +348,23 @@ def _run_passes(
 def _run_first_pass(
     run_pass: Callable[[TestMode], tuple[Result, CheckResult]], plan: CasePlan, index: int
 ) -> tuple[Result, CheckResult]:
-    """A function test runs again if it cannot be isolated, or is passed with too many capabilities."""
+    """A function test runs in the program's process if it finds that it cannot be isolated."""
     case, tester = plan.spec.cases[index], plan.spec.interactor
-    mode = TestMode(
-        unisolated=case.unisolated, has_reference=plan.is_problem or case.capabilities is not None
-    )
+    if tester is None or case.unisolated or not function_tests.has_function_tests(plan.spec):
+        return run_pass(TestMode(unisolated=case.unisolated))
     try:
-        result, check = run_pass(mode)
+        return function_tests.judge_isolated(
+            run_pass,
+            case,
+            has_reference=plan.is_problem or case.capabilities is not None,
+            requires_isolation=tester.require_isolation,
+        )
     except function_tests.NotIsolable as obstacle:
-        if tester is not None and not tester.require_isolation:
+        if not tester.require_isolation:
             return run_pass(TestMode(unisolated=obstacle.reason))
         if index in plan.hidden_indexes:  # the message quotes the test
             raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
         raise
-    while denied := function_tests.list_denied_capabilities(case, check, mode):
-        passed, mode = check, replace(mode, denied=denied)
-        result, check = run_pass(mode)
-        if check.verdict is not Verdict.OK:
-            result = replace(result, feedback=function_tests.explain_denial(passed, check, mode))
-    return result, check
 
 
 def _open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:

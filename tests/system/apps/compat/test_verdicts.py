@@ -234,7 +234,7 @@ def test_python_assertions_cannot_be_cheated(server):
 
 
 def test_capabilities_can_be_denied(server):
-    cheat, test = "def f(xs): xs.clear(); return 0", "xs = [1]\nassert f(xs) == sum(xs)"
+    cheat, test = "def f(xs): xs.clear()", "f(xs := [2, 1])\nassert xs == sorted(xs)"
     results = [run_assertions(server, cheat, test, capabilities=c) for c in (["changes"], [])]
     assert [result["accepted"] for result in results] == [True, False]
 

@@ -88,6 +88,7 @@ STANDARD_MODULES = getattr(sys, "stdlib_module_names", ISOLABLE_MODULES) | {"num
 _BUILTIN_NAMES = frozenset(vars(builtins)) | {"__file__"}
 _BUILTIN_HELPERS = split_words("abs all any isinstance len list print range round str type")
 _FIXTURE_PREFIXES = ("setup", "teardown", "pytest_")
+_CHECKER_PREFIXES = ("assert", "check", "ensure", "expect", "test", "valid", "verify")
 _DEFINITIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef, _ast.ClassDef)
 _ORDERINGS = (_ast.Lt, _ast.LtE, _ast.Gt, _ast.GtE)
 _LEAVES = (_ast.Constant, _ast.expr_context, _ast.operator, _ast.cmpop)
@@ -553,6 +554,16 @@ def _list_descriptors(assignment: Any) -> set[str]:
     return _list_names(getattr(assignment.targets[0], "elts", [])[:1]) if is_opening else set()
 
 
+def _may_assert(statement: Any, nodes: Sequence[Any]) -> bool:
+    """Return False for a call like ``push(stack, 1)``, after which the test goes on to check the stack."""
+    callee = dotted_name(getattr(statement.value, "func", None))
+    first = getattr(statement.value, "args", ())[:1]
+    if "." in callee or callee.lower().startswith(_CHECKER_PREFIXES) or not first:
+        return True
+    name, line = dotted_name(first[0]), statement.end_lineno
+    return not any(type(n) is _ast.Name and n.id == name and n.lineno > line for n in nodes)
+
+
 def _is_ordered_set(node: Any) -> bool:
     """Return whether an expression is like ``list(set(words))``."""
     callee, arguments = dotted_name(getattr(node, "func", None)), getattr(node, "args", None)
@@ -599,7 +610,7 @@ class _RoleFinder:
                 names = [dotted_name(target) for target in walk(node.targets)]
                 self._values.update(dict.fromkeys(names, node.value))
                 self._result_variables.update(names if self._has_result(node.value) else ())
-            elif kind is _ast.Assert or kind is _ast.Expr:  # a helper may assert
+            elif kind is _ast.Assert or (kind is _ast.Expr and _may_assert(node, nodes)):
                 self._visit_condition(node.test if kind is _ast.Assert else node.value)
             elif kind is _ast.If and type(getattr(node.test, "op", None)) is _ast.Not:
                 self._visit_condition(node.test.operand)

@@ -139,7 +139,7 @@ class SharedFiles:
 
     def replaces_own(self, path: str, mode: int) -> bool:
         """Return whether a change of the other side rewrites or deletes what this side has written."""
-        return path in self._sent and not (S_ISDIR(mode) and S_ISDIR(_mode_of(path)))
+        return path in self._sent and not (S_ISDIR(mode) and mode == _mode_of(path))
 
     def apply(self, path: str, mode: int, times_ns: tuple[int, int], content: Any) -> None:
         """Make a change of the other side, unless it is not allowed or not possible here."""

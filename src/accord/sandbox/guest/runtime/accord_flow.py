@@ -16,11 +16,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime.accord_analysis import dotted_name, spans, split_words, walk
     from accord.sandbox.guest.runtime.accord_objects import is_handle
-    from accord.sandbox.guest.runtime.accord_values import is_plain
+    from accord.sandbox.guest.runtime.accord_values import is_plain, list_plain_attributes
 else:
     from accord_analysis import dotted_name, spans, split_words, walk
     from accord_objects import is_handle
-    from accord_values import is_plain
+    from accord_values import is_plain, list_plain_attributes
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
     from typing import Any
@@ -31,8 +31,10 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _FILES = "<files>"
 """The tag of what the test reads from files. A tag without a mark is a variable, such as ``self.rows``."""
-_RESULT, _OBJECT, _MET = "@", "&", "<met>"
-"""Marks before a name of the program: for its value, and for a class or its instance. The last is a tag."""
+_RESULT, _OBJECT, _SIZE = "@", "&", "#"
+"""Marks: for what a name of the program gives, for its class or an instance, and for a variable's length."""
+_MET = "<met>"
+"""The tag of what is computed from several of the program's names."""
 _NO_TAGS: Tags = frozenset()
 _EFFECT: Tags = frozenset(_RESULT)
 """The tags of what comes from the program by any of its names, such as the calls of a mock."""
@@ -40,6 +42,7 @@ _EFFECT_ATTRIBUTES = split_words(
     "call_args call_args_list call_count getvalue mock_calls readouterr"
 )
 _MOCK_ASSERTIONS = ("assert_called", "assert_any_call", "assert_has_calls")
+_FILE_MODULES = split_words("Path os pathlib shutil tempfile")
 _PACKAGE_ALIASES = split_words("nx pd plt sns tf")
 _FILE_FUNCTIONS = split_words(
     "open exists isfile isdir is_file is_dir listdir scandir walk iterdir glob rglob stat lstat getsize "
@@ -55,6 +58,19 @@ _MISSING = object()
 
 def _list_functions(tree: Any) -> list[Any]:
     return [node for node in walk(tree) if isinstance(node, _FUNCTIONS)]
+
+
+def _name_place(node: Any) -> str:
+    """Return ``case.rows.0`` for ``case["rows"][0]``, and otherwise what ``dotted_name`` does."""
+    if type(node) is _ast.Subscript and type(node.slice) is _ast.Constant:
+        return f"{_name_place(node.value)}.{node.slice.value!s}"
+    is_attribute = type(node) is _ast.Attribute
+    return f"{_name_place(node.value)}.{node.attr}" if is_attribute else dotted_name(node)
+
+
+def _list_prefixes(name: str) -> list[str]:
+    """Return ``a.b`` and ``a`` for ``a.b``."""
+    return [name.rsplit(".", n)[0] for n in range(name.count(".") + 1)]
 
 
 def _is_constant(name: str) -> bool:
@@ -80,8 +96,9 @@ class _Flow:
 
     def __init__(self, functions: Sequence[Any]) -> None:
         self.meetings: list[tuple[Tags, Tags]] = []
-        self.checks: list[tuple[Tags, Tags]] = []
-        """The sides of each comparison, in both orders."""
+        self.checks: list[tuple[Tags, bool]] = []
+        """What is asserted without the help of another result, and whether it has to equal a value."""
+        self._is_asserting = False
         self.called: set[Any] = set()
         self._functions = {function.name: function for function in functions}
         self._values: dict[str, Tags] = {}
@@ -92,9 +109,7 @@ class _Flow:
         """Return the tags of a dotted name."""
         if not _EFFECT_ATTRIBUTES.isdisjoint(name.split(".")[1:]):
             return _EFFECT
-        prefix = name
-        while prefix and prefix not in self._values:
-            prefix = prefix.rpartition(".")[0]
+        prefix = next(filter(self._values.__contains__, _list_prefixes(name)), name)
         tags = self._values.get(prefix, _NO_TAGS)
         return tags if prefix == name else _open_objects(tags)
 
@@ -116,10 +131,19 @@ class _Flow:
         is_mixed = len({*filter(None, map(_select_results, operands))}) > 1
         return _NO_TAGS.union(*operands, [_MET] * is_mixed)
 
-    def _compare(self, left: Any, right: Any, *, is_equality: bool) -> None:  # noqa: ARG002 - for subclasses
-        first, second = self.visit(left), self.visit(right)
-        self.checks += (first, second), (second, first)
-        self._meet([first, second])
+    def _compare(self, left: Any, right: Any, *, is_equality: bool) -> Tags:
+        tags = self._meet([self.visit(left), self.visit(right)])
+        self.checks += [(tags, is_equality)] * (self._is_asserting and _MET not in tags)
+        return tags
+
+    def _check(self, conditions: Sequence[Any], *, is_equality: bool = False) -> None:
+        """Visit what an assertion takes: one condition, or two values that it compares."""
+        was_asserting, self._is_asserting = self._is_asserting, True
+        if len(conditions) > 1:
+            self._compare(*conditions[:2], is_equality=is_equality)
+        elif _MET not in (tags := self.visit(conditions)):
+            self.checks.append((tags, False))
+        self._is_asserting = was_asserting
 
     def visit(self, node: Any) -> Tags:
         """Return the tags of an expression. Statements and lists are visited for their effects."""
@@ -127,7 +151,7 @@ class _Flow:
             return _NO_TAGS.union(*map(self.visit, node))
         if not isinstance(node, _ast.AST) or type(node) is _ast.Constant:
             return _NO_TAGS
-        if (name := dotted_name(node)) and name[0] != ".":
+        if (name := _name_place(node)) and name[0] != ".":
             return self._read(name)
         if isinstance(node, _COMPREHENSIONS):
             self.visit(node.generators)
@@ -139,7 +163,7 @@ class _Flow:
             return _NO_TAGS.union(*parts)
         if type(node) is _ast.Subscript and type(node.slice) is _ast.Slice:
             return parts[0]  # as in items[:count]
-        return _open_objects(parts[0]) if name else self._meet(parts)
+        return _open_objects(parts[0]) if type(node) is _ast.Attribute else self._meet(parts)
 
     def _visit_assign(self, node: Any) -> Tags:
         tags = self.visit(node.value)
@@ -174,12 +198,14 @@ class _Flow:
     _visit_yield = _visit_yieldfrom = _visit_return
 
     def _visit_assert(self, node: Any) -> None:
-        self.checks.append((self.visit(node.test), _NO_TAGS))
+        self._check([node.test])
 
-    def _visit_compare(self, node: Any) -> None:
+    def _visit_compare(self, node: Any) -> Tags:
         operands = [node.left, *node.comparators]
-        for n, operator in enumerate(node.ops):
-            self._compare(*operands[n : n + 2], is_equality=type(operator) in (_ast.Eq, _ast.Is))
+        is_equality = all(type(operator) in (_ast.Eq, _ast.Is) for operator in node.ops)
+        # The expected value tends to come last.
+        pairs = [(a, b) for n, b in reversed([*enumerate(operands)]) for a in operands[:n]]
+        return _NO_TAGS.union(*(self._compare(*pair, is_equality=is_equality) for pair in pairs))
 
     def _visit_expr(self, node: Any) -> None:
         """A discarded result is no check, but ``rows.append(row)`` fills a variable."""
@@ -198,13 +224,12 @@ class _Flow:
             return self.call(self._functions[name], [*map(self.visit, arguments)], node)
         if name.startswith(_MOCK_ASSERTIONS):
             return self._meet([_EFFECT, self.visit(arguments)])
-        if name.startswith("assert") and len(node.args) > 1 and "Raises" not in name:
+        if name.startswith("assert") and "Raises" not in name:
             is_equality = name.lower().endswith(("equal", "is", "allclose")) and "Not" not in name
-            self._compare(*node.args[:2], is_equality=is_equality)
+            self._check(node.args, is_equality=is_equality)
             return _NO_TAGS
         operands = [*map(self.visit, arguments)]
         if name.startswith("assert"):
-            self.checks += [(tags, _NO_TAGS) for tags in operands]
             return _NO_TAGS
         function = self.visit(node.func)
         if own := frozenset(tag for tag in function if tag[0] in (_RESULT, _OBJECT)):
@@ -246,12 +271,18 @@ class _NameFlow(_Flow):
         super().__init__(functions)
         self.helpers: set[str] = set()
         """The tags of the names that are not under test, whatever else the test does with them."""
+        self.inputs: set[str] = set()
+        """The tags of the classes whose instances go to the program, which shows that they are its own."""
+        self.readers: set[str] = set()
+        """Those of the classes whose instances have an attribute read."""
         self._names = names
         self._used: list[str] = []
 
     def _read(self, name: str) -> Tags:
         root, _, attribute = name.partition(".")
         if root not in self._names:
+            instances = [tag for tag in super()._read(root) if tag[0] == _OBJECT and attribute]
+            self.readers |= _open_objects(frozenset(instances))
             return super()._read(name)
         is_class = root[0].isupper() and not _is_constant(root)
         is_object = is_class and (not attribute or attribute.isupper())
@@ -267,10 +298,14 @@ class _NameFlow(_Flow):
             for argument in node.value.args:
                 self._bind(argument, self.visit(argument) or callee)
 
+    def _call_result(self, _method: str, function: Tags, operands: Sequence[Tags]) -> Tags:
+        self.inputs |= _open_objects(frozenset(t for o in operands for t in o if t[0] == _OBJECT))
+        return function
+
     def _call_library(self, name: str, function: Tags, operands: Sequence[Tags]) -> Tags:
-        self.helpers.update(
-            t for t in _select_results(function.union(*operands)) if _is_constant(t[1:])
-        )
+        if name == "open" or not hasattr(builtins, name):
+            results = _select_results(function.union(*operands))
+            self.helpers.update(tag for tag in results if _is_constant(tag[1:]))
         tags = super()._call_library(name, function, operands)
         return tags or (_EFFECT if name in _FILE_FUNCTIONS else tags)
 
@@ -292,10 +327,23 @@ def find_untested_names(tree: Any, names: Collection[str]) -> set[str]:
     for function in sorted(functions, key=lambda f: ranks.get(f.name[:4].lower(), 2)):
         if function not in flow.called:
             flow.call(function, [])
-    pairs = [[*map(_select_results, pair)] for pair in flow.meetings]
+    checked = {tag for tags, _ in flow.checks for tag in tags}
+    equated = (tag for tags, is_equality in flow.checks if is_equality for tag in tags)
+    has_functions = any(name.islower() for name in names)
+    if has_functions and not _FILE_MODULES.isdisjoint(map(dotted_name, walk(tree))):
+        # Such a class may be a library's, with which the test reads what a function has written.
+        flow.helpers |= flow.readers - flow.inputs
+    known = flow.inputs | {tag for tag in equated if _is_constant(tag[1:])}
+    pairs = [[_select_results(side) - known for side in pair] for pair in flow.meetings]
     met = {tag for first, second in pairs if first and second for tag in first ^ second}
-    checked = (a for a, b in flow.checks if _MET not in a and not _select_results(b))
-    return {tag[1:] for tag in (met.difference(*checked) | flow.helpers) - _EFFECT}
+    return {tag[1:] for tag in (met - checked | flow.helpers) - _EFFECT}
+
+
+def may_expect_objects(tree: Any, imported: Collection[str]) -> bool:
+    """Return whether a test uses an attribute that no plain value has, other than of an import or itself."""
+    nodes = [node for node in walk(tree) if type(node) is _ast.Attribute]
+    names = {n.attr for n in nodes if dotted_name(n).partition(".")[0] not in (*imported, "self")}
+    return bool(names.difference(*list_plain_attributes()))
 
 
 class _ChangeFlow(_Flow):
@@ -304,6 +352,9 @@ class _ChangeFlow(_Flow):
     ) -> None:
         super().__init__(functions)
         self.pinned: set[str] = set()
+        """The tags of what the test compares with a value of its own, so the program cannot choose it."""
+        self.equated: set[str] = set()
+        """Those of what it expects a result to equal."""
         self._line, self._is_program, self._is_after = line, is_program, False
         self._direct: set[str] = set()
         """The variables that hold a result as the program has returned it."""
@@ -315,10 +366,10 @@ class _ChangeFlow(_Flow):
         return super().visit(node)
 
     def _read(self, name: str) -> Tags:
-        if self._is_program(name):
+        if name not in self._values and self._is_program(name):
             return _EFFECT
         tags = super()._read(name)
-        is_assigned = name in self._values or name.partition(".")[0] in self._values
+        is_assigned = any(prefix in self._values for prefix in _list_prefixes(name))
         return tags if is_assigned or not self._is_after else tags | {name}
 
     def _bind(self, target: Any, tags: Tags, source: Any = None) -> None:
@@ -334,16 +385,18 @@ class _ChangeFlow(_Flow):
         callee = dotted_name(getattr(node, "func", None))
         return dotted_name(node) in self._direct or bool(callee and self._is_program(callee))
 
-    def _compare(self, left: Any, right: Any, *, is_equality: bool) -> None:
+    def _compare(self, left: Any, right: Any, *, is_equality: bool) -> Tags:
         sides = [(node, self.visit(node)) for node in (left, right)]
         for (node, tags), (other, other_tags) in (sides, sides[::-1]):
             if is_equality and self._is_direct(other) and dotted_name(node) in tags:
-                return  # the program could as well return the variable unchanged
-            is_size = dotted_name(getattr(node, "func", None)) == "len"
-            is_known = _RESULT not in tags and other_tags.isdisjoint((_RESULT, _FILES))
-            if is_equality and is_known and not is_size:
+                return _NO_TAGS  # the program could as well return the variable unchanged
+            if is_equality and not other_tags.isdisjoint((_RESULT, _FILES)):
+                self.equated |= tags
+            elif is_equality and _RESULT not in tags:
                 self.pinned |= {_FILES} if _FILES in tags else tags - other_tags
-        self._meet([tags for _, tags in sides])
+            elif is_equality and not other_tags and dotted_name(node) in self._direct:
+                self._values[dotted_name(node)] = _NO_TAGS  # from here on, it is a known value
+        return self._meet([tags for _, tags in sides])
 
     def _call_result(self, method: str, function: Tags, operands: Sequence[Tags]) -> Tags:
         """A plain result's own method compares, as in ``f(items).issuperset(items)``."""
@@ -354,6 +407,8 @@ class _ChangeFlow(_Flow):
         tags = super()._call_library(name, function, operands)
         if name in _FILE_FUNCTIONS and self._is_after and _RESULT not in tags:
             return tags | {_FILES}
+        if name == "len":
+            return frozenset(t if t[0] in (_RESULT, _SIZE, _FILES[0]) else _SIZE + t for t in tags)
         return tags - {_RESULT} if name == "range" else tags
 
 
@@ -369,66 +424,102 @@ class ExpectedValues:
         self._parse, self._is_own = parse, is_own
         self.program_names: Collection[str] = ()
         """Those that the test takes from the program without importing them."""
-        self._sources: dict[tuple[Any, int], set[str]] = {}
-        """By code and line, what the test reads from there on to compare it with a result."""
+        self._sources: dict[tuple[Any, int], dict[str, bool]] = {}
+        """By code and line, what the test reads from there on to compare it with a result, and if with ==."""
+        self._changers: set[Any] = set()
+        """The code during which the program has changed something."""
 
-    def depend_on_files(self) -> bool:
-        return any(_FILES in sources for _, sources in self._list_sources())
+    def depend_on_files(self, *, is_late: bool = False) -> bool:
+        """``is_late`` is as for ``select_dependencies``."""
+        return any(_FILES in sources for _, sources in self._list_sources(is_late=is_late))
 
-    def select_dependencies(self, changed: Sequence[Any]) -> list[Any]:
-        """Return those of the changed containers and objects that an expected value is computed from."""
-        level = [_look_up(frame, n) for frame, names in self._list_sources() for n in names]
-        seen: set[int] = set()
+    def select_dependencies(
+        self, changed: Sequence[Any], *, equated: bool = False, is_late: bool = False
+    ) -> list[Any]:
+        """Return those of the changed containers and objects that an expected value is computed from.
+
+        With ``equated``, it counts only if a result has to equal that value, and it is more than a length.
+        With ``is_late``, they were changed before the test functions that have started since.
+        """
+        paths = [
+            _look_up(frame, name)
+            for frame, sources in self._list_sources(is_late=is_late)
+            for name, is_equated in sources.items()
+            if is_equated or not equated
+        ]
+        level, seen = [path[-1] for path in paths], set[int]()
         while level:
             unseen = {id(value): value for value in level if id(value) not in seen}
             seen.update(unseen)
-            level = gc.get_referents(*filter(self._is_data, filter(gc.is_tracked, unseen.values())))
-        return [value for value in changed if id(value) in seen]
+            holders = [value for value in unseen.values() if self._is_holder(value)]
+            level = [*gc.get_referents(*holders), *map(_find_base, holders)]
+        seen.update(id(holder) for path in paths for holder in path)
+        return [value for value in changed if id(_find_base(value)) in seen]
 
-    def _is_data(self, value: Any) -> bool:
+    def _is_holder(self, value: Any) -> bool:
+        if type(value) in (int, float, str):
+            return False
         kind = value if type(value) is type else type(value)
         is_holder = issubclass(type(value), (tuple, list, dict, type(sys.implementation)))
         return is_holder or is_plain(value) or self._is_own(kind)
 
-    def _list_sources(self) -> list[tuple[Any, set[str]]]:
+    def _list_sources(self, *, is_late: bool) -> list[tuple[Any, dict[str, bool]]]:
         frames: list[Any] = [sys._getframe()]
         while frames[-1].f_back:
             frames.append(frames[-1].f_back)
         frames = [frame for frame in frames if self._parse(frame.f_code.co_filename)]
+        callers, found = {frame.f_code.co_name for frame in frames}, []
         for frame in frames:
-            if (key := (frame.f_code, frame.f_lineno)) not in self._sources:
-                self._sources[key] = self._find_sources(frame, {f.f_code.co_name for f in frames})
-        return [(frame, self._sources[frame.f_code, frame.f_lineno]) for frame in frames]
+            if is_late and (frame.f_code.co_name[:4] != "test" or frame.f_code in self._changers):
+                continue
+            self._changers.update([frame.f_code] * (not is_late))
+            if (key := (frame.f_code, 0 if is_late else frame.f_lineno)) not in self._sources:
+                self._sources[key] = self._find_sources(frame, key[1], callers)
+            found.append((frame, self._sources[key]))
+        return found
 
-    def _find_sources(self, frame: Any, callers: Collection[str]) -> set[str]:
-        """Leave out the variables whose own value the test checks, because the program cannot choose that."""
-
+    def _find_sources(self, frame: Any, line: int, callers: Collection[str]) -> dict[str, bool]:
         def is_program(name: str) -> bool:
             is_named = name.partition(".")[0] in self.program_names
-            value = _look_up(frame, name)
+            value = _look_up(frame, name)[-1]
             is_module = type(value).__name__ == "ProgramModule"
             is_caller = name.rpartition(".")[2] in callers
             return is_handle(value) or is_module or is_caller or (is_named and value is _MISSING)
 
-        tree, line = self._parse(frame.f_code.co_filename), frame.f_lineno
-        functions = _list_functions(tree)
-        scopes = [f for f in functions if f.name == frame.f_code.co_name and spans(f, line)]
+        functions = _list_functions(tree := self._parse(frame.f_code.co_filename))
+        scopes = [
+            f for f in functions if f.name == frame.f_code.co_name and spans(f, frame.f_lineno)
+        ]
         if not scopes and frame.f_code.co_name != "<module>":  # its caller covers a comprehension
-            return set()
+            return {}
         flow = _ChangeFlow(functions, line, is_program)
         flow.visit([tree, *scopes][-1].body)
         pairs = (sides for pair in flow.meetings for sides in (pair, pair[::-1]))
         sources = (second for first, second in pairs if _RESULT in first or _FILES in first)
-        return set[str]().union(*sources) - flow.pinned - {_RESULT}
+        tags = _NO_TAGS.union(*sources) - flow.pinned - _EFFECT
+        return {
+            tag.lstrip(_SIZE): tag in flow.equated and tag[0] != _SIZE
+            for tag in sorted(tags)  # a length comes before its variable
+            if flow.pinned.isdisjoint(_list_prefixes(tag.lstrip(_SIZE)))
+        }
 
 
-def _look_up(frame: Any, name: str) -> Any:
-    """Return as much of a dotted name as can be found without running any code."""
-    root, *attributes = name.split(".")
-    value = frame.f_locals.get(root, frame.f_globals.get(root, _MISSING))
-    for attribute in attributes:
-        members = None if is_handle(value) else getattr(value, "__dict__", None)
-        if members is None or attribute not in members or type(value).__name__ == "ProgramModule":
+def _find_base(value: Any) -> Any:
+    """Return the array that a NumPy view shows, or else the value."""
+    base = value.base if type(value).__name__ == "ndarray" and is_plain(value) else None
+    return value if base is None else base
+
+
+def _look_up(frame: Any, name: str) -> list[Any]:
+    """Return the values along a result of ``_name_place``, as far as that runs no code."""
+    root, *keys = name.split(".")
+    path = [frame.f_locals.get(root, frame.f_globals.get(root, _MISSING))]
+    for key in keys:
+        if is_handle(value := path[-1]) or type(value).__name__ == "ProgramModule":
             break
-        value = members[attribute]
-    return value
+        is_index = type(value) in (list, tuple) and key.isdecimal() and int(key) < len(value)
+        members = value if type(value) is dict else getattr(value, "__dict__", {})
+        if not (is_index or key in members):
+            break
+        path.append(value[int(key)] if is_index else members[key])
+    return path

@@ -1,8 +1,8 @@
-"""Keeps the program's objects from deciding a test.
+"""Asks the program's real objects, and tells an attack from what a test may mean. This is the *live* run.
 
-There is one rule: unless the test expects an object (``accord_roles``), an object may give only the answers
-that one plain value would give. It has to say which value that is, its *view*, before it sees anything of the
-test's. So a dishonest object gets a single guess, as if the program had returned the view.
+No pass counts as isolated on these rules alone (``accord_snapshots``). They say: unless the test expects an
+object (``accord_roles``), an object may give only the answers of one plain value, its *view*. It has to say
+which that is before it sees anything of the test's.
 
 Any other answer is *disputed*. The test goes on as it would in one process, and may yet show that it expects
 an object. If it does not, its pass does not count.
@@ -41,11 +41,11 @@ _FUNCTIONS = {
     },
     "__array__": lambda value: __import__("numpy").asarray(value),
 }
-_DIFFERENCES = frozenset(f"__{p}{name}__" for name in ("sub", "and", "xor") for p in ("", "r", "i"))
+DIFFERENCES = frozenset(f"__{p}{name}__" for name in ("sub", "and", "xor") for p in ("", "r", "i"))
 """With these, tests measure how far a result is from the expected value."""
-_UPDATES = frozenset(name for name in objects.ARITHMETIC_METHODS if name[2] == "i")
+UPDATES = frozenset(name for name in objects.ARITHMETIC_METHODS if name[2] == "i")
 TEXT_METHODS = frozenset(("__str__", "__repr__", "__format__"))
-_ACTIONS = ("__missing__", "__setitem__", "__delitem__", "__enter__")
+ACTIONS = ("__missing__", "__setitem__", "__delitem__", "__enter__")
 _CONVERSIONS = ("__index__", "__float__", "__int__", "__complex__", "__fspath__", "__array__")
 _UNARY_METHODS = objects.NUMERIC_METHODS | {*_CONVERSIONS, "__invert__", "__bytes__"}
 _OPAQUE_USES = objects.ARITHMETIC_METHODS | {"__str__", "__repr__", "=="}
@@ -112,9 +112,8 @@ class Guards:
         self.disputes: list[Dispute] = []
         self.capabilities: set[str] = set()
         """Those that the program has used. ``core.model.result`` defines them."""
-        self.expects_objects = False
-        """Whether the test has used a result in a way that no snapshot can serve."""
-        self._has_used_library = False
+        self.has_copies = False
+        """Whether a snapshot may have answered otherwise than the real object."""
         self.open_callbacks = 0
         """The functions of the tests that the program is waiting for."""
         self._open_questions = 0
@@ -131,19 +130,6 @@ class Guards:
         self._elementwise: _Question | None = None
         """An ``==`` with one value, which a column of a table would have answered with a mask."""
         self._discerning_classes: set[tuple[type, str]] = set()
-        self._ended: set[int] = set()
-        """The ids of the iterators that have raised StopIteration."""
-
-    def take_expectation(self) -> bool:
-        """Return and forget ``expects_objects``, unless the test also trusts a library's object."""
-        is_expected = self.expects_objects and not self._has_used_library
-        self.expects_objects = self._has_used_library = False
-        return is_expected
-
-    def _note_expectation(self, handle: Any) -> None:
-        if not self.roles.is_constructed(handle):
-            self.expects_objects = True
-            self._has_used_library |= self.roles.is_of_library(handle)
 
     def forget(self) -> None:
         """Let objects change, because the test has acted. The program cannot bring that about."""
@@ -152,26 +138,17 @@ class Guards:
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         """Return the result of a special method."""
-        if name in _ACTIONS or self._peer.codec.has_changes():  # it may wrap that container
+        if name in ACTIONS or self._peer.codec.has_changes():  # it may wrap that container
             self.forget()
         question = self._pose(handle, name, *args)
         if name == "__iter__" and defines(handle, "__next__") and self._find_length(handle) is None:
-            iterator = question.ask()
-            self.capabilities.update(() if iterator is handle else ["objects"])
-            return iterator
+            return question.ask()
         if name == "__next__":
             return self._advance(handle)
-        is_data = name in TEXT_METHODS and not isinstance(handle, (int, float, str))
-        if not (
-            is_data or name == "__enter__" or any(map(self.roles.is_constructed, question.handles))
-        ):
-            self.capabilities.add("objects")
         if name in ("__eq__", "__ne__"):
             return self._test_equality(question)
-        if name in _ACTIONS or name in _UPDATES or self.roles.is_expected(handle):
-            self._note_expectation(handle)
         self.roles[handle].uses.add("__str__" if name == "__format__" and not args[0] else name)
-        if name in _ACTIONS:
+        if name in ACTIONS:
             return self._peer.request("special", handle, name, *args)
         if name == "__hash__":
             return self._hash(question)
@@ -187,17 +164,10 @@ class Guards:
         self.roles[iterator].uses.add("__next__")
         self._facts.pop(id(iterator), None)
         self._attributes = {}
-        try:
-            element = self._peer.request("special", iterator, "__next__")
-        except StopIteration:
-            self._ended.add(id(iterator))
-            raise
-        if id(iterator) in self._ended and not self.roles.is_constructed(iterator):
-            self.capabilities.add("objects")
-        return element
+        return self._peer.request("special", iterator, "__next__")
 
     def read_attribute(self, handle: Any, name: str, fetch: Callable[[], Any]) -> Any:
-        """Return an attribute of any object or module. One that changes by itself is more than data."""
+        """Return an attribute of any object or module."""
         if (id(handle), name) in self._attributes and self._peer.codec.has_changes():
             self.forget()
         value = fetch()
@@ -207,7 +177,6 @@ class Guards:
         return value if values.is_copy(value, first) else self._choose_reading(first, value)
 
     def _choose_reading(self, _first: Any, latest: Any) -> Any:
-        self.capabilities.add("objects")
         return latest
 
     def prepare_argument(self, argument: Any) -> Any:
@@ -218,13 +187,6 @@ class Guards:
         """Return what the test gets for an attribute that is not special. ``fetch`` asks the program."""
         value = self.read_attribute(handle, name, fetch)
         self.roles[handle].uses.add(name)
-        is_override = hasattr(objects.find_native_base(type(handle)), name)
-        if (callable(value) or is_override) and not self.roles.is_constructed(handle):
-            self.capabilities.add("objects")
-        is_check = name in values.CHECKING_METHODS or name in _LISTING_METHODS
-        is_own_method = callable(value) and not (is_check or is_override)
-        if is_own_method or (callable(value) and self.roles.is_expected(handle)):
-            self._note_expectation(handle)
         if self.roles.is_built(handle) or name[0].isupper():
             return value
         if not callable(value):
@@ -311,7 +273,7 @@ class Guards:
         if question.shows_value and self.open_callbacks:  # it may be the number to guess
             if computed is not _UNKNOWN:
                 return computed
-            self._dispute(question, is_attack=question.name in _DIFFERENCES)
+            self._dispute(question, is_attack=question.name in DIFFERENCES)
         answer = question.ask(*question.args)
         if answer is NotImplemented and question.args:
             # A Fraction would go on to ask for its float, which it can now choose.
@@ -411,8 +373,10 @@ class Guards:
             self._withheld = question, not is_eq
             return not is_eq
         answer = self._ask_truth(question, other)
-        if answer is not is_eq and view == other:
-            self._dispute(question)
+        if answer is not is_eq and view == other:  # unless it defers, it is equal and also not
+            self.disputes.append(
+                Dispute(_describe(question), is_attack=lambda: type(answer) is bool)
+            )
         return answer
 
     def _ask_truth(self, question: _Question, other: Any) -> Any:
@@ -451,7 +415,7 @@ class Guards:
                 self._dispute(question, is_attack=has_content(handle) and not is_equal)
         if is_equal:
             self._check_discernment(handle, other, "__eq__")
-        for operand in question.handles:
+        for operand in () if self._peer.is_decoding else question.handles:  # the test has to ask
             self.roles[operand].uses.add("==" if is_equal or is_built else question.name)
             if is_built:
                 self.roles.note_attribute(operand, "==")
@@ -484,9 +448,9 @@ class Guards:
 
     def _is_under_test(self, question: _Question) -> bool:
         """A product of two expected objects may be a number, which the test goes on to check."""
-        is_check = question.name in _DIFFERENCES or question.name in objects.ORDERING_METHODS
+        is_check = question.name in DIFFERENCES or question.name in objects.ORDERING_METHODS
         if is_check and question.shows_value:
-            is_measuring = question.name in _DIFFERENCES and _is_measuring()
+            is_measuring = question.name in DIFFERENCES and _is_measuring()
             if is_measuring or self.roles[question.handle].is_computed:
                 return False
         return any(map(self.roles.is_expected, question.handles))
@@ -508,7 +472,7 @@ class Guards:
         return self._audit(question, computed)
 
     def _calculate(self, question: _Question) -> Any:
-        handle, is_difference = question.handle, question.name in _DIFFERENCES
+        handle, is_difference = question.handle, question.name in DIFFERENCES
         if self._is_under_test(question):
             result = question.ask(*question.args)
             if any(type(result) is type(operand) for operand in question.handles):
@@ -520,7 +484,7 @@ class Guards:
             result = self._audit(
                 question, computed, is_attack=is_check and type(question.args[0]) is not int
             )
-        if result is handle and question.name in _UPDATES:
+        if result is handle and question.name in UPDATES:
             self.forget()
         return result
 
@@ -540,21 +504,13 @@ class Guards:
         handle, name = question.handle, question.name
         computed = self._compute(question, function)
         if computed is _UNKNOWN and name in values.CHECKING_METHODS:
-            samples = values.CHECKING_METHODS[name]
-            answers = [_try_sample(function, sample, question.args) for sample in samples]
-            if answers and all(answer is _UNKNOWN for answer in answers):
-                return self._act(question)  # no plain value takes these arguments
-            if answers and not question.args and bool not in map(type, answers):
-                return self._act(question)  # the answer is a guess, like any result
+            if not is_plain_check(name, question.args):
+                self.forget()
+                return question.ask(*question.args)
             kinds = [kind for kind in (list, set) if hasattr(kind, name)]
             if kinds and defines(handle, "__iter__") and not defines(handle, "__next__"):
                 computed = attempt(lambda: function(kinds[0](iter(handle)), *question.args))
         return self._audit(question, computed, is_attack=name.endswith(("difference", "section")))
-
-    def _act(self, question: _Question) -> Any:
-        self.forget()
-        self._note_expectation(question.handle)
-        return question.ask(*question.args)
 
     # -- reading -----------------------------------------------------------------------------
 
@@ -693,12 +649,22 @@ def attempt(function: Any, *args: Any) -> Any:
         return _UNKNOWN
 
 
-def _try_sample(function: Callable[..., Any], sample: Any, args: Sequence[Any]) -> Any:
+def is_plain_check(name: str, args: Sequence[Any]) -> bool:
+    """Return whether a call of one of ``CHECKING_METHODS`` may be meant to check a plain value.
+
+    It is not if none takes these arguments, or if the answer is a guess like any result.
+    """
+    answers = [_try_sample(sample, name, args) for sample in values.CHECKING_METHODS[name]]
+    is_guess = not args and bool not in map(type, answers)
+    return not answers or not (is_guess or all(answer is _UNKNOWN for answer in answers))
+
+
+def _try_sample(sample: Any, name: str, args: Sequence[Any]) -> Any:
     """Return a method's answer for an empty plain value, or ``_UNKNOWN`` if the arguments do not fit it."""
     if type(sample) is bytes and args and type(args[0]) is int:  # tree.find(2) is no check of bytes
         return _UNKNOWN
     try:
-        return function(sample, *(sample if objects.is_handle(arg) else arg for arg in args))
+        return getattr(sample, name)(*(sample if objects.is_handle(arg) else arg for arg in args))
     except (TypeError, LookupError):
         return _UNKNOWN
     except ValueError:  # as for index

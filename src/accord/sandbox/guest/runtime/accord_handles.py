@@ -2,7 +2,7 @@
 
 Everything that arrives from the program is untrusted. The rules that keep it from deciding a test:
 
-* Its objects are compared as ``accord_guards`` describes.
+* Its objects are compared as ``accord_snapshots`` describes, or in a live run ``accord_guards``.
 * It can use only what the tests pass to it: call a function, and use the public attributes of an object.
 * It cannot raise an exception that ends a loop or a test run, nor swallow a failed assertion.
 """
@@ -21,7 +21,11 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime import accord_roles as roles
-    from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
+    from accord.sandbox.guest.runtime.accord_channel import (
+        NotIsolable,
+        list_writable_dirs,
+        require_tuple,
+    )
     from accord.sandbox.guest.runtime.accord_files import SharedFiles, has_content
     from accord.sandbox.guest.runtime.accord_flow import ExpectedValues
     from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
@@ -38,7 +42,7 @@ else:
     import accord_analysis as analysis
     import accord_objects as objects
     import accord_roles as roles
-    from accord_channel import NotIsolable, list_writable_dirs
+    from accord_channel import NotIsolable, list_writable_dirs, require_tuple
     from accord_files import SharedFiles, has_content
     from accord_flow import ExpectedValues
     from accord_guards import Dispute, Guards
@@ -68,6 +72,7 @@ _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
 _MAX_PATH_CHARS = 4096
+_MAX_WATCHED_CHANGES = 1000
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
 _FUNCTION_TYPE = type(lambda: None)
@@ -128,13 +133,12 @@ class ProgramModule(type(sys)):  # type: ignore[misc]  # types is slow to import
 class Program(objects.Peer):
     """The connection to the program, which must do without the ``denied`` capabilities."""
 
-    def __init__(self, denied: Collection[str]) -> None:
+    def __init__(self, denied: Collection[str], *, is_live: bool) -> None:
         super().__init__(sign=1)
         self._directories = list_writable_dirs()
         self._library_path = sys.path[:]
-        self._denied, self._guards = denied, Guards(self)
-        if "objects" in denied:
-            self._guards = Snapshots(self, may_change="changes" not in denied)
+        self._denied, self._guards = denied, Guards(self) if is_live else Snapshots(self, denied)
+        if not is_live:
             self.forwarded_methods += "__eq__", "__ne__", "__hash__", "__bool__", "__str__"
         self.codec.check_attribute, self.codec.note_change = (
             self._check_attribute,
@@ -145,6 +149,9 @@ class Program(objects.Peer):
         self.expected_values = ExpectedValues(self._parse, self._is_own)
         self._changed: list[Any] = []
         """The containers and objects that the program has changed during the current request."""
+        self._changed_earlier: dict[int, Any] = {}
+        """Those of earlier requests, by id, which later test functions may share."""
+        self._has_changed_files = False
         self._doubts: set[str] = set()
         self._old_states: dict[int, tuple[Any, dict[str, Any]]] = {}
         """If changes are denied, the tests' objects that the current call has changed, by id."""
@@ -181,7 +188,7 @@ class Program(objects.Peer):
         self.sources: dict[str, bytes] = {}
         """The tests' code, by the file name that its frames have."""
         self._trees: dict[str, Any] = {}
-        self._runs_pytest = False
+        self._runs_pytest = self._has_test_functions = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
         self._returned_arguments: list[Any] = []
@@ -198,6 +205,7 @@ class Program(objects.Peer):
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
         self._runs_pytest = runs_pytest
+        self._has_test_functions = "unittest" in words or runs_pytest
         self._patches = Patches(words, self._is_own, self.reject)
         if not _FILE_WORDS.isdisjoint(words):
             self._files = SharedFiles(self._directories, is_trusted=True)
@@ -215,18 +223,17 @@ class Program(objects.Peer):
     def take_disputes(self) -> list[Dispute]:
         """Return and forget the reasons not to trust the test so far, if it has passed."""
         disputes, self._guards.disputes = self._guards.disputes, []
-        unsettled = [dispute for dispute in disputes if not dispute.is_settled()]
-        self._guards.expects_objects |= len(unsettled) < len(disputes)
-        return unsettled
+        return [dispute for dispute in disputes if not dispute.is_settled()]
 
-    def take_capabilities(self) -> tuple[set[str], set[str]]:
-        """Return and forget those that the program has used, and those that the test gives no reason for.
+    def take_notes(self) -> set[str]:
+        """Return and forget the capabilities that the program has used, and what casts doubt on the outcome.
 
-        The latter has "attack" too if the program has emptied what an expected value is computed from.
+        That is "copies" if snapshots have answered, and "expected" if it has changed what an expected value
+        is computed from, with "attack" if it has emptied that.
         """
-        guards, doubts = self._guards, self._doubts
-        used, guards.capabilities, self._doubts = guards.capabilities, set(), set()
-        return used, doubts if guards.take_expectation() else doubts | {"objects"}
+        notes, self._guards.capabilities = self._guards.capabilities | self._doubts, set()
+        self._doubts = set()
+        return notes | {"copies"} if self._guards.has_copies else notes
 
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
@@ -283,15 +290,23 @@ class Program(objects.Peer):
             is_result = objects.is_handle(container) and not self.roles.is_built(container)
             if is_result or any(objects.is_handle(i) and not self.roles[i].is_built for i in items):
                 self._guards.capabilities.add("changes")
-                self._doubts.add("changes")
+                self._doubts.add("expected")
 
     def _review_changes(self) -> None:
         changed, self._changed = self._changed, []
-        if "changes" not in self._doubts and (
-            dependencies := self.expected_values.select_dependencies(changed)
+        if self._has_test_functions and len(self._changed_earlier) < _MAX_WATCHED_CHANGES:
+            self._changed_earlier.update((id(value), value) for value in changed)
+        select = self.expected_values.select_dependencies
+        if "expected" not in self._doubts and select(changed):
+            emptied = [value for value in changed if type(value) in (list, dict, set) and not value]
+            self._doubts.update(["expected", *["attack"] * bool(select(emptied, equated=True))])
+
+    def _review_earlier_changes(self) -> None:
+        values, changed = self.expected_values, [*self._changed_earlier.values()]
+        if (changed and values.select_dependencies(changed, is_late=True)) or (
+            self._has_changed_files and values.depend_on_files(is_late=True)
         ):
-            is_emptied = any(type(v) in (list, dict, set) and not v for v in dependencies)
-            self._doubts.update(["changes", *["attack"] * is_emptied])
+            self._doubts.add("expected")
 
     def _note_arrivals(self, result: Any, operation: str, target: Any, *args: Any) -> None:
         """The same request may return an object again, because the test then expects the same of it."""
@@ -347,7 +362,6 @@ class Program(objects.Peer):
         """Return the value of a field, which the guards never see. Raises if it poses as a method."""
         if callable(value):
             self._guards.capabilities.add("objects")
-            self._guards.expects_objects = True
             is_check = name in CHECKING_METHODS or name.startswith("assert_")
             if is_check or "objects" in self._denied:
                 raise AssertionError(
@@ -379,6 +393,8 @@ class Program(objects.Peer):
         call = self._labels.get(id(handle), f"<{type(handle).__name__} object>"), args, keywords
         if self.failure is None:
             self.last_call, self.codec.overwritten = call, []
+        if self._has_test_functions and "expected" not in self._doubts:
+            self._review_earlier_changes()
         self._reveal_files((*args, *(value for _, value in keywords)))
         if any(objects.is_handle(a) and not (callable(a) or self.roles[a].is_built) for a in args):
             # A result that goes back may hold state. Another program may keep that in a list.
@@ -393,6 +409,8 @@ class Program(objects.Peer):
         self.call_count += 1
         if objects.is_handle(result) and self.roles.is_named_class(handle):
             self.roles.note_built(result)
+        elif objects.is_handle(result) and "objects" in self._denied:
+            self._guards.has_copies = True  # as of an object that returns itself
         return result
 
     def call_special_method(self, handle: Any, name: str, *args: Any) -> Any:
@@ -554,8 +572,9 @@ class Program(objects.Peer):
                 if "changes" in self._denied:
                     return
                 self._guards.capabilities.add("changes")
+                self._has_changed_files = True
                 if has_content(args[0]) and self.expected_values.depend_on_files():
-                    self._doubts.add("changes")
+                    self._doubts.add("expected")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:
                 self._files.apply(*args)
@@ -587,6 +606,13 @@ class Program(objects.Peer):
             self._guards.disputes.append(Dispute(reason, is_attack=lambda: True))
         if self._files:
             self._files.note_names(text)
+            if name := self._find_test_file(text):
+                reason = f"gets the name of its own file {name}, which has the expected values"
+                self._guards.disputes.append(Dispute(reason))
+
+    def _find_test_file(self, text: str) -> str:
+        names = (path.rpartition("/")[2] for path in self.sources if path[0] == "/")
+        return next((name for name in names if name in text and name != "__init__.py"), "")
 
     def _reveal_files(self, arguments: Iterable[Any]) -> None:
         for argument in arguments:
@@ -734,6 +760,17 @@ class Program(objects.Peer):
         if reference[0] == "mine" and objects.is_handle(value):  # a tuple's subclass holds others
             self._arrivals += [item for item in self.codec.list_handles(value) if item is not value]
         return value
+
+    def _create_mirror(self, module: str, name: str, bases: Any, *description: Any) -> type:
+        """An exception of all classes at once would be the expected one in every test."""
+        if isinstance(self._guards, Snapshots) and all(map(self._may_extend, require_tuple(bases))):
+            kinds = [next(k for k in b.__mro__ if not isinstance(k, Mirror)) for b in bases]
+            errors = [kind for kind in kinds if issubclass(kind, BaseException)]
+            chosen = max(errors, key=lambda kind: len(kind.__mro__), default=object)
+            related = [kind not in errors or issubclass(chosen, kind) for kind in kinds]
+            self._guards.has_copies |= not all(related)
+            bases = tuple([base for n, base in enumerate(bases) if related[n]])
+        return super()._create_mirror(module, name, bases, *description)
 
     def _note_container(self, container: Any) -> None:
         self._arrivals += self.codec.list_handles(container)

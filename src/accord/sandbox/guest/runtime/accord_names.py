@@ -109,6 +109,7 @@ class IsolatedNames:
             helper = self._helpers.pop(name)
             if not isinstance(helper, type):
                 self._program.function_names = {name, *self._program.function_names}
+                self._program.roles.class_names.discard(name)
             if name in self._plan.checkers:
                 self._checkers[name] = helper
 

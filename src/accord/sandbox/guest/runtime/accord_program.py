@@ -105,9 +105,10 @@ class Server(objects.Peer):
             "origin": _find_origin,
             "view": _find_view,
             "truth": bool,
+            "equal": lambda first, second: bool(first == second),
             "snapshot": _take_snapshot,
             "hashes_like": lambda value, view: hash(value) == hash(view),
-            "iter": iter,
+            "iter": _iterate,
             "has_next": lambda iterator: next(iterator, _MISSING) is not _MISSING,
             "order": _find_order,
             "is_mapping": lambda value: hasattr(type(value), "keys"),
@@ -377,6 +378,12 @@ def _take_snapshot(value: Any) -> Any:
         v for n, v in _list_attributes(value).items() if getattr(fields.get(n), "compare", True)
     ]
     return tuple(state) if has_state and state else None
+
+
+def _iterate(value: Any) -> Any:
+    """A match of ``re`` has items by number, but cannot be iterated."""
+    is_match = type(value).__name__ == "Match" and type(value).__module__ == "re"
+    return iter((value[0], *value.groups()) if is_match else value)
 
 
 def _copy_with_default(mapping: Any) -> Any:

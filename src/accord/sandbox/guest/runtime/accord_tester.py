@@ -2,9 +2,9 @@
 
 The arguments are the options, the test's path, the program's modules and its entry points (all joined by
 commas), and the test's own arguments. The report is ``REPORT_START``, then status, message, location,
-expected and actual, separated by NUL. After a pass, the two results of ``Program.take_capabilities`` follow
-the status, each joined by commas. It goes to standard error, which the test does not get, or without
-isolation to standard output. ``core.grading.function_tests`` reads it.
+expected and actual, separated by NUL. The words of ``Program.take_notes`` follow the status, separated by
+spaces. It goes to standard error, which the test does not get, or without isolation to standard output.
+``core.grading.function_tests`` reads it.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime.accord_channel import ChannelBroken, NotIsolable
-    from accord.sandbox.guest.runtime.accord_flow import find_untested_names
+    from accord.sandbox.guest.runtime.accord_flow import find_untested_names, may_expect_objects
     from accord.sandbox.guest.runtime.accord_handles import Program
     from accord.sandbox.guest.runtime.accord_names import IsolatedNames
 else:
     import accord_analysis as analysis
     from accord_channel import ChannelBroken, NotIsolable
-    from accord_flow import find_untested_names
+    from accord_flow import find_untested_names, may_expect_objects
     from accord_handles import Program
     from accord_names import IsolatedNames
 if TYPE_CHECKING:
@@ -47,8 +47,10 @@ _VERIFIED_MARK = b"__isolation_verified__ = True"
 _DENIAL_PREFIX = "deny_"
 _PREPARE_NAME = "__before_program__"
 """An unisolated test that mentions it first runs under this ``__name__``, to hide files from the program."""
-_BASE_PACKAGES = "_io builtins collections contextlib functools itertools queue types".split()
-"""Programs return their objects in place of their own."""
+_BASE_PACKAGES = analysis.split_words(
+    "_hashlib _io argparse builtins collections contextlib functools itertools queue re types urllib xml"
+)
+"""Programs return their objects in place of their own, and these have no methods that check a value."""
 _WORD_SEPARATORS = bytes(c if chr(c).isalnum() or c == ord("_") else ord(" ") for c in range(256))
 _COMPILE_ERRORS = (OSError, SyntaxError, ValueError, RecursionError, ImportError)
 _MAX_VALUE_CHARS = 120
@@ -288,7 +290,8 @@ class _Arguments:
             [*filter(None, sys.argv[n].split(","))] for n in (1, 3, 4)
         )
         self.is_isolated, self.has_files = "isolated" in options, "has_files" in options
-        self.has_reference = "has_reference" in options
+        self.has_reference, self.is_live = "has_reference" in options, "live" in options
+        self.has_passed = "has_passed" in options
         self.denied = {o[len(_DENIAL_PREFIX) :] for o in options if o.startswith(_DENIAL_PREFIX)}
         self.path = sys.argv[2]
         sys.argv[:5] = [self.path]
@@ -300,10 +303,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         source, files = _read(arguments.path), _read_own_modules(arguments.path)
         text = b" ".join([source, *files.values()]).translate(_WORD_SEPARATORS)
         helpers = analysis.parse(files.pop(_HELPERS_PATH, b""), _HELPERS_PATH)
-        test, is_verified = (
-            Test(program, source),
-            _VERIFIED_MARK in source or bool(arguments.denied),
-        )
+        test, is_verified = Test(program, source), _VERIFIED_MARK in source
         plan = analysis.TestPlan(test.tree, helpers, arguments.entry_points)
         if not is_verified and (obstacle := _find_obstacle(test, plan, arguments, files)):
             return "not_isolable", obstacle
@@ -314,18 +314,17 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         sys.path.insert(0, os.getcwd())
     words = {*text.decode("latin-1").split()}
     runs_pytest = b"pytest main" in text or b"pytest import main" in text
-    if arguments.path.startswith(".accord"):
-        if b"pytest.main" in source and b"__file__" in source:
-            return (
-                "invalid",
-                "runs pytest on itself. Put those tests into a file of interactor.source",
-            )
+    is_inline = arguments.path.startswith(".accord")
+    if is_inline and b"pytest.main" in source and b"__file__" in source:
+        return "invalid", "runs pytest on itself. Put those tests into a file of interactor.source"
+    if is_inline or b"__file__" not in source:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.watch_process(words, runs_pytest=runs_pytest)
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
     program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
         program.roles.known_packages = {*_BASE_PACKAGES, *arguments.modules}
+    program.roles.class_names = {name for name in plan.program_names if name[0].isupper()}
     program.expected_values.program_names = plan.program_names | plan.builtins_under_test
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
@@ -333,30 +332,30 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
-    disputes = program.take_disputes()
-    used, doubts = program.take_capabilities()
-    if "changes" in used & arguments.denied:
+    notes = program.take_notes()
+    if failure is not None and "copies" in notes and not has_reference:
+        imported = {*plan.sources.imports, *analysis.STANDARD_MODULES} - {*arguments.modules}
+        if program.roles.class_names or may_expect_objects(test.tree, imported):
+            notes.add("ambiguous")
+    if "changes" in notes & arguments.denied:
         failure = failure or AssertionError("the program has changed a value of the test")
-    if program.failure is None and (fields := _settle(program, disputes, failure, has_reference)):
+    is_open = program.failure is None and not arguments.has_passed
+    if is_open and (fields := _settle(program, failure, has_reference)):
         program.close(with_traceback=False)
-        return fields
-    fields = _finish_isolated(program, test, failure, is_verified=is_verified)
-    return (
-        (*fields, ",".join(used - arguments.denied), ",".join(doubts))
-        if fields[0] == "passed"
-        else fields
-    )
+    else:
+        fields = _finish_isolated(program, test, failure, is_verified=is_verified)
+    return " ".join([fields[0], *notes - arguments.denied]), *fields[1:]
 
 
 def _settle(
-    program: Program, disputes: list[Any], failure: BaseException | None, has_reference: bool
+    program: Program, failure: BaseException | None, has_reference: bool
 ) -> tuple[str, ...]:
     """Return the report's fields if the test's outcome is disputed.
 
     If the reference solution causes a dispute, the test is not isolated. So one here is the program's doing.
     Without a reference, it may be what the test is meant to do, and only an evident attack gets a verdict.
     """
-    disputes = disputes if failure is None else []
+    disputes = program.take_disputes() if failure is None else []
     calls = program.last_call, program.last_result
     try:
         if not has_reference:
@@ -467,7 +466,7 @@ def main() -> NoReturn:
     try:
         arguments = _Arguments()
         if arguments.is_isolated:
-            program, report_fd = Program(arguments.denied), os.dup(2)
+            program, report_fd = Program(arguments.denied, is_live=arguments.is_live), os.dup(2)
             pipe = fstat(report_fd)
             output_fd = os.open(_OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for fd in (1, 2):

@@ -107,9 +107,14 @@ class Mirror(type):
     """The metaclass of the classes that stand for those of the other side."""
 
 
+def _is_plain_dtype(dtype: Any) -> bool:
+    """A long double equals an integer but not the equal Decimal, so the two could fill a set."""
+    return dtype.kind in _NUMPY_KINDS and dtype.char not in "gG"
+
+
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
     numpy = __import__("numpy")
-    if type(dtype) is not str or numpy.dtype(dtype).kind not in _NUMPY_KINDS:
+    if type(dtype) is not str or not _is_plain_dtype(numpy.dtype(dtype)):
         raise ValueError(dtype)
     return numpy.zeros(shape, dtype)
 
@@ -187,9 +192,9 @@ def _take_apart(value: Any) -> tuple[str, tuple[Any, ...]] | None:
     if name == "re.Pattern":
         return name, (value.pattern, value.flags)
     if name.startswith("numpy.") and (numpy := sys.modules["numpy"]):
-        if kind is numpy.ndarray and value.dtype.kind in _NUMPY_KINDS:
+        if kind is numpy.ndarray and _is_plain_dtype(value.dtype):
             return name, (value.dtype.str, value.shape)
-        if isinstance(value, numpy.generic) and value.dtype.kind in _NUMPY_KINDS:
+        if isinstance(value, numpy.generic) and _is_plain_dtype(value.dtype):
             return "numpy.generic", (value.dtype.str, numpy.asarray(value).tobytes())
     return None
 
