@@ -147,7 +147,7 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
 MAX_REASON_CHARS = 300
 CAPABILITIES = ("changes", "objects")
 """How a program can affect an isolated test besides returning plain values: it changes the test's values or
-files, or the test uses operators and methods of its results.
+files, or returns objects whose own methods the test uses.
 """
 
 
