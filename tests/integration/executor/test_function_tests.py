@@ -663,6 +663,19 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             " def test_b(self): n = sum(self.xs); self.assertEqual(f([*self.xs]), n)\nunittest.main()",
         ),
         (
+            "A, B = 1, 2\ndef f(n): return n",
+            "import collections\nclass C:\n __hash__ = lambda _: 0\n def __init__(s, d): s.d = d\n"
+            " __eq__ = lambda s, o: s.d == getattr(o, 'd', o)\n"
+            "A, B = (C(collections.OrderedDict.fromkeys(k)) for k in ('ab', 'ba'))\n"
+            "def f(n): return C(dict(A.d))",
+            "from main import A, B, f\nassert len({A, B}) == 2 and f(1) == A and f(2) == B",
+        ),
+        (
+            "def f(x): return x.n",
+            "def f(x): x.n = 0; return 0",
+            "from unittest import mock\nm = mock.Mock(n=4)\nassert f(m) == m.n",
+        ),
+        (
             "class f(int): ...",
             "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
             "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
@@ -670,8 +683,8 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
     ],
     ids=[
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
-        *("rewritten result", "false iterator", "renewed snapshot"),
-        *("exception of all classes", "shared fixture", "number that iterates"),
+        *("rewritten result", "false iterator", "renewed snapshot", "exception of all classes"),
+        *("shared fixture", "equal to unequal keys", "mock", "number that iterates"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -682,6 +695,25 @@ def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_rea
     assert_fails_isolated(cluster, cheat, test, capabilities=CAPABILITIES)
     result = run_task(cluster, cheat, test).replicas[-1].result
     assert result is None or result.verdict is not Verdict.OK or not is_isolated(result)
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ("Key({Key((-1,), (n,)) for n in (-2, -(2**61))})", "{(-1,), (2,)}"),
+        ("{sys.modules['main'], 1}", "{1, 2}"),
+    ],
+    ids=["copied again", "module"],
+)
+def test_one_right_element_does_not_fill_a_set(cluster, keys, expected):
+    """The test exits with a failure either way, so that it tells the outcome of the run with copies."""
+    program = f"""{FIND_SERVER}import sys
+class Key:
+    def __init__(self, *copies): self.copies = [*copies]
+find_server()._operations["snapshot"] = lambda o: o.copies.pop() if type(o) is Key else 1
+def f(): return {keys}"""
+    test = f"raise SystemExit(str(f() == {expected}))"
+    assert "False" in str(judge(cluster, program, test, capabilities=()).feedback)
 
 
 def test_program_that_empties_the_input_fails_even_without_a_reference(cluster):

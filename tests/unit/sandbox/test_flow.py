@@ -10,7 +10,7 @@ import pytest
 
 from accord.sandbox.guest.runtime.accord_flow import ExpectedValues, find_untested_names
 
-NAMES = {"f", "g", "LETTERS", "Point", "pytest"}
+NAMES = {"f", "g", "LETTERS", "Point", "KMeans", "pytest"}
 
 
 @pytest.mark.parametrize(
@@ -32,6 +32,8 @@ NAMES = {"f", "g", "LETTERS", "Point", "pytest"}
         ("f(mock)\nsend.assert_called_with(g())", "g"),
         ("assert f(0)\nwant = sum(LETTERS > 'a')\nassert f(1) == want", "LETTERS"),
         ("f(os.curdir)\npage = Point('a')\nassert page.text == 'a'", "Point"),
+        ("assert isinstance(f(), KMeans)", "KMeans"),
+        ("assert isinstance(f(), Point)", ""),
         ("assert LETTERS == 'a' and f(1) == LETTERS", ""),
         ("p = Point(1)\nassert f(p) == p.x", ""),
         ("f(xs)\nassert xs == g(ys)", "f g"),

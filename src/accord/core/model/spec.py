@@ -342,7 +342,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     unisolated: Annotated[str, constraint(maxLength=MAX_REASON_CHARS)] = ""
     """If set, the reason why its function test runs in the program's process, where it can be cheated."""
     capabilities: Annotated[tuple[str, ...], constraint(maxItems=10)] | None = None
-    """Those with which the reference solution passes its function test. A program has to do without others."""
+    """Those with which the reference solution passes its function test. A program may use no others."""
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):

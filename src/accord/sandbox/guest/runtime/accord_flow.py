@@ -43,6 +43,12 @@ _EFFECT_ATTRIBUTES = split_words(
 )
 _MOCK_ASSERTIONS = ("assert_called", "assert_any_call", "assert_has_calls")
 _FILE_MODULES = split_words("Path os pathlib shutil tempfile")
+_LIBRARY_CLASS_SUFFIXES = tuple(
+    split_words(
+        "Axes Classifier DataFrame Flask KMeans PCA Regression Regressor Scaler Series Vectorizer"
+    )
+)
+"""Beside other names, these are a library's. The program could supply ``object`` for ``isinstance``."""
 _PACKAGE_ALIASES = split_words("nx pd plt sns tf")
 _FILE_FUNCTIONS = split_words(
     "open exists isfile isdir is_file is_dir listdir scandir walk iterdir glob rglob stat lstat getsize "
@@ -262,7 +268,8 @@ class _Flow:
             self._calls.append(key)
             self.visit(function.body)
             self._calls.pop()
-            self._values = outer | {n: t for n, t in self._values.items() if n[:5] == "self."}
+            outer.update((n, tags) for n, tags in self._values.items() if n[:5] == "self.")
+            self._values = outer
         return self._returned.get(key, _NO_TAGS)
 
 
@@ -276,6 +283,7 @@ class _NameFlow(_Flow):
         self.readers: set[str] = set()
         """Those of the classes whose instances have an attribute read."""
         self._names = names
+        self._library_classes = {name for name in names if name.endswith(_LIBRARY_CLASS_SUFFIXES)}
         self._used: list[str] = []
 
     def _read(self, name: str) -> Tags:
@@ -287,7 +295,7 @@ class _NameFlow(_Flow):
         is_class = root[0].isupper() and not _is_constant(root)
         is_object = is_class and (not attribute or attribute.isupper())
         self._used += [_RESULT + root] * (not is_class)
-        if attribute and root.islower() and _is_package(root):
+        if root in self._library_classes or (attribute and root.islower() and _is_package(root)):
             self.helpers.add(_RESULT + root)
         return frozenset([(_OBJECT if is_object else _RESULT) + root])
 
@@ -388,7 +396,10 @@ class _ChangeFlow(_Flow):
     def _compare(self, left: Any, right: Any, *, is_equality: bool) -> Tags:
         sides = [(node, self.visit(node)) for node in (left, right)]
         for (node, tags), (other, other_tags) in (sides, sides[::-1]):
-            if is_equality and self._is_direct(other) and dotted_name(node) in tags:
+            is_variable = (name := dotted_name(node)) in tags and "." not in name.replace(
+                "self.", "", 1
+            )
+            if is_equality and is_variable and self._is_direct(other):
                 return _NO_TAGS  # the program could as well return the variable unchanged
             if is_equality and not other_tags.isdisjoint((_RESULT, _FILES)):
                 self.equated |= tags
@@ -447,7 +458,8 @@ class ExpectedValues:
             for name, is_equated in sources.items()
             if is_equated or not equated
         ]
-        level, seen = [path[-1] for path in paths], set[int]()
+        level = [path[-1] for path in paths]
+        seen: set[int] = set()
         while level:
             unseen = {id(value): value for value in level if id(value) not in seen}
             seen.update(unseen)

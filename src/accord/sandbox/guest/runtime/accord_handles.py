@@ -266,6 +266,8 @@ class Program(objects.Peer):
             self._note_arrivals(value, operation, *args)
         if self._old_states and not (self._guards.open_callbacks or self.is_decoding):
             self._restore_objects(value)
+        if self._files and len(self.sources) > 1:
+            self._check_paths(value)
         if self._changed and not self.is_decoding:
             self._review_changes()
         is_next = operation == "special" and args[1] == "__next__"
@@ -386,6 +388,7 @@ class Program(objects.Peer):
             self._labels[id(value)] = name
             if self.roles.is_named_class(value) and not name.isupper():  # or it is a constant
                 self.roles.note_built(value)
+                self.roles.class_names.add(name)
         return value
 
     def call(self, handle: Any, args: tuple[Any, ...], keywords: tuple[Any, ...]) -> Any:
@@ -409,6 +412,7 @@ class Program(objects.Peer):
         self.call_count += 1
         if objects.is_handle(result) and self.roles.is_named_class(handle):
             self.roles.note_built(result)
+            self.roles.class_names.add(call[0])
         elif objects.is_handle(result) and "objects" in self._denied:
             self._guards.has_copies = True  # as of an object that returns itself
         return result
@@ -546,7 +550,9 @@ class Program(objects.Peer):
         if "changes" not in self._denied or is_plain(target):
             self._guards.capabilities.add("changes")
             self._changed.append(target)
-        elif type(state := getattr(target, "__dict__", None)) is dict and not _is_mock(target):
+        elif _is_mock(target):  # undoing that would also undo its record of calls
+            self._changed.append(target)
+        elif type(state := getattr(target, "__dict__", None)) is dict:
             self._old_states.setdefault(id(target), (target, state.copy()))
 
     def _restore_objects(self, result: Any) -> None:
@@ -606,13 +612,14 @@ class Program(objects.Peer):
             self._guards.disputes.append(Dispute(reason, is_attack=lambda: True))
         if self._files:
             self._files.note_names(text)
-            if name := self._find_test_file(text):
-                reason = f"gets the name of its own file {name}, which has the expected values"
-                self._guards.disputes.append(Dispute(reason))
 
-    def _find_test_file(self, text: str) -> str:
-        names = (path.rpartition("/")[2] for path in self.sources if path[0] == "/")
-        return next((name for name in names if name in text and name != "__init__.py"), "")
+    def _check_paths(self, result: Any) -> None:
+        """A test that reads the file whose path it gets would find the expected text in its own source."""
+        names = {path.rpartition("/")[2] for path in self.sources} - {"__init__.py"}
+        for item in self.codec.list_contents(result, set()):
+            is_path = type(item) is str or (is_plain(item) and hasattr(item, "__fspath__"))
+            if is_path and (name := str(item).rpartition("/")[2]) in names:
+                self._guards.disputes.append(Dispute(f"gets the path of its own file {name}"))
 
     def _reveal_files(self, arguments: Iterable[Any]) -> None:
         for argument in arguments:

@@ -172,7 +172,7 @@ class IsolatedNames:
         twins = [value for value in self._helpers.values() if holds_only_data(value)]
         if twins:
             self._program.bind_classes(twins)
-        unused = test.bound - test.read
+        unused = {name for name in test.bound - test.read if not name.endswith(("_test", "_tests"))}
         offered = {*unused, *test.imports, *test.class_names, *(test.bound & self._helpers.keys())}
         names = [
             n for n in sorted(offered) if not n.lower().startswith(("_", *_TEST_FRAMEWORK_PREFIXES))

@@ -39,6 +39,7 @@ Without ``_ast``, the first ``compile`` creates the classes of all syntax nodes.
 """
 _ERROR_FIELDS = ("name", "path", "code", "value")
 """Built-in exceptions keep these outside their dictionary."""
+_KEY_TYPES: dict[type, type] = {list: tuple, set: frozenset}
 _MAX_VARIED_DEPTH = 4
 _MAX_WATCHED_FUNCTIONS = 100
 _MISSING = object()
@@ -369,7 +370,9 @@ def _take_snapshot(value: Any) -> Any:
     for name, convert in conversions.items():
         try:
             if name in members and is_plain(snapshot := convert(value)):
-                return snapshot
+                is_key = "__hash__" in members and type(value).__hash__ is not None
+                freeze = _KEY_TYPES.get(type(snapshot)) if is_key else None
+                return freeze(snapshot) if freeze else snapshot
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
     has_state = "__eq__" in members and "__iter__" not in members

@@ -59,7 +59,7 @@ class Roles:
         self.known_packages: Collection[str] | None = None
         """Those whose objects a test may be meant for, if a reference solution decides on disputes."""
         self.class_names: set[str] = set()
-        """Those that the test takes from the program without importing them, perhaps only later."""
+        """Those of the program's classes that the test uses. A constant's counts only if it is called."""
         self.passed_attributes: set[str] = set()
         """Those of the tests' own objects that the program has got. A result may pose as one of them."""
 
@@ -108,7 +108,7 @@ class Roles:
         return self[handle].origin is CLASS_NAME and not self[handle].is_aliased
 
     def has_named_class(self, handle: Any) -> bool:
-        return self.is_named_class(type(handle)) or type(handle).__name__ in self.class_names
+        return type(handle).__name__ in self.class_names
 
     def is_expected(self, handle: Any) -> bool:
         """Return whether the test expects an object of the program wherever it holds this one."""

@@ -70,6 +70,8 @@ class Snapshots(guards.Guards):
         """For the objects that are like no plain value."""
         self._changed: set[int] = set()
         """The ids of the handles whose snapshot the test may have changed."""
+        self._frozen: set[int] = set()
+        """Those of the handles that were hashed."""
         self._objects: set[int] = set()
         """Those of the handles that the test has filled, or whose own methods it has used."""
         self._elements: dict[int, list[Any]] = {}
@@ -90,14 +92,14 @@ class Snapshots(guards.Guards):
         if name == "__bool__" and is_opaque:
             return self._truths.get(id(handle), True)
         if name == "__hash__":
-            return self._hash_live(handle) if snapshot is handle else self._hash_snapshot(snapshot)
+            return self._hash_live(handle) if snapshot is handle else self._hash_copy(handle)
         if is_opaque and guards.defines(handle, "__next__") and name in ("__iter__", "__next__"):
             return self._restart(handle) if name == "__iter__" else self._advance(handle)
         is_text = name in guards.TEXT_METHODS and (
             self.roles.is_built(handle) or type(snapshot) not in (str, int, float)
         )
         is_sort_key = name in objects.ORDERING_METHODS and {*map(type, operands)} == {object}
-        is_live = any(map(self.roles.is_constructed, filter(objects.is_handle, (handle, *args))))
+        is_live = any(map(self._is_live, (handle, *args)))
         if is_text or is_live or (is_opaque and is_sort_key) or name == "__enter__":
             return super().apply(handle, name, *args)
         if is_opaque and name == "__len__" and not guards.defines(handle, "__next__"):
@@ -155,8 +157,8 @@ class Snapshots(guards.Guards):
         """The program learns neither the expected value nor the operator, which tells the expected answer."""
         if not (objects.is_handle(other) or values.is_plain(other)):
             return NotImplemented  # mock.ANY decides itself
-        if not (objects.is_handle(other) and any(map(self.roles.is_constructed, (handle, other)))):
-            find = self._find_view if self.roles.is_constructed(handle) else self._find_snapshot
+        if not (objects.is_handle(other) and any(map(self._is_live, (handle, other)))):
+            find = self._find_view if self._is_live(handle) else self._find_snapshot
             copies = find(handle), self._find_snapshot(other)
             if not (
                 objects.is_handle(other)
@@ -205,7 +207,9 @@ class Snapshots(guards.Guards):
         if name in _REMOVING_METHODS or name in values.CHECKING_METHODS:
             is_plain = name in _REMOVING_METHODS or guards.is_plain_check(name, args)
         else:
-            is_plain = name not in _MUTATING_METHODS and hasattr(self._snapshots[id(handle)], name)
+            is_sized = name in guards.LISTING_METHODS and guards.defines(handle, "__len__")
+            has_method = hasattr(self._snapshots[id(handle)], name)
+            is_plain = is_sized or (has_method and name not in _MUTATING_METHODS)
         if (is_plain and not self._is_object(handle)) or not self._use_objects(handle):
             return self._find_method(handle, name)
         self._objects.update([id(handle)] * (name in _ADDING_METHODS))
@@ -218,16 +222,22 @@ class Snapshots(guards.Guards):
         self.has_copies = True
         return first
 
-    def _hash_snapshot(self, snapshot: Any) -> int:
-        """An object with a hash of its own may have the snapshot of a list."""
-        number = guards.attempt(hash, snapshot)
-        return number if type(number) is int else 0
+    def _hash_copy(self, handle: Any) -> int:
+        """A key that changed, or one like an OrderedDict, could be in a set beside an equal one."""
+        self._frozen.add(id(handle))
+        return hash(self._find_snapshot(handle))
 
     def _hash_live(self, handle: Any) -> Any:
         """It must find an equal result in a set."""
         own, snapshot = super().apply(handle, "__hash__"), self._ask("snapshot", handle)
         is_copy = snapshot is not None and values.is_plain(snapshot)
-        return self._hash_snapshot(snapshot) if is_copy else own
+        number = guards.attempt(hash, snapshot) if is_copy else own
+        return number if type(number) is int else own
+
+    def _is_live(self, value: Any) -> bool:
+        """A constructed object that comes back in a message loses its standing only when that ends."""
+        is_handle = objects.is_handle(value) and not self._peer.is_decoding
+        return is_handle and self.roles.is_constructed(value)
 
     def _advance(self, iterator: Any) -> Any:
         if id(iterator) in self._ended and not self.roles.is_constructed(iterator):
@@ -266,7 +276,7 @@ class Snapshots(guards.Guards):
         return getattr(self._find_snapshot(handle), name)
 
     def _find_snapshot(self, value: Any) -> Any:
-        if not objects.is_handle(value) or self.roles.is_constructed(value):
+        if not objects.is_handle(value) or self._is_live(value):
             return value
         # If only this one were taken, the program would learn which of its results the test picks.
         while self.roles.arrivals and not self._open_questions:
@@ -285,7 +295,8 @@ class Snapshots(guards.Guards):
 
     def _renew_snapshot(self, handle: Any) -> None:
         """A collection that the program returns again may have changed, as a list could."""
-        if (key := ("snapshot", id(handle))) in self._views:  # until the test acts again
+        key = "snapshot", id(handle)  # it is a view until the test acts again
+        if key in self._views or id(handle) in self._frozen or self.roles.is_constructed(handle):
             return
         self._views[key], old = None, self._snapshots.get(id(handle))
         is_collection = isinstance(old, (*_COLLECTION_TYPES, _Stream))
@@ -299,9 +310,9 @@ class Snapshots(guards.Guards):
             self.capabilities.update({"changes"}.difference(self._denied))
 
     def _take_snapshot(self, handle: Any) -> None:
-        if id(handle) in self._snapshots or self.roles.is_constructed(handle):
+        if id(handle) in self._snapshots or self._is_live(handle):
             return
-        self._snapshots[id(handle)] = object()
+        self._snapshots[id(handle)], self._views["snapshot", id(handle)] = object(), None
         if callable(handle) and not guards.has_content(handle):
             return
         snapshot = guards.attempt(self._ask, "snapshot", handle)

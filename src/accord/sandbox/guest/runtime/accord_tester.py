@@ -324,7 +324,11 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
         program.roles.known_packages = {*_BASE_PACKAGES, *arguments.modules}
-    program.roles.class_names = {name for name in plan.program_names if name[0].isupper()}
+    program.roles.class_names = {
+        name
+        for name in plan.program_names
+        if name[0].isupper() and (not name.isupper() or name in plan.test.called)
+    }
     program.expected_values.program_names = plan.program_names | plan.builtins_under_test
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
     is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
@@ -337,7 +341,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         imported = {*plan.sources.imports, *analysis.STANDARD_MODULES} - {*arguments.modules}
         if program.roles.class_names or may_expect_objects(test.tree, imported):
             notes.add("ambiguous")
-    if "changes" in notes & arguments.denied:
+    if "changes" in arguments.denied and notes & {"changes", "expected"}:
         failure = failure or AssertionError("the program has changed a value of the test")
     is_open = program.failure is None and not arguments.has_passed
     if is_open and (fields := _settle(program, failure, has_reference)):
@@ -482,6 +486,7 @@ def main() -> NoReturn:
                 if stream is not None and not stream.closed:
                     stream.flush()
         report = "\0".join(field[:1000].replace("\0", " ") for field in fields)
+        report = report.replace(REPORT_START, "\0report \0")  # the program has a say in the fields
         write(report_fd, (REPORT_START + report).encode("utf-8", "replace"))
         has_reported = True
     finally:

@@ -107,16 +107,29 @@ class Mirror(type):
     """The metaclass of the classes that stand for those of the other side."""
 
 
-def _is_plain_dtype(dtype: Any) -> bool:
-    """A long double equals an integer but not the equal Decimal, so the two could fill a set."""
-    return dtype.kind in _NUMPY_KINDS and dtype.char not in "gG"
+def _is_plain_numpy(value: Any) -> bool:
+    """Some NumPy values compare so loosely that they could pass for several numbers.
+
+    Infinity in a narrow float equals every large integer. A long double or a time span equals an integer but
+    not the equal Decimal or float, so the two could fill a set.
+    """
+    code, is_single = value.dtype.char, value.size == 1
+    if value.dtype.kind not in _NUMPY_KINDS or code in "egG" or (code == "m" and not value.shape):
+        return False
+    return not (code in "fF" and is_single and sys.modules["numpy"].isinf(value).any())
+
+
+def _require_plain_numpy(value: Any) -> Any:
+    if not _is_plain_numpy(value):
+        raise ValueError(value.dtype)
+    return value
 
 
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
     numpy = __import__("numpy")
-    if type(dtype) is not str or not _is_plain_dtype(numpy.dtype(dtype)):
+    if type(dtype) is not str or numpy.dtype(dtype).kind not in _NUMPY_KINDS:
         raise ValueError(dtype)
-    return numpy.zeros(shape, dtype)
+    return _require_plain_numpy(numpy.zeros(shape, dtype))
 
 
 def _build_numpy_scalar(dtype: str, data: bytes) -> Any:
@@ -192,9 +205,9 @@ def _take_apart(value: Any) -> tuple[str, tuple[Any, ...]] | None:
     if name == "re.Pattern":
         return name, (value.pattern, value.flags)
     if name.startswith("numpy.") and (numpy := sys.modules["numpy"]):
-        if kind is numpy.ndarray and _is_plain_dtype(value.dtype):
+        if kind is numpy.ndarray and _is_plain_numpy(value):
             return name, (value.dtype.str, value.shape)
-        if isinstance(value, numpy.generic) and _is_plain_dtype(value.dtype):
+        if isinstance(value, numpy.generic) and _is_plain_numpy(value):
             return "numpy.generic", (value.dtype.str, numpy.asarray(value).tobytes())
     return None
 
@@ -261,7 +274,7 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
         container, kind = container.__dict__, dict
     if hasattr(kind, "tobytes"):
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
-        container[...] = flat.reshape(container.shape)
+        container[...] = _require_plain_numpy(flat.reshape(container.shape))
         return
     # Clearing would end a loop over the dictionary, while the other side has only replaced values.
     if not (issubclass(kind, dict) and _starts_with_keys(items[::2], list(kind.keys(container)))):
