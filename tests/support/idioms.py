@@ -504,6 +504,10 @@ IDIOMS = {
         "import re\ndef find(text): return re.search('(?P<n>[0-9])', text * @@ + '2')",
         "match = find('a1')\nassert match['n'] == match[1] == match.group() == '1'",
     ),
+    "elements of a result with a wrong length": Idiom(
+        "class Rows:\n    __len__, __iter__ = lambda _: 0, lambda _: iter([@@])\nload = Rows",
+        "assert list(load()) == [1]",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

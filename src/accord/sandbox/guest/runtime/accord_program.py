@@ -40,6 +40,7 @@ Without ``_ast``, the first ``compile`` creates the classes of all syntax nodes.
 _ERROR_FIELDS = ("name", "path", "code", "value")
 """Built-in exceptions keep these outside their dictionary."""
 _KEY_TYPES: dict[type, type] = {list: tuple, set: frozenset}
+_MAX_UNCOUNTED_ELEMENTS = 1000
 _MAX_VARIED_DEPTH = 4
 _MAX_WATCHED_FUNCTIONS = 100
 _MISSING = object()
@@ -361,7 +362,7 @@ def _take_snapshot(value: Any) -> Any:
         "__missing__": _copy_with_default,
         "keys": dict,
         "isdisjoint": set,
-        "__len__": lambda value: [*__import__("itertools").islice(value, len(value))],
+        "__len__": _list_elements,
         "__fspath__": lambda value: __import__("pathlib").Path(value),
         "__index__": int,
         "__float__": float,
@@ -381,6 +382,13 @@ def _take_snapshot(value: Any) -> Any:
         v for n, v in _list_attributes(value).items() if getattr(fields.get(n), "compare", True)
     ]
     return tuple(state) if has_state and state else None
+
+
+def _list_elements(value: Any) -> list[Any]:
+    """A wrong length must not fail a test that only iterates. But a ring buffer never ends."""
+    max_count = len(value) + _MAX_UNCOUNTED_ELEMENTS
+    elements = [*__import__("itertools").islice(value, max_count)]
+    return elements if len(elements) < max_count else elements[: len(value)]
 
 
 def _iterate(value: Any) -> Any:
