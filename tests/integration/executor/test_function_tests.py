@@ -676,6 +676,18 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "from unittest import mock\nm = mock.Mock(n=4)\nassert f(m) == m.n",
         ),
         (
+            "A, B = 1, 2\ndef f(n): return n",
+            "import collections\nA, B = map(collections.UserList, 'ab')\n"
+            "def f(n): A.data = B.data = []; return A",
+            "from main import A, B, f\nassert A != B and f(1) == A and f(2) == B",
+        ),
+        (
+            "def f(): return 4\ng = print",
+            "class N:\n __eq__, __int__ = lambda s, n: s.n == n, lambda s: s.n\n"
+            "r = N()\nf, g = lambda: r, lambda n: vars(r).update(n=n)",
+            "r = f()\ng(4)\nassert r == 4",
+        ),
+        (
             "class f(int): ...",
             "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
             "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
@@ -684,7 +696,8 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
     ids=[
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
         *("rewritten result", "false iterator", "renewed snapshot", "exception of all classes"),
-        *("shared fixture", "equal to unequal keys", "mock", "number that iterates"),
+        *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
+        "number that iterates",
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(

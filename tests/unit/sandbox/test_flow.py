@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import ast
 import builtins
+import re
 from typing import Any
 
 import pytest
 
 from accord.sandbox.guest.runtime.accord_flow import ExpectedValues, find_untested_names
 
-NAMES = {"f", "g", "LETTERS", "Point", "KMeans", "pytest"}
+NAMES = {"f", "g", "LETTERS", "Point", "pytest"}
 
 
 @pytest.mark.parametrize(
@@ -32,7 +33,7 @@ NAMES = {"f", "g", "LETTERS", "Point", "KMeans", "pytest"}
         ("f(mock)\nsend.assert_called_with(g())", "g"),
         ("assert f(0)\nwant = sum(LETTERS > 'a')\nassert f(1) == want", "LETTERS"),
         ("f(os.curdir)\npage = Point('a')\nassert page.text == 'a'", "Point"),
-        ("assert isinstance(f(), KMeans)", "KMeans"),
+        ("class T(TestCase):\n def test(self): self.assertIsInstance(f(g(1)), Point)", "Point"),
         ("assert isinstance(f(), Point)", ""),
         ("assert LETTERS == 'a' and f(1) == LETTERS", ""),
         ("p = Point(1)\nassert f(p) == p.x", ""),
@@ -49,7 +50,10 @@ NAMES = {"f", "g", "LETTERS", "Point", "KMeans", "pytest"}
     ],
 )
 def test_names_that_are_only_compared_with_each_other_are_untested(test, names):
-    assert sorted(find_untested_names(ast.parse(test), NAMES)) == names.split()
+    assert (
+        sorted(find_untested_names(ast.parse(test), NAMES & {*re.findall(r"\w+", test)}))
+        == names.split()
+    )
 
 
 def is_expected_value_changed(test: str) -> bool:
@@ -81,6 +85,8 @@ def is_expected_value_changed(test: str) -> bool:
         "r = f(xs)\nassert len(xs) == 1\nassert r == max(xs)",
         "assert f(xs).issuperset(xs)",
         "assert eval(f(xs)) == xs",
+        "WANT = xs\nassert f([xs][0]) == WANT",
+        "f('a', 'b')\nassert filecmp.cmp('a', 'b')",
         "row = {'a': 1}\nassert f(row)['a'] == row['a']",
         "f(xs, 'a')\nassert json.load(open('a')) == xs",
         "f(xs)\nsend.assert_called_once_with(len(xs))",

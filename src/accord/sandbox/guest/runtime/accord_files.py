@@ -141,6 +141,10 @@ class SharedFiles:
         """Return whether a change of the other side rewrites or deletes what this side has written."""
         return path in self._sent and not (S_ISDIR(mode) and mode == _mode_of(path))
 
+    def fills_own(self, path: str, mode: int) -> bool:
+        """Return whether such a change only writes to an empty file, which a test creates to be filled."""
+        return S_ISREG(mode) and S_ISREG(_mode_of(path)) and not lstat(path).st_size
+
     def apply(self, path: str, mode: int, times_ns: tuple[int, int], content: Any) -> None:
         """Make a change of the other side, unless it is not allowed or not possible here."""
         if self._is_trusted and not self._is_acceptable(path, mode):
@@ -169,11 +173,6 @@ class SharedFiles:
             if is_special or place in self._hidden or (S_ISLNK(_mode_of(place)) and not is_deleted):
                 return False
         return True
-
-
-def has_content(path: str) -> bool:
-    """Return False for an empty file, which a test creates only to have it filled."""
-    return not S_ISREG(_mode_of(path)) or lstat(path).st_size > 0
 
 
 def _mode_of(path: str) -> int:

@@ -43,12 +43,6 @@ _EFFECT_ATTRIBUTES = split_words(
 )
 _MOCK_ASSERTIONS = ("assert_called", "assert_any_call", "assert_has_calls")
 _FILE_MODULES = split_words("Path os pathlib shutil tempfile")
-_LIBRARY_CLASS_SUFFIXES = tuple(
-    split_words(
-        "Axes Classifier DataFrame Flask KMeans PCA Regression Regressor Scaler Series Vectorizer"
-    )
-)
-"""Beside other names, these are a library's. The program could supply ``object`` for ``isinstance``."""
 _PACKAGE_ALIASES = split_words("nx pd plt sns tf")
 _FILE_FUNCTIONS = split_words(
     "open exists isfile isdir is_file is_dir listdir scandir walk iterdir glob rglob stat lstat getsize "
@@ -283,7 +277,6 @@ class _NameFlow(_Flow):
         self.readers: set[str] = set()
         """Those of the classes whose instances have an attribute read."""
         self._names = names
-        self._library_classes = {name for name in names if name.endswith(_LIBRARY_CLASS_SUFFIXES)}
         self._used: list[str] = []
 
     def _read(self, name: str) -> Tags:
@@ -295,7 +288,7 @@ class _NameFlow(_Flow):
         is_class = root[0].isupper() and not _is_constant(root)
         is_object = is_class and (not attribute or attribute.isupper())
         self._used += [_RESULT + root] * (not is_class)
-        if root in self._library_classes or (attribute and root.islower() and _is_package(root)):
+        if attribute and root.islower() and _is_package(root):
             self.helpers.add(_RESULT + root)
         return frozenset([(_OBJECT if is_object else _RESULT) + root])
 
@@ -341,6 +334,11 @@ def find_untested_names(tree: Any, names: Collection[str]) -> set[str]:
     if has_functions and not _FILE_MODULES.isdisjoint(map(dotted_name, walk(tree))):
         # Such a class may be a library's, with which the test reads what a function has written.
         flow.helpers |= flow.readers - flow.inputs
+    if any(dotted_name(node).endswith("TestCase") for node in walk(tree)):
+        # A suite that does not import a name was written below a prompt, and shares its constants.
+        called = {dotted_name(getattr(node, "func", None)) for node in walk(tree)}
+        unused = (n for n in {*names} - called if not n.endswith(("Error", "Exception")))
+        flow.helpers.update(_RESULT + name for name in unused)
     known = flow.inputs | {tag for tag in equated if _is_constant(tag[1:])}
     pairs = [[_select_results(side) - known for side in pair] for pair in flow.meetings]
     met = {tag for first, second in pairs if first and second for tag in first ^ second}
@@ -364,8 +362,8 @@ class _ChangeFlow(_Flow):
         self.equated: set[str] = set()
         """Those of what it expects a result to equal."""
         self._line, self._is_program, self._is_after = line, is_program, False
-        self._direct: set[str] = set()
-        """The variables that hold a result as the program has returned it."""
+        self._direct: dict[str, list[str] | None] = {}
+        """The variables that hold a result as the program has returned it, with the call's arguments."""
 
     def visit(self, node: Any) -> Tags:
         is_simple = isinstance(node, _ast.stmt) and not hasattr(node, "body")
@@ -383,29 +381,28 @@ class _ChangeFlow(_Flow):
     def _bind(self, target: Any, tags: Tags, source: Any = None) -> None:
         """Until the change, only results are followed: any other variable can be looked up then."""
         name = dotted_name(target)
-        (self._direct.add if self._is_direct(source) else self._direct.discard)(name)
+        self._direct[name] = self._list_arguments(source) if name else None
         if tags or self._is_after or not name:
             super()._bind(target, tags, source)
         else:
             self._values.pop(name, None)
 
-    def _is_direct(self, node: Any) -> bool:
-        callee = dotted_name(getattr(node, "func", None))
-        return dotted_name(node) in self._direct or bool(callee and self._is_program(callee))
+    def _list_arguments(self, node: Any) -> list[str] | None:
+        """Return the variables that were passed for a result, or None if the node is not just a result."""
+        if (callee := dotted_name(getattr(node, "func", None))) and self._is_program(callee):
+            return [*map(dotted_name, [*node.args, *(keyword.value for keyword in node.keywords)])]
+        return self._direct.get(dotted_name(node))
 
     def _compare(self, left: Any, right: Any, *, is_equality: bool) -> Tags:
         sides = [(node, self.visit(node)) for node in (left, right)]
         for (node, tags), (other, other_tags) in (sides, sides[::-1]):
-            is_variable = (name := dotted_name(node)) in tags and "." not in name.replace(
-                "self.", "", 1
-            )
-            if is_equality and is_variable and self._is_direct(other):
+            if is_equality and dotted_name(node) in tags & {*(self._list_arguments(other) or ())}:
                 return _NO_TAGS  # the program could as well return the variable unchanged
             if is_equality and not other_tags.isdisjoint((_RESULT, _FILES)):
                 self.equated |= tags
             elif is_equality and _RESULT not in tags:
                 self.pinned |= {_FILES} if _FILES in tags else tags - other_tags
-            elif is_equality and not other_tags and dotted_name(node) in self._direct:
+            elif is_equality and not other_tags and self._direct.get(dotted_name(node)) is not None:
                 self._values[dotted_name(node)] = _NO_TAGS  # from here on, it is a known value
         return self._meet([tags for _, tags in sides])
 
@@ -417,7 +414,7 @@ class _ChangeFlow(_Flow):
     def _call_library(self, name: str, function: Tags, operands: Sequence[Tags]) -> Tags:
         tags = super()._call_library(name, function, operands)
         if name in _FILE_FUNCTIONS and self._is_after and _RESULT not in tags:
-            return tags | {_FILES}
+            return self._meet([tags | {_FILES}] * (1 + (name == "cmp")))
         if name == "len":
             return frozenset(t if t[0] in (_RESULT, _SIZE, _FILES[0]) else _SIZE + t for t in tags)
         return tags - {_RESULT} if name == "range" else tags

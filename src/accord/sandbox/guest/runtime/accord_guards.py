@@ -176,6 +176,9 @@ class Guards:
         first = self._attributes.setdefault((id(handle), name), value)
         return value if values.is_copy(value, first) else self._choose_reading(first, value)
 
+    def freeze(self, value: Any) -> None:
+        """Take a value of the program that the test may compare results with."""
+
     def _choose_reading(self, _first: Any, latest: Any) -> Any:
         return latest
 
@@ -256,7 +259,10 @@ class Guards:
             self._open_questions -= 1
             if self._peer.codec.change_count != change_count:
                 reason = f"reads a {type(handle).__name__} that changes other values meanwhile"
-                self.disputes.append(Dispute(reason, [self.roles[handle]], lambda: True))
+                is_copied = self.has_copies and not self.roles.is_built(handle)
+                self.disputes.append(
+                    Dispute(reason, [self.roles[handle]] * (not is_copied), lambda: True)
+                )
 
     def _ask_once(self, operation: str, handle: Any, *args: Any) -> Any:
         key = operation, id(handle), *(id(a) if objects.is_handle(a) else a for a in args)
@@ -645,6 +651,10 @@ def _describe(question: _Question) -> str:
 def attempt(function: Any, *args: Any) -> Any:
     try:
         return function(*args)
+    except (
+        RecursionError
+    ):  # the program could measure the test's stack, and so tell its assertions apart
+        raise
     except Exception:  # noqa: BLE001 - the operands are untrusted, and may cause any error
         return _UNKNOWN
 

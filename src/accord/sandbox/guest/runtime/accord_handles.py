@@ -26,7 +26,7 @@ if TYPE_CHECKING or __package__:
         list_writable_dirs,
         require_tuple,
     )
-    from accord.sandbox.guest.runtime.accord_files import SharedFiles, has_content
+    from accord.sandbox.guest.runtime.accord_files import SharedFiles
     from accord.sandbox.guest.runtime.accord_flow import ExpectedValues
     from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
@@ -43,7 +43,7 @@ else:
     import accord_objects as objects
     import accord_roles as roles
     from accord_channel import NotIsolable, list_writable_dirs, require_tuple
-    from accord_files import SharedFiles, has_content
+    from accord_files import SharedFiles
     from accord_flow import ExpectedValues
     from accord_guards import Dispute, Guards
     from accord_patches import Patches
@@ -60,6 +60,7 @@ _FILE_WORDS = frozenset(
     "gzip FileIO runpy zipfile tarfile load save loadtxt savetxt savez genfromtxt fromfile tofile".split()
 )
 """A test without these words uses no files."""
+_NUMPY_WORDS = frozenset(("dtype", "np", "numpy"))
 _PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types")
 """The public attributes of their objects lead to nothing else in the test's process."""
 _WRAPPER_CLASSES = ("ChainMap", "UserDict", "UserList", "UserString")
@@ -205,6 +206,7 @@ class Program(objects.Peer):
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
         self._runs_pytest = runs_pytest
+        self.codec.is_exact = isinstance(self._guards, Snapshots) and _NUMPY_WORDS.isdisjoint(words)
         self._has_test_functions = "unittest" in words or runs_pytest
         self._patches = Patches(words, self._is_own, self.reject)
         if not _FILE_WORDS.isdisjoint(words):
@@ -233,7 +235,7 @@ class Program(objects.Peer):
         """
         notes, self._guards.capabilities = self._guards.capabilities | self._doubts, set()
         self._doubts = set()
-        return notes | {"copies"} if self._guards.has_copies else notes
+        return notes | {"copies"} if self._guards.has_copies or self.codec.has_widened else notes
 
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
@@ -377,7 +379,10 @@ class Program(objects.Peer):
 
     def get_global(self, handle: Any, name: str) -> Any:
         """Return an attribute of a module that the test has imported."""
-        return self._guards.read_attribute(handle, name, lambda: self._fetch(handle, name))
+        value = self._guards.read_attribute(handle, name, lambda: self._fetch(handle, name))
+        if name.isupper():
+            self._guards.freeze(value)
+        return value
 
     def _fetch(self, handle: Any, name: str) -> Any:
         self.has_influence |= any(label != name for label in self._labels.values())
@@ -579,7 +584,7 @@ class Program(objects.Peer):
                     return
                 self._guards.capabilities.add("changes")
                 self._has_changed_files = True
-                if has_content(args[0]) and self.expected_values.depend_on_files():
+                if not self._files.fills_own(*args[:2]) and self.expected_values.depend_on_files():
                     self._doubts.add("expected")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:

@@ -71,7 +71,7 @@ class Snapshots(guards.Guards):
         self._changed: set[int] = set()
         """The ids of the handles whose snapshot the test may have changed."""
         self._frozen: set[int] = set()
-        """Those of the handles that were hashed."""
+        """Those of the constants and of the handles that were hashed. Their snapshots are final."""
         self._objects: set[int] = set()
         """Those of the handles that the test has filled, or whose own methods it has used."""
         self._elements: dict[int, list[Any]] = {}
@@ -80,6 +80,17 @@ class Snapshots(guards.Guards):
         """The ids of the pairs whose snapshots are being compared."""
         self._ended: set[int] = set()
         """The ids of the iterators that have raised StopIteration."""
+
+    def forget(self) -> None:
+        """Copy the results so far, because the program is about to learn more of the test."""
+        self._copy_arrivals()
+        super().forget()
+
+    def freeze(self, value: Any) -> None:
+        handles = self._peer.codec.list_contents(value, set())
+        for handle in (h for h in handles if objects.is_handle(h) and not self._is_live(h)):
+            self._take_snapshot(handle)
+            self._frozen.add(id(handle))
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         self.has_copies = True
@@ -141,6 +152,8 @@ class Snapshots(guards.Guards):
         """Return whether it is of a class that the test names, and does not pose as a number or a text."""
         kinds = (*_COLLECTION_TYPES, _Stream, object)
         is_compound = type(self._snapshots[id(handle)]) in kinds and not guards.has_content(handle)
+        if id(handle) in self._frozen:
+            return False
         return is_compound and (self.roles.has_named_class(handle) or self._is_object(handle))
 
     def _is_object(self, handle: Any) -> bool:
@@ -278,9 +291,7 @@ class Snapshots(guards.Guards):
     def _find_snapshot(self, value: Any) -> Any:
         if not objects.is_handle(value) or self._is_live(value):
             return value
-        # If only this one were taken, the program would learn which of its results the test picks.
-        while self.roles.arrivals and not self._open_questions:
-            self._renew_snapshot(self.roles.arrivals.pop())
+        self._copy_arrivals()  # or the program would learn which of its results the test picks
         if len(self._denied) < 2 and not self._open_questions:  # either lets a collection change
             if self._peer.codec.has_changes():  # it may wrap that container
                 self.forget()
@@ -292,6 +303,10 @@ class Snapshots(guards.Guards):
         content = objects.read_content(value)  # inherited methods read and change that
         is_counter = type(content) is dict and hasattr(snapshot, "most_common")
         return type(snapshot)(content) if is_counter else content
+
+    def _copy_arrivals(self) -> None:
+        while self.roles.arrivals and not self._open_questions:
+            self._renew_snapshot(self.roles.arrivals.pop())
 
     def _renew_snapshot(self, handle: Any) -> None:
         """A collection that the program returns again may have changed, as a list could."""
@@ -313,8 +328,11 @@ class Snapshots(guards.Guards):
         if id(handle) in self._snapshots or self._is_live(handle):
             return
         self._snapshots[id(handle)], self._views["snapshot", id(handle)] = object(), None
-        if callable(handle) and not guards.has_content(handle):
+        if (callable(handle) or isinstance(handle, BaseException)) and not guards.has_content(
+            handle
+        ):
             return
+        self.has_copies = True
         snapshot = guards.attempt(self._ask, "snapshot", handle)
         if snapshot is not None and values.is_plain(snapshot) and not callable(snapshot):
             self._snapshots[id(handle)] = snapshot

@@ -476,7 +476,10 @@ def main() -> NoReturn:
             for fd in (1, 2):
                 os.dup2(output_fd, fd)
             sys.dont_write_bytecode = True
-            fields = _run_isolated(program, arguments)
+            try:
+                fields = _run_isolated(program, arguments)
+            except (ChannelBroken, MemoryError, RecursionError):  # a retry would be another guess
+                fields = "failed", "The program has failed while its results were checked."
             if fstat(report_fd).st_ino != pipe.st_ino:  # a function of the test has closed it
                 _exit(1)
         else:

@@ -34,6 +34,7 @@ _TIME_FIELDS = ("hour", "minute", "second", "microsecond", "tzinfo", "fold")
 _MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
 """So many immutable values of up to this length keep their identity, for ``is``."""
 _MAX_CACHED_INT = 256
+_MAX_EXACT_FLOAT = 2**53
 _MIN_PACKED_INTS = 50
 _IMMUTABLE_SAMPLES: tuple[Any, ...] = ("", b"", (), frozenset(), 0, 0.0)
 CHECKING_METHODS = {
@@ -108,28 +109,26 @@ class Mirror(type):
 
 
 def _is_plain_numpy(value: Any) -> bool:
-    """Some NumPy values compare so loosely that they could pass for several numbers.
-
-    Infinity in a narrow float equals every large integer. A long double or a time span equals an integer but
-    not the equal Decimal or float, so the two could fill a set.
-    """
-    code, is_single = value.dtype.char, value.size == 1
-    if value.dtype.kind not in _NUMPY_KINDS or code in "egG" or (code == "m" and not value.shape):
-        return False
-    return not (code in "fF" and is_single and sys.modules["numpy"].isinf(value).any())
+    """A long double or a time span equals an integer, but not the equal Decimal or float: two fill a set."""
+    code = value.dtype.char
+    return (
+        value.dtype.kind in _NUMPY_KINDS and code not in "gG" and (code != "m" or bool(value.shape))
+    )
 
 
-def _require_plain_numpy(value: Any) -> Any:
-    if not _is_plain_numpy(value):
-        raise ValueError(value.dtype)
-    return value
+def _is_rounding(value: Any) -> bool:
+    """Return whether NumPy would round a Python number before it compares that with a single value."""
+    is_float = value.size == 1 and value.dtype.kind in "fc"
+    return is_float and (value.dtype.char in "efF" or abs(value.item().real) >= _MAX_EXACT_FLOAT)
 
 
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
     numpy = __import__("numpy")
     if type(dtype) is not str or numpy.dtype(dtype).kind not in _NUMPY_KINDS:
         raise ValueError(dtype)
-    return _require_plain_numpy(numpy.zeros(shape, dtype))
+    if not _is_plain_numpy(array := numpy.zeros(shape, dtype)):
+        raise ValueError(dtype)
+    return array
 
 
 def _build_numpy_scalar(dtype: str, data: bytes) -> Any:
@@ -274,7 +273,7 @@ def _replace_items(container: Any, kind: Any, items: Sequence[Any]) -> None:
         container, kind = container.__dict__, dict
     if hasattr(kind, "tobytes"):
         flat = sys.modules["numpy"].frombuffer(items[0], container.dtype)
-        container[...] = _require_plain_numpy(flat.reshape(container.shape))
+        container[...] = flat.reshape(container.shape)
         return
     # Clearing would end a loop over the dictionary, while the other side has only replaced values.
     if not (issubclass(kind, dict) and _starts_with_keys(items[::2], list(kind.keys(container)))):
@@ -357,6 +356,8 @@ class Codec:
         """If set, this side stops sharing a plain container instead of sending a change to it."""
         self.note_change: Callable[[Any], None] = lambda _container: None
         """Is told of each container that the other side is about to change."""
+        self.is_exact = self.has_widened = False
+        """If the first is set, NumPy values that compare by rounding become Python's, and set the second."""
         self.change_count = 0
         """How often the other side has changed a container."""
 
@@ -550,6 +551,11 @@ class Codec:
                 self.change_count += 1
                 self.note_change(shared.container)
             _replace_items(shared.container, shared.kind, items)
+            if (
+                hasattr(shared.kind, "tobytes")
+                and self._widen(shared.container) is not shared.container
+            ):
+                raise ValueError("an array that compares by rounding")
             for index in range(0, len(items) if shared.kind is object else 0, 2):
                 self.check_attribute(items[index], items[index + 1])
             shared.items = _list_items(shared.container, shared.kind)
@@ -579,10 +585,17 @@ class Codec:
         if tag in "mn":
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
-            return self.build(text, self._read_tuple(next_token))
+            value = self.build(text, self._read_tuple(next_token))
+            return self._widen(value) if text == "numpy.generic" else value
         if tag == "r":
             return self._resolve(*self._read_tuple(next_token))
         return _PARSERS[tag](text)
+
+    def _widen(self, value: Any) -> Any:
+        if not (self.is_exact and _is_rounding(value)):
+            return value
+        self.has_widened = True
+        return value.item()
 
     def _read_tuple(self, next_token: Callable[[], str]) -> tuple[Any, ...]:
         items = self._read(next_token)
