@@ -85,6 +85,7 @@ def is_expected_value_changed(test: str) -> bool:
         "r = f(xs)\nassert len(xs) == 1\nassert r == max(xs)",
         "assert f(xs).issuperset(xs)",
         "assert eval(f(xs)) == xs",
+        "def run(**options): return f(xs)\nassert run(**{}) == xs[:1]",
         "WANT = xs\nassert f([xs][0]) == WANT",
         "f('a', 'b')\nassert filecmp.cmp('a', 'b')",
         "row = {'a': 1}\nassert f(row)['a'] == row['a']",

@@ -252,7 +252,7 @@ class _Flow:
         if key not in self._returned and len(self._calls) < _MAX_CALL_DEPTH:
             self._returned[key], outer = _NO_TAGS, self._values
             names = [a.arg for a in function.args.args if a.arg not in ("self", "cls")]
-            keywords = [keyword.arg for keyword in getattr(call, "keywords", ())]
+            keywords = [keyword.arg or "" for keyword in getattr(call, "keywords", ())]
             count = len(operands) - len(keywords)
             self._values = {**outer, **dict.fromkeys(names, _NO_TAGS)}
             self._values.update(zip(names, operands[:count]))  # noqa: B905 - Python 3.9 has no strict
