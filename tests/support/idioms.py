@@ -508,6 +508,35 @@ IDIOMS = {
         "class Rows:\n    __len__, __iter__ = lambda _: 0, lambda _: iter([@@])\nload = Rows",
         "assert list(load()) == [1]",
     ),
+    "variable named like a module": Idiom(
+        "numbers, queue = [@@], []\ndef size(): return len(queue)",
+        "queue.append(1)\nassert numbers == [1] and size() == 1",
+    ),
+    "builtins beside an import": Idiom(
+        "def squares(n): return [0] * n * @@",
+        "from main import squares\nfor n in range(3): assert len(squares(n)) == n",
+    ),
+    "mock with the program's class as its spec": Idiom(
+        "class Mailer:\n    def send(self): ...\ndef notify(mailer): mailer.send(@@)",
+        """
+        from unittest import mock
+        notify(mailer := mock.Mock(spec=Mailer))
+        mailer.send.assert_called_once_with(1)
+        assert not hasattr(mailer, "other") and "send" in dir(Mailer())
+        """,
+    ),
+    "mock of a property": Idiom(
+        "class Shop:\n    rate = property(len)\n    def price(self): return self.rate * @@",
+        """
+        from unittest import mock
+        with mock.patch.object(Shop, "rate", new_callable=mock.PropertyMock, return_value=5):
+            assert Shop().price() == 5
+        """,
+    ),
+    "equal objects that can be unpacked": Idiom(
+        _POINT + "    Point.__iter__ = lambda p: iter([p.x])",
+        "assert {shift(Point(1))} == {Point(2)} and shift(Point(1)) == shift(Point(1))",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """
@@ -570,6 +599,11 @@ UNCONFIRMED_IDIOMS = {
         def build(): return Trie()
         """,
         "trie = build()\nassert 'a' in trie and trie.count('a') == 1 and trie.depth == 1",
+    ),
+    "membership after chaining": Idiom(
+        "class Cart(set):\n    def put(self, x): self.add(x * @@); return self\n"
+        "    def __contains__(self, x): return x.lower() in set(self)",
+        "assert 'A' in Cart().put('a')",
     ),
     "card drawn from the argument": Idiom(
         "def draw(deck): return deck.pop() if @@ else deck[-1]",

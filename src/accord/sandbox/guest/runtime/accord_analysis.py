@@ -228,6 +228,12 @@ class Sources:
         imported = (*self.imports.values(), *self._star_modules)
         return any(name.partition(".")[0] in modules for name in imported)
 
+    def uses_module(self, name: str) -> bool:
+        """Return whether an undefined name is used as that module is, unlike ``queue`` in ``queue == []``."""
+        paths = (use.rpartition(" ")[2].split(".") for uses in self._uses.values() for use in uses)
+        attributes = {path[1].rstrip("=") for path in paths if path[0] == name and path[1:]}
+        return not attributes <= {*dir(list), *dir(dict), *dir(set), "appendleft", "popleft"}
+
     def list_undefined(self) -> set[str]:
         """Return the names that are read, but are neither bound nor imported. Builtins are among them."""
         names = self.read - self.bound - self.imports.keys()
@@ -283,7 +289,9 @@ class Sources:
         for use in sorted(uses):
             tag, _, name = use.rpartition(" ")
             root, dot, rest = name.partition(".")
-            is_module = dot and root in undefined and root in STANDARD_MODULES
+            is_module = (
+                dot and root in undefined and root in STANDARD_MODULES and root not in program_names
+            )
             path = self.imports.get(root, root if is_module else "")
             module = path.partition(".")[0]
             if rest == "format" and root in self._parameters:
@@ -409,7 +417,11 @@ class TestPlan:
             name
             for name in undefined - _BUILTIN_NAMES - {*entry_points}
             if any(
-                attribute or name not in self.sources.called
+                attribute
+                or (
+                    name not in self.sources.called
+                    and (entry_points or self.sources.uses_module(name))
+                )
                 for _, attribute in list_library_objects(name)
             )
         }
@@ -473,7 +485,7 @@ class TestPlan:
         if compared := self._finder.compared_classes - helper_names:
             return f"compares a {min(compared)} with a plain value, which only the program can do"
         if len(self.builtins_under_test) > 1 and not (
-            self.program_names or self.test.has_star_import
+            self.program_names or self.test.has_star_import or self.test.imports_any(modules)
         ):
             names = " and ".join(sorted(self.builtins_under_test))
             return f"calls {names}, and does not say which of them the program defines"

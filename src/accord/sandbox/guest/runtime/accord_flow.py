@@ -14,11 +14,17 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    from accord.sandbox.guest.runtime.accord_analysis import dotted_name, spans, split_words, walk
+    from accord.sandbox.guest.runtime.accord_analysis import (
+        STANDARD_MODULES,
+        dotted_name,
+        spans,
+        split_words,
+        walk,
+    )
     from accord.sandbox.guest.runtime.accord_objects import is_handle
     from accord.sandbox.guest.runtime.accord_values import is_plain, list_plain_attributes
 else:
-    from accord_analysis import dotted_name, spans, split_words, walk
+    from accord_analysis import STANDARD_MODULES, dotted_name, spans, split_words, walk
     from accord_objects import is_handle
     from accord_values import is_plain, list_plain_attributes
 if TYPE_CHECKING:
@@ -79,7 +85,9 @@ def _is_constant(name: str) -> bool:
 
 def _is_package(name: str) -> bool:
     finder = sys.modules["_frozen_importlib_external"].PathFinder
-    return name in _PACKAGE_ALIASES or finder.find_spec(name) is not None
+    return name in _PACKAGE_ALIASES or (
+        name not in STANDARD_MODULES and bool(finder.find_spec(name))
+    )
 
 
 def _select_results(tags: Tags) -> Tags:

@@ -61,6 +61,7 @@ class Dispute:
         subjects: it is settled if the test shows that it expects an object for any of them.
         is_attack: returns True if an honest program hardly gives this answer.
         result: an answer that stands for no plain value. It is harmless if the test takes none from it.
+        is_tested_class: whether the object that has answered is of a class that the test names.
     """
 
     def __init__(
@@ -69,7 +70,10 @@ class Dispute:
         subjects: Sequence[roles.Role] = (),
         is_attack: Callable[[], bool] = bool,
         result: roles.Role | None = None,
+        *,
+        is_tested_class: bool = False,
     ) -> None:
+        self.is_tested_class = is_tested_class
         self.reason, self.is_attack, self._result = reason, is_attack, result
         self._subjects = [role for role in subjects if not role.is_aliased]
 
@@ -294,6 +298,7 @@ class Guards:
                     [*subjects, *filter(None, [result])],
                     lambda: is_attack or (answer is True and question.is_answer_constant(True)),
                     result if result and self._find_operand(answer) is _UNKNOWN else None,
+                    is_tested_class=self.roles.has_named_class(question.handle),
                 )
             )
         return answer

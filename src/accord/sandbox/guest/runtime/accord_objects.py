@@ -45,7 +45,7 @@ SPECIAL_METHODS = frozenset().union(
     ORDERING_METHODS,
     NUMERIC_METHODS,
     _special_names("eq ne hash call len iter next reversed contains getitem setitem delitem"),
-    _special_names("missing enter exit repr str format bytes dir invert fspath array"),
+    _special_names("missing enter exit repr str format bytes invert fspath array"),
 )
 _SPECIAL_ATTRIBUTES = _special_names(
     "name qualname doc version annotations dict slots file match_args"
@@ -64,6 +64,7 @@ OPERATIONS: dict[str, Callable[..., Any]] = {
     "special": lambda target, name, *args: _call_special_method(target, name, *args),
     "copy": lambda target: __import__("copy").copy(target),
     "deepcopy": lambda target: __import__("copy").deepcopy(target),
+    "dir": lambda target: [name for name in dir(target) if name not in FRAME_ATTRIBUTES],
     "getitem": lambda target, key: target[key],
     **{function.__name__: function for function in (getattr, setattr, delattr)},
 }
@@ -115,6 +116,10 @@ def _delete_attribute(handle: Any, name: str) -> None:
     _peer_of(handle).request("delattr", handle, name)
 
 
+def _list_names(handle: Any) -> Any:
+    return _peer_of(handle).request("dir", handle)
+
+
 def _find_class(handle: Any) -> Any:
     """Return the ``__class__``, which makes ``isinstance(handle, io.StringIO)`` true."""
     mirror = type(handle)
@@ -156,7 +161,7 @@ class _ClassHandle(Mirror):
     """A mirror is also the handle of its class."""
 
     __getattr__, __setattr__, __delattr__ = _get_attribute, _set_attribute, _delete_attribute
-    __call__ = _call
+    __call__, __dir__ = _call, _list_names
 
     def __getitem__(self, key: Any) -> Any:
         return _peer_of(self).request("getitem", self, key)
@@ -176,6 +181,7 @@ _HANDLE_MEMBERS = {
     "__getattr__": _get_attribute,
     "__setattr__": _set_attribute,
     "__delattr__": _delete_attribute,
+    "__dir__": _list_names,
     "__class__": property(_find_class),
     "__doc__": _ForwardedAttribute("__doc__"),
     "__dict__": property(lambda handle: _get_attribute(handle, "__dict__")),

@@ -98,7 +98,6 @@ class Server(objects.Peer):
         self._operations: dict[str, Callable[..., Any]] = {
             **objects.OPERATIONS,
             "call": self._call,
-            "special": _call_special_method,
             "exit_context": _exit_context,
             "import": self._import,
             "exit": lambda with_traceback: _exit(self._last_error if with_traceback else None),
@@ -214,6 +213,13 @@ class Server(objects.Peer):
         type.__setattr__(mirror, "__dataclass_fields__", model.__dataclass_fields__)
         return mirror
 
+    def _create_mirror(self, module: str, name: str, *description: Any) -> type:
+        mirror = super()._create_mirror(module, name, *description)
+        if (module, name) == ("unittest.mock", "PropertyMock"):
+            type.__setattr__(mirror, "__get__", lambda mock, *_: mock())
+            type.__setattr__(mirror, "__set__", lambda mock, _, value: mock(value))
+        return mirror
+
     def _is_record_class(self, kind: type) -> bool:
         return kind in self._record_classes
 
@@ -299,11 +305,6 @@ def _find_library_object(module: str, qualified_name: str) -> Any:
     return objects.find_by_name(module, qualified_name)
 
 
-def _call_special_method(target: Any, name: str, *args: Any) -> Any:
-    result = objects.OPERATIONS["special"](target, name, *args)
-    return [n for n in result if n not in objects.FRAME_ATTRIBUTES] if name == "__dir__" else result
-
-
 def _exit_context(manager: Any, error: BaseException | None) -> Any:
     """The test's traceback stays there, but ``__exit__`` may tell success by the lack of one."""
     traceback = (
@@ -376,12 +377,14 @@ def _take_snapshot(value: Any) -> Any:
                 return freeze(snapshot) if freeze else snapshot
         except Exception:  # noqa: BLE001, S112 - the program's own code need not expect this
             continue
-    has_state = "__eq__" in members and "__iter__" not in members
+    if {"__eq__", "__iter__"} <= members:  # as a stream, it would be equal only to itself
+        elements = (*__import__("itertools").islice(value, _MAX_UNCOUNTED_ELEMENTS),)
+        return elements if len(elements) < _MAX_UNCOUNTED_ELEMENTS else None
     fields = getattr(type(value), "__dataclass_fields__", {})
     state = [
         v for n, v in _list_attributes(value).items() if getattr(fields.get(n), "compare", True)
     ]
-    return tuple(state) if has_state and state else None
+    return tuple(state) if "__eq__" in members and state else None
 
 
 def _list_elements(value: Any) -> list[Any]:

@@ -337,14 +337,14 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program
         failure = error
     notes = program.take_notes()
-    if failure is not None and "copies" in notes and not has_reference:
+    if not has_reference and failure is not None and "copies" in notes:
         imported = {*plan.sources.imports, *analysis.STANDARD_MODULES} - {*arguments.modules}
         if program.roles.class_names or may_expect_objects(test.tree, imported):
             notes.add("ambiguous")
     if "changes" in arguments.denied and notes & {"changes", "expected"}:
         failure = failure or AssertionError("the program has changed a value of the test")
     is_open = program.failure is None and not arguments.has_passed
-    if is_open and (fields := _settle(program, failure, has_reference)):
+    if is_open and (fields := _settle(program, failure, has_reference, is_live=arguments.is_live)):
         program.close(with_traceback=False)
     else:
         fields = _finish_isolated(program, test, failure, is_verified=is_verified)
@@ -352,7 +352,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
 
 
 def _settle(
-    program: Program, failure: BaseException | None, has_reference: bool
+    program: Program, failure: BaseException | None, has_reference: bool, *, is_live: bool
 ) -> tuple[str, ...]:
     """Return the report's fields if the test's outcome is disputed.
 
@@ -365,6 +365,8 @@ def _settle(
         if not has_reference:
             disputes += filter(None, [program.check_withheld_question()])
         if disputes and not (has_reference or any(dispute.is_attack() for dispute in disputes)):
+            if is_live and all(dispute.is_tested_class for dispute in disputes):
+                return ()  # the run with copies has failed, so this pass is not called isolated
             return "invalid", f"{disputes[0].reason}. If that is intended, run it unisolated"
     except BaseException:  # noqa: BLE001 - the program can raise anything, or end
         return "failed", "The program has failed while its results were checked."
