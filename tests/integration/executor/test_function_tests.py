@@ -688,6 +688,17 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "r = f()\ng(4)\nassert r == 4",
         ),
         (
+            "def f(xs): yield from xs",
+            "def f(xs):\n del xs[1:]\n yield 1",
+            "xs = [1, 2]\nr = f(xs)\nfor x in xs: assert next(r) == x",
+        ),
+        (
+            "A, B = 1, 2\ndef f(): return A",
+            "import collections\nA, B = (collections.UserList([collections.UserList(n)]) for n in 'ab')\n"
+            "def f(): B[0].data = ['a']; return A",
+            "from main import A, B, f\nassert A != B and f() in (A, B) and (f() == B or A == 1)",
+        ),
+        (
             "class f(int): ...",
             "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
             "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
@@ -697,7 +708,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
         *("rewritten result", "false iterator", "renewed snapshot", "exception of all classes"),
         *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
-        "number that iterates",
+        *("input of a loop", "nested constant", "number that iterates"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(

@@ -9,8 +9,10 @@ from accord.sandbox.guest.runtime.accord_values import Codec, is_plain
 from tests.unit.sandbox.test_values import Link
 
 
-@pytest.mark.parametrize("value", [np.longdouble(1), np.timedelta64(1, "M")], ids=repr)
-def test_value_that_is_unequal_to_an_equal_number_is_refused(value):
+@pytest.mark.parametrize(
+    "value", [np.float16(1), np.longdouble(1), np.timedelta64(1, "M")], ids=repr
+)
+def test_value_that_compares_too_loosely_is_refused(value):
     assert (is_plain(value), is_plain(np.float32(1))) == (False, True)
     with pytest.raises(ValueError, match=value.dtype.str[:3]):
         Codec.build("numpy.generic", (value.dtype.str, value.tobytes()))
@@ -18,14 +20,13 @@ def test_value_that_is_unequal_to_an_equal_number_is_refused(value):
 
 @pytest.mark.parametrize(
     ("value", "other"),
-    [(np.float16(1), 1.0001), (np.float32(0.1), 0.1), (np.float64(2**60), 2**60 + 1)],
+    [(np.int64(1), (1,)), (np.float32(0.1), 0.1), (np.float64(2**60), 2**60 + 1)],
     ids=repr,
 )
-def test_float_does_not_round_the_expected_value(value, other):
+def test_value_is_compared_as_pythons_if_the_test_does_not_expect_numpy(value, other):
+    assert Link().send(value) == other
     link = Link()
-    assert link.send(value) == other
-    link = Link()
-    link.far.is_exact = True
-    assert (link.send(value) == other, link.far.has_widened) == (False, True)
-    with pytest.raises(ValueError, match="rounding"):
+    link.far.excludes_numpy = True
+    assert (link.send(value) == other, link.far.has_converted) == (False, True)
+    with pytest.raises(ValueError, match="an array"):
         link.send(np.array([value]))

@@ -116,6 +116,7 @@ def test_objects_are_sent_as_references():
         ["otype", "t1", "seval"],
         ["otype", "t1", "stype"],
         ["onumpy.ndarray", "t2", "sO", "t0"],
+        ["odatetime.timezone", "t1", "odatetime.timedelta", "t3", "i0", "i0", "i1", "cNone", "t0"],
     ],
 )
 def test_only_listed_types_are_built(tokens):

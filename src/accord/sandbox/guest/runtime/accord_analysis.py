@@ -452,7 +452,10 @@ class TestPlan:
         is_called_by_helper = self.program_names & _list_names(self._trees[1]) or (
             self.test.called.isdisjoint(self.program_names | self.test.bound)
         )
-        return bool(is_called_by_helper or self.sources.bound & self.test.read - self.test.called)
+        values = self.test.read - self.test.called
+        return bool(is_called_by_helper or self.sources.bound & values) or any(
+            map(str.isupper, values)
+        )
 
     def is_library_name(self, name: str) -> bool:
         return name in self._library_names

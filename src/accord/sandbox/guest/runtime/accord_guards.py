@@ -118,6 +118,8 @@ class Guards:
         """Those that the program has used. ``core.model.result`` defines them."""
         self.has_copies = False
         """Whether a snapshot may have answered otherwise than the real object."""
+        self.frozen: set[int] = set()
+        """The ids of the constants and keys, whose snapshots are final."""
         self.open_callbacks = 0
         """The functions of the tests that the program is waiting for."""
         self._open_questions = 0

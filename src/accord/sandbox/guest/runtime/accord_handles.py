@@ -60,7 +60,9 @@ _FILE_WORDS = frozenset(
     "gzip FileIO runpy zipfile tarfile load save loadtxt savetxt savez genfromtxt fromfile tofile".split()
 )
 """A test without these words uses no files."""
-_NUMPY_WORDS = frozenset(("dtype", "np", "numpy"))
+_NUMPY_WORDS = analysis.split_words("astype dtype flatten ndim np numpy ravel reshape shape")
+_ARRAY_METHODS = b".all( .any( .item( .max( .mean( .min( .std( .sum(".split()
+"""A test without any of these does not expect NumPy's values."""
 _PASSABLE_MODULES = ("collections", "queue", "random", "re", "tempfile", "types")
 """The public attributes of their objects lead to nothing else in the test's process."""
 _WRAPPER_CLASSES = ("ChainMap", "UserDict", "UserList", "UserString")
@@ -206,12 +208,20 @@ class Program(objects.Peer):
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
         self._runs_pytest = runs_pytest
-        self.codec.is_exact = isinstance(self._guards, Snapshots) and _NUMPY_WORDS.isdisjoint(words)
+        if isinstance(self._guards, Snapshots) and not self._mentions_arrays(words):
+            self.codec.excludes_numpy = True
+            self._queued_changes.append(("exclude_numpy",))
         self._has_test_functions = "unittest" in words or runs_pytest
         self._patches = Patches(words, self._is_own, self.reject)
         if not _FILE_WORDS.isdisjoint(words):
             self._files = SharedFiles(self._directories, is_trusted=True)
             self._queued_changes.append(("share_files",))
+
+    def _mentions_arrays(self, words: Collection[str]) -> bool:
+        texts = self.sources.values()
+        return not _NUMPY_WORDS.isdisjoint(words) or any(
+            m in t for m in _ARRAY_METHODS for t in texts
+        )
 
     def bind_classes(self, classes: Collection[type]) -> None:
         """Make the program's record classes of the same names stand for these."""
@@ -235,7 +245,7 @@ class Program(objects.Peer):
         """
         notes, self._guards.capabilities = self._guards.capabilities | self._doubts, set()
         self._doubts = set()
-        return notes | {"copies"} if self._guards.has_copies or self.codec.has_widened else notes
+        return notes | {"copies"} if self._guards.has_copies or self.codec.has_converted else notes
 
     def check_withheld_question(self) -> Dispute | None:
         """As for ``Guards``."""
@@ -273,8 +283,8 @@ class Program(objects.Peer):
         if self._changed and not self.is_decoding:
             self._review_changes()
         is_next = operation == "special" and args[1] == "__next__"
-        if operation != "call":
-            self.codec.check_loops(change_count)
+        if self.codec.is_loop_affected(change_count, by_call=operation == "call"):
+            self._note_misuse()
         if is_next or operation == "getattr":
             self._note_rewritten_results(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
@@ -293,8 +303,11 @@ class Program(objects.Peer):
         for container, _, items in self.codec.overwritten[start:]:
             is_result = objects.is_handle(container) and not self.roles.is_built(container)
             if is_result or any(objects.is_handle(i) and not self.roles[i].is_built for i in items):
-                self._guards.capabilities.add("changes")
-                self._doubts.add("expected")
+                self._note_misuse()
+
+    def _note_misuse(self) -> None:
+        self._guards.capabilities.add("changes")
+        self._doubts.add("expected")
 
     def _review_changes(self) -> None:
         changed, self._changed = self._changed, []
@@ -550,6 +563,8 @@ class Program(objects.Peer):
 
     def _note_change(self, target: Any) -> None:
         """See a container or an object before the program changes it."""
+        if id(target) in self._guards.frozen:
+            self._note_misuse()
         if not self.sees_changes or objects.is_handle(target):
             return
         if "changes" not in self._denied or is_plain(target):

@@ -107,7 +107,7 @@ class Server(objects.Peer):
             "view": _find_view,
             "truth": bool,
             "equal": lambda first, second: bool(first == second),
-            "snapshot": _take_snapshot,
+            "snapshot": self._take_snapshot,
             "hashes_like": lambda value, view: hash(value) == hash(view),
             "iter": _iterate,
             "has_next": lambda iterator: next(iterator, _MISSING) is not _MISSING,
@@ -134,6 +134,11 @@ class Server(objects.Peer):
         if type(result) in (tuple, frozenset, str, bytes):  # a copy would fail ``f(x) is x``
             self._changes += [("returned_argument", n) for n, a in enumerate(args) if a is result]
         return result
+
+    def _take_snapshot(self, value: Any) -> Any:
+        snapshot = _take_snapshot(value)
+        is_array = type(snapshot).__name__ == "ndarray" and self.codec.excludes_numpy
+        return snapshot.tolist() if is_array else snapshot
 
     def get_attribute(self, handle: Any, name: str) -> Any:
         value = self._private_attributes.get((id(handle), name), _MISSING)
@@ -260,6 +265,8 @@ class Server(objects.Peer):
         kind, *args = change
         if kind == "share_files":
             self._files = SharedFiles(self._directories, is_trusted=False)
+        elif kind == "exclude_numpy":
+            self.codec.excludes_numpy = True
         elif kind == "deny":
             self.codec.keeps_changes, self._may_return_self = (
                 "changes" in args,

@@ -70,8 +70,6 @@ class Snapshots(guards.Guards):
         """For the objects that are like no plain value."""
         self._changed: set[int] = set()
         """The ids of the handles whose snapshot the test may have changed."""
-        self._frozen: set[int] = set()
-        """Those of the constants and of the handles that were hashed. Their snapshots are final."""
         self._objects: set[int] = set()
         """Those of the handles that the test has filled, or whose own methods it has used."""
         self._elements: dict[int, list[Any]] = {}
@@ -87,10 +85,14 @@ class Snapshots(guards.Guards):
         super().forget()
 
     def freeze(self, value: Any) -> None:
-        handles = self._peer.codec.list_contents(value, set())
-        for handle in (h for h in handles if objects.is_handle(h) and not self._is_live(h)):
-            self._take_snapshot(handle)
-            self._frozen.add(id(handle))
+        pending = [value]
+        opened: set[int] = set()
+        while pending:
+            for item in self._peer.codec.list_contents(pending.pop(), opened):
+                if objects.is_handle(item) and not (id(item) in self.frozen or self._is_live(item)):
+                    self._take_snapshot(item)
+                    self.frozen.add(id(item))
+                    pending.append(self._snapshots[id(item)])
 
     def apply(self, handle: Any, name: str, *args: Any) -> Any:
         self.has_copies = True
@@ -152,7 +154,7 @@ class Snapshots(guards.Guards):
         """Return whether it is of a class that the test names, and does not pose as a number or a text."""
         kinds = (*_COLLECTION_TYPES, _Stream, object)
         is_compound = type(self._snapshots[id(handle)]) in kinds and not guards.has_content(handle)
-        if id(handle) in self._frozen:
+        if id(handle) in self.frozen:
             return False
         return is_compound and (self.roles.has_named_class(handle) or self._is_object(handle))
 
@@ -237,7 +239,7 @@ class Snapshots(guards.Guards):
 
     def _hash_copy(self, handle: Any) -> int:
         """A key that changed, or one like an OrderedDict, could be in a set beside an equal one."""
-        self._frozen.add(id(handle))
+        self.frozen.add(id(handle))
         return hash(self._find_snapshot(handle))
 
     def _hash_live(self, handle: Any) -> Any:
@@ -311,7 +313,7 @@ class Snapshots(guards.Guards):
     def _renew_snapshot(self, handle: Any) -> None:
         """A collection that the program returns again may have changed, as a list could."""
         key = "snapshot", id(handle)  # it is a view until the test acts again
-        if key in self._views or id(handle) in self._frozen or self.roles.is_constructed(handle):
+        if key in self._views or id(handle) in self.frozen or self.roles.is_constructed(handle):
             return
         self._views[key], old = None, self._snapshots.get(id(handle))
         is_collection = isinstance(old, (*_COLLECTION_TYPES, _Stream))

@@ -319,8 +319,8 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         return "invalid", "runs pytest on itself. Put those tests into a file of interactor.source"
     if is_inline or b"__file__" not in source:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
-    program.watch_process(words, runs_pytest=runs_pytest)
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
+    program.watch_process(words, runs_pytest=runs_pytest)
     program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
         program.roles.known_packages = {*_BASE_PACKAGES, *arguments.modules}

@@ -34,7 +34,8 @@ _TIME_FIELDS = ("hour", "minute", "second", "microsecond", "tzinfo", "fold")
 _MAX_REMEMBERED_VALUES, _MAX_REMEMBERED_LENGTH = 2000, 200
 """So many immutable values of up to this length keep their identity, for ``is``."""
 _MAX_CACHED_INT = 256
-_MAX_EXACT_FLOAT = 2**53
+_MAX_LOOP_CHECKS = 100
+"""Each scans the heap."""
 _MIN_PACKED_INTS = 50
 _IMMUTABLE_SAMPLES: tuple[Any, ...] = ("", b"", (), frozenset(), 0, 0.0)
 CHECKING_METHODS = {
@@ -109,17 +110,10 @@ class Mirror(type):
 
 
 def _is_plain_numpy(value: Any) -> bool:
-    """A long double or a time span equals an integer, but not the equal Decimal or float: two fill a set."""
+    """A half float rounds the expected value to three digits. The others can be twice in a set."""
     code = value.dtype.char
-    return (
-        value.dtype.kind in _NUMPY_KINDS and code not in "gG" and (code != "m" or bool(value.shape))
-    )
-
-
-def _is_rounding(value: Any) -> bool:
-    """Return whether NumPy would round a Python number before it compares that with a single value."""
-    is_float = value.size == 1 and value.dtype.kind in "fc"
-    return is_float and (value.dtype.char in "efF" or abs(value.item().real) >= _MAX_EXACT_FLOAT)
+    is_span = code == "m" and not value.shape
+    return value.dtype.kind in _NUMPY_KINDS and code not in "egG" and not is_span
 
 
 def _build_numpy_array(dtype: str, shape: tuple[int, ...]) -> Any:
@@ -178,6 +172,11 @@ def _are_valid_arguments(name: str, arguments: tuple[Any, ...]) -> bool:
     """A plain value must not hide a handle, such as the numerator of a fraction."""
     if name == "collections.defaultdict":  # more would be read by running the sender's methods
         return len(arguments) == 1
+    if name == "datetime.timezone" and type(arguments[0]).__name__ == "timedelta":
+        # Times that differ by less than a second in their offset are equal, but have different hashes.
+        return (
+            is_plain(arguments[0]) and not arguments[0].microseconds and is_literal(arguments[1:])
+        )
     if name in _COLLECTION_BUILDERS:
         pairs = (
             arguments[0] if name == "builtins.dict_items" and type(arguments[0]) is tuple else ()
@@ -338,7 +337,7 @@ class Codec:
     ) -> None:
         self._refer, self._resolve, self._is_record_class = refer, resolve, is_record_class
         self._note_container, self._sign = note_container, sign
-        self._last_number = 0
+        self._last_number = self._loop_checks = 0
         self._shared: dict[int, _Shared] = {}
         self._remembered: dict[int, Any] = {}
         self._numbers: dict[int, int] = {}
@@ -356,8 +355,11 @@ class Codec:
         """If set, this side stops sharing a plain container instead of sending a change to it."""
         self.note_change: Callable[[Any], None] = lambda _container: None
         """Is told of each container that the other side is about to change."""
-        self.is_exact = self.has_widened = False
-        """If the first is set, NumPy values that compare by rounding become Python's, and set the second."""
+        self.excludes_numpy = self.has_converted = False
+        """If the first is set, an array is not plain. A received scalar becomes Python's and sets the second.
+
+        NumPy rounds and broadcasts before it compares, so one of its values can equal several.
+        """
         self.change_count = 0
         """How often the other side has changed a container."""
 
@@ -415,17 +417,21 @@ class Codec:
                 found += (tuple if issubclass(kind, tuple) else frozenset).__iter__(item)
         return found
 
-    def check_loops(self, start: int) -> None:
-        """Raise AssertionError if a change from ``overwritten[start]`` on may have cut a loop short.
+    def is_loop_affected(self, start: int, *, by_call: bool) -> bool:
+        """Return whether a change from ``overwritten[start]`` on is to a container that a loop is reading.
 
-        An element could otherwise remove the others from the list whose elements this side is checking.
+        A call may replace its items. An element could remove the others that this side is about to check.
         """
-        for container, kind, items in self.overwritten[start:]:
-            has_shrunk = kind is list and list.__len__(container) < len(items)
-            if has_shrunk and any(isinstance(type(item), Mirror) for item in items):
-                users = __import__("gc").get_referrers(container)
-                if type(iter([])) in map(type, users):
-                    raise AssertionError("A list has shrunk during a loop.")
+        changed = [
+            container
+            for container, kind, items in self.overwritten[start:]
+            if not by_call or (kind is list and list.__len__(container) < len(items))
+        ]
+        self._loop_checks += bool(changed and by_call)
+        if not changed or (by_call and self._loop_checks > _MAX_LOOP_CHECKS):
+            return False
+        users = __import__("gc").get_referrers(*changed)
+        return any("iterator" in type(user).__name__ for user in users)
 
     # -- encoding ----------------------------------------------------------------------------
 
@@ -523,6 +529,8 @@ class Codec:
     def _add_object(self, value: Any) -> None:
         parts = ("builtins.list", ()) if type(value) is list else _take_apart(value)
         is_array = parts is not None and parts[0] == "numpy.ndarray"
+        if is_array and self.excludes_numpy:
+            parts, is_array = None, False
         if kind := type(value) if is_array else self._find_container_kind(type(value)):
             number, shared = self._allocate_number(value), _Shared(value, kind)
             self._shared[number], shared.items = shared, _list_items(value, kind)
@@ -551,11 +559,6 @@ class Codec:
                 self.change_count += 1
                 self.note_change(shared.container)
             _replace_items(shared.container, shared.kind, items)
-            if (
-                hasattr(shared.kind, "tobytes")
-                and self._widen(shared.container) is not shared.container
-            ):
-                raise ValueError("an array that compares by rounding")
             for index in range(0, len(items) if shared.kind is object else 0, 2):
                 self.check_attribute(items[index], items[index + 1])
             shared.items = _list_items(shared.container, shared.kind)
@@ -586,15 +589,15 @@ class Codec:
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
             value = self.build(text, self._read_tuple(next_token))
-            return self._widen(value) if text == "numpy.generic" else value
+            return self._convert(value) if self.excludes_numpy and text[:5] == "numpy" else value
         if tag == "r":
             return self._resolve(*self._read_tuple(next_token))
         return _PARSERS[tag](text)
 
-    def _widen(self, value: Any) -> Any:
-        if not (self.is_exact and _is_rounding(value)):
-            return value
-        self.has_widened = True
+    def _convert(self, value: Any) -> Any:
+        if type(value).__name__ == "ndarray":
+            raise ValueError("an array")
+        self.has_converted = True
         return value.item()
 
     def _read_tuple(self, next_token: Callable[[], str]) -> tuple[Any, ...]:
