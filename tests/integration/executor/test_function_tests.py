@@ -690,7 +690,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         (
             "def f(xs): yield from xs",
             "def f(xs):\n del xs[1:]\n yield 1",
-            "xs = [1, 2]\nr = f(xs)\nfor x in xs: assert next(r) == x",
+            "xs = [1, 2]\nr = f(xs)\nfor x in xs:\n assert next(r) == x",
         ),
         (
             "A, B = 1, 2\ndef f(): return A",
