@@ -652,9 +652,9 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "r = f()\nassert len(r[1]) == 1 and list(r[0]) == [1] and all(n == 2 for n in r[1])",
         ),
         (
-            "class Own(Exception): ...\nclass E(Own, KeyError): ...\ndef f(kind): raise [E, OSError][kind]",
-            "class E(KeyError, OSError): ...\ndef f(kind): raise E",
-            "try: f(0)\nexcept KeyError:\n try: f(1)\n except OSError: pass",
+            "class Own(Exception): ...\nclass E(Own, KeyError): ...\ndef f(kind): raise [E, TypeError][kind]",
+            "class E(KeyError, TypeError): ...\ndef f(kind): raise E",
+            "try: f(0)\nexcept KeyError:\n try: f(1)\n except TypeError: pass",
         ),
         (
             "def f(xs): xs.sort(); return sum(xs)",
