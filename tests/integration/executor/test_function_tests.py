@@ -699,6 +699,11 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "from main import A, B, f\nassert A != B and f() in (A, B) and (f() == B or A == 1)",
         ),
         (
+            "def f(row): return [row['n']]",
+            "class N(int): ...\ndef f(row): row['n'] = N(); return [0]",
+            "row = {'n': 4}\nassert f(row)[0] == row['n']",
+        ),
+        (
             "class f(int): ...",
             "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
             "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
@@ -708,7 +713,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
         *("rewritten result", "false iterator", "renewed snapshot", "exception of all classes"),
         *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
-        *("input of a loop", "nested constant", "number that iterates"),
+        *("input of a loop", "nested constant", "planted object", "number that iterates"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -738,6 +743,15 @@ find_server()._operations["snapshot"] = lambda o: o.copies.pop() if type(o) is K
 def f(): return {keys}"""
     test = f"raise SystemExit(str(f() == {expected}))"
     assert "False" in str(judge(cluster, program, test, capabilities=()).feedback)
+
+
+def test_key_keeps_the_copy_that_it_had_while_its_own_was_being_taken(cluster):
+    program = f"""{FIND_SERVER}
+class Key: ...
+def copy(key): find_server().exchange("x", frozenset([key])); return 1
+find_server()._operations["snapshot"], f = copy, Key"""
+    result = judge(cluster, program, "raise SystemExit(str(f() == 1))", capabilities=())
+    assert "False" in str(result.feedback)
 
 
 def test_program_that_empties_the_input_fails_even_without_a_reference(cluster):

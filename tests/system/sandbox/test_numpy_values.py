@@ -30,3 +30,9 @@ def test_value_is_compared_as_pythons_if_the_test_does_not_expect_numpy(value, o
     assert (link.send(value) == other, link.far.has_converted) == (False, True)
     with pytest.raises(ValueError, match="an array"):
         link.send(np.array([value]))
+
+
+def test_single_precision_does_not_round_the_expected_value():
+    link = Link()
+    link.far.widens_floats = True
+    assert link.send(np.float32(0.1)) != 0.1

@@ -163,7 +163,10 @@ class SharedFiles:
         """The program must not replace a test, add a module, or get a path followed to another place."""
         root = next((root for root in self._roots if path.startswith(f"{root}/")), None)
         is_importable = root == self._roots[0] and path.endswith(_CODE_SUFFIXES)
-        if root is None or path in self._hidden or is_importable or S_ISLNK(mode):
+        is_alias = (
+            path.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape") != path
+        )
+        if root is None or path in self._hidden or is_importable or is_alias or S_ISLNK(mode):
             return False
         place = root  # the root itself may be a link, as /tmp is
         for name in path[len(root) + 1 :].split("/"):

@@ -67,9 +67,9 @@ def _list_functions(tree: Any) -> list[Any]:
 
 
 def _name_place(node: Any) -> str:
-    """Return ``case.rows.0`` for ``case["rows"][0]``, and otherwise what ``dotted_name`` does."""
+    """Return ``case.[rows.[0`` for ``case["rows"][0]``, and otherwise what ``dotted_name`` does."""
     if type(node) is _ast.Subscript and type(node.slice) is _ast.Constant:
-        return f"{_name_place(node.value)}.{node.slice.value!s}"
+        return f"{_name_place(node.value)}.[{node.slice.value!s}"
     is_attribute = type(node) is _ast.Attribute
     return f"{_name_place(node.value)}.{node.attr}" if is_attribute else dotted_name(node)
 
@@ -498,7 +498,8 @@ class ExpectedValues:
     def _find_sources(self, frame: Any, line: int, callers: Collection[str]) -> dict[str, bool]:
         def is_program(name: str) -> bool:
             is_named = name.partition(".")[0] in self.program_names
-            value = _look_up(frame, name)[-1]
+            # Any deeper, the program may have put its own object there.
+            value = _look_up(frame, name)[: 1 + name.startswith("self.")][-1]
             is_module = type(value).__name__ == "ProgramModule"
             is_caller = name.rpartition(".")[2] in callers
             return is_handle(value) or is_module or is_caller or (is_named and value is _MISSING)
@@ -534,9 +535,14 @@ def _look_up(frame: Any, name: str) -> list[Any]:
     for key in keys:
         if is_handle(value := path[-1]) or type(value).__name__ == "ProgramModule":
             break
-        is_index = type(value) in (list, tuple) and key.isdecimal() and int(key) < len(value)
-        members = value if type(value) is dict else getattr(value, "__dict__", {})
-        if not (is_index or key in members):
+        is_item, name = key[:1] == "[", key[1:] if key[:1] == "[" else key
+        members = (
+            (value if type(value) is dict else {}) if is_item else getattr(value, "__dict__", {})
+        )
+        if is_item and type(value) in (list, tuple) and name.isdecimal() and int(name) < len(value):
+            path.append(value[int(name)])
+        elif name in members:
+            path.append(members[name])
+        else:
             break
-        path.append(value[int(key)] if is_index else members[key])
     return path

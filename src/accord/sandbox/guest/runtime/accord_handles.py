@@ -208,6 +208,7 @@ class Program(objects.Peer):
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
         self._runs_pytest = runs_pytest
+        self.codec.widens_floats = isinstance(self._guards, Snapshots) and "float32" not in words
         if isinstance(self._guards, Snapshots) and not self._mentions_arrays(words):
             self.codec.excludes_numpy = True
             self._queued_changes.append(("exclude_numpy",))

@@ -321,6 +321,8 @@ class Snapshots(guards.Guards):
             del self._snapshots[id(handle)]
         self._take_snapshot(handle)
         new = self._snapshots.get(id(handle))
+        if id(handle) in self.frozen:
+            return
         if old is not None and not (is_collection and type(new) is type(old)):
             self._snapshots[id(handle)] = old
         elif old is not None and not values.is_copy(old, new):
@@ -336,6 +338,8 @@ class Snapshots(guards.Guards):
             return
         self.has_copies = True
         snapshot = guards.attempt(self._ask, "snapshot", handle)
+        if id(handle) in self.frozen:  # it was a key meanwhile, as a node is in its own graph
+            return
         if snapshot is not None and values.is_plain(snapshot) and not callable(snapshot):
             self._snapshots[id(handle)] = snapshot
         elif not guards.defines(handle, "__next__") and (

@@ -490,8 +490,9 @@ def main() -> NoReturn:
             for stream in (sys.__stdout__, sys.__stderr__):
                 if stream is not None and not stream.closed:
                     stream.flush()
-        report = "\0".join(field[:1000].replace("\0", " ") for field in fields)
-        report = report.replace(REPORT_START, "\0report \0")  # the program has a say in the fields
+        texts = (field[:1000].replace("\0", " ") for field in fields)
+        # The program has a say in the fields, so none may complete the report's start.
+        report = "\0".join(f"{text} " if text == REPORT_START[1:-1] else text for text in texts)
         write(report_fd, (REPORT_START + report).encode("utf-8", "replace"))
         has_reported = True
     finally:

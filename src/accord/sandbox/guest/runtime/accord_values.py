@@ -360,6 +360,8 @@ class Codec:
 
         NumPy rounds and broadcasts before it compares, so one of its values can equal several.
         """
+        self.widens_floats = False
+        """If set, only a scalar of single precision is converted, to double precision."""
         self.change_count = 0
         """How often the other side has changed a container."""
 
@@ -420,13 +422,9 @@ class Codec:
     def is_loop_affected(self, start: int, *, by_call: bool) -> bool:
         """Return whether a change from ``overwritten[start]`` on is to a container that a loop is reading.
 
-        A call may replace its items. An element could remove the others that this side is about to check.
+        That could replace the items that this side is about to check. Only a call may update a dictionary.
         """
-        changed = [
-            container
-            for container, kind, items in self.overwritten[start:]
-            if not by_call or (kind is list and list.__len__(container) < len(items))
-        ]
+        changed = [c for c, kind, _ in self.overwritten[start:] if kind is list or not by_call]
         self._loop_checks += bool(changed and by_call)
         if not changed or (by_call and self._loop_checks > _MAX_LOOP_CHECKS):
             return False
@@ -589,16 +587,22 @@ class Codec:
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
             value = self.build(text, self._read_tuple(next_token))
-            return self._convert(value) if self.excludes_numpy and text[:5] == "numpy" else value
+            return self._convert(value) if text[:5] == "numpy" else value
         if tag == "r":
             return self._resolve(*self._read_tuple(next_token))
         return _PARSERS[tag](text)
 
     def _convert(self, value: Any) -> Any:
-        if type(value).__name__ == "ndarray":
+        is_array = type(value).__name__ == "ndarray"
+        if self.excludes_numpy and is_array:
             raise ValueError("an array")
-        self.has_converted = True
-        return value.item()
+        if self.excludes_numpy:
+            self.has_converted = True
+            return value.item()
+        if self.widens_floats and not is_array and value.dtype.char == "f":
+            self.has_converted = True
+            return value.astype("d")
+        return value
 
     def _read_tuple(self, next_token: Callable[[], str]) -> tuple[Any, ...]:
         items = self._read(next_token)
