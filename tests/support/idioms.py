@@ -537,6 +537,10 @@ IDIOMS = {
         _POINT + "    Point.__iter__ = lambda p: iter([p.x])",
         "assert {shift(Point(1))} == {Point(2)} and shift(Point(1)) == shift(Point(1))",
     ),
+    "result that nests without end": Idiom(
+        "class Tree:\n    __len__, __iter__ = lambda _: 1, lambda _: iter([Tree()] * @@)\ngrow = Tree",
+        "assert list(grow())",
+    ),
     "subprocess": Idiom(
         "if __name__ == '__main__': print(int(input()) * 2 * @@)",
         """

@@ -223,6 +223,9 @@ class Channel(abc.ABC):
                 self._apply_change(*require_tuple(change))
         except Exception:  # noqa: BLE001 - the bytes are untrusted, and may cause any error
             raise self._fail("sent something that cannot be read") from None
+        except BaseException:  # such as the SystemExit of a lookup. The message is lost
+            self.failure = self.failure or self._fail("sent something that cannot be read")
+            raise
         return [kind, value]
 
     def _answer(self, message: list[Any]) -> None:

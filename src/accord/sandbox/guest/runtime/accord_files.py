@@ -139,7 +139,9 @@ class SharedFiles:
 
     def replaces_own(self, path: str, mode: int) -> bool:
         """Return whether a change of the other side rewrites or deletes what this side has written."""
-        return path in self._sent and not (S_ISDIR(mode) and mode == _mode_of(path))
+        # A file that it has not seen is in a directory that the other side has made unreadable.
+        is_own = path in self._sent or (path not in self._known and S_ISREG(_mode_of(path)))
+        return is_own and not (S_ISDIR(mode) and mode == _mode_of(path))
 
     def fills_own(self, path: str, mode: int) -> bool:
         """Return whether such a change only writes to an empty file, which a test creates to be filled."""

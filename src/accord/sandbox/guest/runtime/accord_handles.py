@@ -155,6 +155,8 @@ class Program(objects.Peer):
         self._changed_earlier: dict[int, Any] = {}
         """Those of earlier requests, by id, which later test functions may share."""
         self._has_changed_files = False
+        self._open_reviews = 0
+        """The responses that were not examined to the end. A program can overflow the stack meanwhile."""
         self._doubts: set[str] = set()
         self._old_states: dict[int, tuple[Any, dict[str, Any]]] = {}
         """If changes are denied, the tests' objects that the current call has changed, by id."""
@@ -236,6 +238,7 @@ class Program(objects.Peer):
     def take_disputes(self) -> list[Dispute]:
         """Return and forget the reasons not to trust the test so far, if it has passed."""
         disputes, self._guards.disputes = self._guards.disputes, []
+        disputes += [Dispute("could not examine a response")] * bool(self._open_reviews)
         return [dispute for dispute in disputes if not dispute.is_settled()]
 
     def take_notes(self) -> set[str]:
@@ -271,6 +274,7 @@ class Program(objects.Peer):
         change_count = len(self.codec.overwritten)
         self.has_influence |= operation not in (*_LOOKUP_OPERATIONS, "getattr", "call")
         has_returned, value = self.exchange(operation, *args)
+        self._open_reviews += 1
         is_function = operation == "getattr" and objects.is_handle(value) and callable(value)
         self.has_influence |= not has_returned or not (
             is_function or operation in _LOOKUP_OPERATIONS
@@ -286,13 +290,16 @@ class Program(objects.Peer):
         is_next = operation == "special" and args[1] == "__next__"
         if self.codec.is_loop_affected(change_count, by_call=operation == "call"):
             self._note_misuse()
-        if is_next or operation == "getattr":
+        # A defaultdict calls its factory where the test only reads.
+        is_factory = operation == "call" and not args[1] and id(args[0]) not in self._labels
+        if is_next or is_factory or operation == "getattr":
             self._note_rewritten_results(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
             failed, self._failed_assertion = self._failed_assertion, None
             if has_returned or value is not failed:
                 reason = "has an assertion whose failure the program catches"
                 self._guards.disputes.append(Dispute(reason))
+        self._open_reviews -= 1
         if has_returned:
             return value
         error = self._check_error(value, is_next=is_next)

@@ -34,6 +34,7 @@ _ADDING_METHODS = ("add", "append", "appendleft", "extend", "insert", "update", 
 _REMOVING_METHODS = ("remove", "discard", "difference_update", "intersection_update")
 """With these, a test can show the expected elements one by one."""
 _OPERATORS = objects.ARITHMETIC_METHODS | {"__neg__", "__pos__", "__abs__", "__invert__"}
+_MAX_NESTED_SNAPSHOTS = 3000
 _COLLECTION_TYPES = (tuple, list, set, dict)
 
 
@@ -222,7 +223,9 @@ class Snapshots(guards.Guards):
         if name in _REMOVING_METHODS or name in values.CHECKING_METHODS:
             is_plain = name in _REMOVING_METHODS or guards.is_plain_check(name, args)
         else:
-            is_sized = name in guards.LISTING_METHODS and guards.defines(handle, "__len__")
+            is_sized = name in guards.LISTING_METHODS and (
+                guards.defines(handle, "__len__") or not hasattr(dict, name)
+            )
             has_method = hasattr(self._snapshots[id(handle)], name)
             is_plain = is_sized or (has_method and name not in _MUTATING_METHODS)
         if (is_plain and not self._is_object(handle)) or not self._use_objects(handle):
@@ -307,8 +310,19 @@ class Snapshots(guards.Guards):
         return type(snapshot)(content) if is_counter else content
 
     def _copy_arrivals(self) -> None:
+        """A snapshot may hold new objects without end, as a pandas Series can. The rest stay opaque."""
+        count, budget = len(self.roles.arrivals), _MAX_NESTED_SNAPSHOTS
         while self.roles.arrivals and not self._open_questions:
-            self._renew_snapshot(self.roles.arrivals.pop())
+            is_nested = len(self.roles.arrivals) > count
+            handle, budget, count = (
+                self.roles.arrivals.pop(),
+                budget - is_nested,
+                count - (not is_nested),
+            )
+            if is_nested and budget < 0 and not self._is_live(handle):
+                self._snapshots.setdefault(id(handle), object())
+                self.frozen.add(id(handle))
+            self._renew_snapshot(handle)
 
     def _renew_snapshot(self, handle: Any) -> None:
         """A collection that the program returns again may have changed, as a list could."""
