@@ -50,7 +50,8 @@ _CONVERSIONS = ("__index__", "__float__", "__int__", "__complex__", "__fspath__"
 _UNARY_METHODS = objects.NUMERIC_METHODS | {*_CONVERSIONS, "__invert__", "__bytes__"}
 _OPAQUE_USES = objects.ARITHMETIC_METHODS | {"__str__", "__repr__", "=="}
 """These take no answer from an object. ``==`` stands for being equal to another object."""
-LISTING_METHODS = ("items", "keys", "values", "copy", "tolist", "flatten", "ravel", "most_common")
+CONTENT_METHODS = ("items", "keys", "values", "copy", "tolist", "flatten", "ravel", "most_common")
+"""These return all that a collection holds."""
 _DECOY_NUMBERS = (-(10**30), 10**30)
 
 
@@ -209,14 +210,14 @@ class Guards:
         return (self._guard_imitation if is_imitation else self._guard_method)(handle, name, value)
 
     def _guard_method(self, handle: Any, name: str, method: Any) -> Any:
-        is_check = name in values.CHECKING_METHODS or name in LISTING_METHODS
+        is_check = name in values.CHECKING_METHODS or name in CONTENT_METHODS
         if not is_check or self.roles.is_expected(handle):
             return method
 
         def call(*args: Any, **kwargs: Any) -> Any:
             ask = lambda *a: self._watch(handle, lambda: method(*a[: len(args)], **kwargs))  # noqa: E731
             question = _Question(handle, name, (*args, *kwargs.values()), ask)
-            if name in LISTING_METHODS and not question.args:
+            if name in CONTENT_METHODS and not question.args:
                 return self._list_entries(question)
             return self._call_method(
                 question, lambda view, *a: getattr(view, name)(*a[: len(args)], **kwargs)

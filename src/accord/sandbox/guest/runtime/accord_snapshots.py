@@ -223,7 +223,7 @@ class Snapshots(guards.Guards):
         if name in _REMOVING_METHODS or name in values.CHECKING_METHODS:
             is_plain = name in _REMOVING_METHODS or guards.is_plain_check(name, args)
         else:
-            is_sized = name in guards.LISTING_METHODS and (
+            is_sized = name in guards.CONTENT_METHODS and (
                 guards.defines(handle, "__len__") or not hasattr(dict, name)
             )
             has_method = hasattr(self._snapshots[id(handle)], name)
