@@ -105,7 +105,8 @@ def judge_isolated(
     if check.verdict is Verdict.OK and is_misused:
         result, check = run(replace(strict, denied=(*strict.denied, "changes")))
         if check.verdict is not Verdict.OK:
-            message = f"{(reason := _CHANGES_REASON)} {check.feedback and check.feedback.message}"
+            reason = _CHANGES_REASON
+            message = f"{reason} {check.feedback.message}" if check.feedback else reason
             feedback = Feedback(check="test", message=message[:MAX_FEEDBACK_CHARS])
             result = replace(result, feedback=feedback)
     has_passed = check.verdict is Verdict.OK

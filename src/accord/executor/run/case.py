@@ -256,12 +256,9 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
 def _is_borderline(result: Result) -> bool:
     """Return whether the program exceeded a time limit, but ended by itself within the overtime."""
     step = result.execute or StepResult()
-    has_failed_test = (
-        result.test_isolation and result.feedback
-    )  # another run would be another guess
-    return (
-        result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None and not has_failed_test
-    )
+    if result.test_isolation and result.feedback:  # its test has failed: a rerun is another guess
+        return False
+    return result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None
 
 
 def _slowness(outcome: CaseOutcome) -> tuple[bool, float]:
