@@ -54,6 +54,8 @@ def test_packages_installed_locally_are_importable_in_the_sandbox(
     assert (result.returncode, result.stdout) == (0, b"made\n"), result.stderr
     task = client.run(PRINT_VERSION, language="python", environment="made")
     assert task.stdout == "1.0 /env/tiny/__init__.py\n", task.stderr
+    starter = f"import subprocess\nsubprocess.run(['python', '-c', {PRINT_VERSION!r}])"
+    assert client.run(starter, language="python", environment="made").stdout == task.stdout
 
 
 def test_retry_keeps_the_original_environment_version(client: Client) -> None:

@@ -92,6 +92,8 @@ def create_environment(
         )
         if target.needs_interpreter:
             _fetch_python(target, env_dir / ".python", Path(temp_dir, "tools"))
+        else:
+            _add_python_command(env_dir / ".python" / "bin")
         if pip_args:
             install_packages(pip_args, env_dir, None if matches_local else target)
         if add_files:
@@ -103,6 +105,13 @@ def create_environment(
             )
         _write_archive(env_dir, archive)
         client.put_environment(name, archive, target.version, interpreter=target.needs_interpreter)
+
+
+def _add_python_command(directory: Path) -> None:
+    """A virtual environment has the command ``python``, which Debian lacks."""
+    directory.mkdir(parents=True)
+    (directory / "python").write_text('#!/bin/sh\nexec python3 "$@"\n', newline="\n")
+    (directory / "python").chmod(0o755)
 
 
 def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> None:
