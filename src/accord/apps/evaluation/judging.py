@@ -40,7 +40,7 @@ class _Job(NamedTuple):
     program: str
     sample: str
     unisolated: str = ""
-    capabilities: tuple[str, ...] = CAPABILITIES
+    capabilities: tuple[str, ...] = ()
 
 
 class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,7 +80,7 @@ class Judge:
 
         A problem is judged again in one process only if its own solution fails isolated and passes there.
         No sample can bring that about. If isolation is required, its samples get no verdict instead.
-        A sample that passes with more capabilities than that solution is judged again without them.
+        A sample gets capabilities only after it has failed without them, if that solution needs them too.
         """
         by_problem: dict[str, list[int]] = defaultdict(list)
         for index, sample in enumerate(samples):
@@ -101,20 +101,25 @@ class Judge:
         doubtful = {
             name: samples[indexes[0]].problem
             for name, indexes in by_problem.items()
-            if not all(outcomes[n].passed and not outcomes[n].capabilities for n in indexes)
+            if not all(outcomes[n].passed for n in indexes)
         }
         references, reasons, broken = self._check_references(doubtful)
         for name, reference in references.items():
             if not reference.is_final:  # without it, these outcomes cannot be confirmed
                 outcomes.update(dict.fromkeys(by_problem[name], reference))
         labels = {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
-        jobs = {
-            n: jobs[n]._replace(capabilities=reference.capabilities)
+        needed = dict.fromkeys(broken, CAPABILITIES) | {
+            name: reference.capabilities
             for name, reference in references.items()
-            for n in by_problem[name]
-            if reference.passed and not {*outcomes[n].capabilities} <= {*reference.capabilities}
+            if reference.passed
         }
-        results = self._run("samples with fewer capabilities", list(jobs.values()), labels)
+        jobs = {
+            n: jobs[n]._replace(capabilities=capabilities)
+            for name, capabilities in needed.items()
+            for n in by_problem[name]
+            if capabilities and not (outcomes[n].passed or outcomes[n].unisolated)
+        }
+        results = self._run("samples with capabilities", list(jobs.values()), labels)
         outcomes.update(zip(jobs, results, strict=True))
         jobs = jobs_of(reasons)
         if self._builder.require_isolation:
@@ -142,6 +147,13 @@ class Judge:
         }
         results = self._run("references", list(jobs.values()), {})
         outcomes = dict(zip(jobs, results, strict=True))
+        jobs = {
+            name: jobs[name]._replace(capabilities=CAPABILITIES)
+            for name, o in outcomes.items()
+            if o.is_final and not (o.passed or o.unisolated)
+        }
+        results = self._run("references with capabilities", list(jobs.values()), {})
+        outcomes.update(zip(jobs, results, strict=True))
         failed = {name: o for name, o in outcomes.items() if not o.passed and o.is_final}
         jobs = {
             name: jobs[name]._replace(

@@ -28,7 +28,7 @@ from accord.apps.evaluation.datasets import (
 )
 from accord.apps.evaluation.outcomes import CALL_TIMEOUT_ERROR, PROBLEM_LABEL, SAMPLE_LABEL
 from accord.core.grading.function_tests import HELPERS_PATH
-from accord.core.model.result import CAPABILITIES, MAX_REASON_CHARS
+from accord.core.model.result import MAX_REASON_CHARS
 
 DEFAULT_TIMEOUT_SECONDS = {
     HumanEvalProblem: 3.0,
@@ -100,12 +100,12 @@ class TaskBuilder:
         program: str,
         sample: str,
         unisolated: str = "",
-        capabilities: Sequence[str] = CAPABILITIES,
+        capabilities: Sequence[str] = (),
     ) -> dict[str, Any]:
         """Return the task that judges a program. ``sample`` tells it from the problem's other programs.
 
         ``unisolated`` is the reason to run the tests in the program's process, if there is one.
-        ``capabilities`` are those that the problem's own solution may use, as far as that is known.
+        ``capabilities`` apply only if the problem has a solution of its own.
         """
         name, limits = problem_name(problem.task_id), self._limits(problem, isolated=not unisolated)
         if name not in self._tests:
