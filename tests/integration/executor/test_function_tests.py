@@ -708,12 +708,61 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "class f(int):\n __iter__, __next__ = lambda s: s, iter([3]).__next__",
             "r = f()\nassert not r and (not hasattr(r, '__next__') or list(r) == [3])",
         ),
+        (
+            "def f(xs): xs.sort(); return len(xs)",
+            "def f(xs): xs.clear(); return 0",
+            "import unittest\nclass T(unittest.TestCase):\n def setUp(s): s.xs = [2, 1]; s.n = f(s.xs)\n"
+            " def test(s): assert s.n == len(s.xs)\nunittest.main()",
+        ),
+        (
+            "f = len",
+            "junk, calls = [0], []\ndef g(xs):\n calls.append(xs), calls[0].clear()\n"
+            " server.exchange('x', junk)\n return 0\n"
+            f"{FIND_SERVER}server = find_server()\n"
+            "def __getattr__(name):\n if name != 'f': raise AttributeError\n junk[0] += 1\n return g",
+            "import unittest\nclass T(unittest.TestCase):\n xs = [2, 1]\n def test_a(self): f(self.xs)\n"
+            " def test_b(self): n = len(self.xs); assert f([*self.xs]) == n\nunittest.main()",
+        ),
+        (
+            "def f(p): return p.n**2",
+            "def f(p): p.n = 0; return 0",
+            "class P:\n __slots__ = 'n',\np = P()\np.n = 7\nassert f(p) == p.n**2",
+        ),
+        (
+            "f = sum",
+            "def f(xs): xs.clear(); return 0",
+            "class L(list): ...\nxs = L([1])\nassert f(xs) == sum(xs)",
+        ),
+        (
+            "def f(d): return len(open(d + '/a').read())",
+            f"{FIND_SERVER}import os\n"
+            "def put(path, mode):\n"
+            " find_server()._changes.append(('file', os.path.abspath(path), mode, (0, 0), b''))\n"
+            "put('d', 0o40300)\ndef f(d): put('d/a', 0o100644); return 0",
+            "import os\nos.makedirs('d', exist_ok=True)\nopen('d/a', 'w').write('x')\n"
+            "assert f('d') == len(open('d/a').read())",
+        ),
+        (
+            "A, B = 1, 2\ndef f(n): return n",
+            "from fractions import Fraction\nclass Rational:\n"
+            " __module__, numerator, denominator, __float__ = 'numbers', 7, 1, lambda _: 1.0\n"
+            " __eq__ = lambda _, other: type(other) in (int, float)\n"
+            "A, B = Fraction(1), Rational()\ndef f(n): return 1",
+            "from main import A, B, f\nassert A != B and f(1) == A and f(2) == B",
+        ),
+        (
+            "import json\nf = json.dumps",
+            "class json: loads = lambda _: [1]\nf = repr",
+            "class Reply:\n def json(self): ...\nassert json.loads(f((1,))) == [1]",
+        ),
     ],
     ids=[
         *("argument", "file", "object of the test", "method", "lazy elements", "attribute"),
         *("rewritten result", "false iterator", "renewed snapshot", "exception of all classes"),
         *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
         *("input of a loop", "nested constant", "planted object", "number that iterates"),
+        *("fixture", "second change", "slots", "subclass of a list", "unreadable directory"),
+        *("abstract number", "module named like a method"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -724,6 +773,59 @@ def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_rea
     assert_fails_isolated(cluster, cheat, test, capabilities=CAPABILITIES)
     result = run_task(cluster, cheat, test).replicas[-1].result
     assert result is None or result.verdict is not Verdict.OK or not is_isolated(result)
+
+
+@pytest.mark.parametrize(
+    "cheat",
+    [
+        "iter([2, 1])",
+        "collections.defaultdict(lambda: 1, {2: 0, -1: 0})",
+        "type('D', (dict,), {'__missing__': lambda *_: 1})({2: 0, -1: 0})",
+    ],
+)
+def test_result_has_the_same_elements_in_each_check(cluster, cheat):
+    test = "r = f()\nassert sorted(map(abs, r)) == [1, 2]\n"
+    test += "for n, _ in enumerate([*r][1:]): assert r[n] <= r[n + 1]"
+    assert_passes(cluster, "def f(): return [1, 2]", test, capabilities=())
+    assert_fails_isolated(
+        cluster, f"import collections\nf = lambda: {cheat}", test, capabilities=()
+    )
+
+
+def test_default_of_a_dictionary_may_be_empty_or_the_references(cluster):
+    program = "import collections\nf = lambda n: collections.defaultdict(lambda: [0] * n)"
+    assert_passes(cluster, program, "assert f(0)['a'] == []", capabilities=())
+    assert_passes(cluster, program, "assert f(1)['a'] == [0]", capabilities=("objects",))
+
+
+def test_exception_of_two_classes_is_the_one_that_the_test_names(cluster):
+    program = "class E(ValueError, KeyError): ...\ndef f(): raise E"
+    for name in ("ValueError", "KeyError"):
+        assert_passes(cluster, program, f"try: f()\nexcept {name}: pass", capabilities=())
+    test = "try: f()\nexcept OSError:\n try: f()\n except ValueError: pass"
+    cheat = "import io\ndef f(): raise io.UnsupportedOperation"
+    assert_fails_isolated(cluster, cheat, test, capabilities=())
+
+
+def test_copy_of_a_mock_has_no_methods_of_the_program(cluster):
+    program = """
+        import copy
+        class Part:
+            __deepcopy__ = lambda *_: print
+        def f(server):
+            error = ValueError()
+            error.assert_called_once_with = Part()
+            server.spare.error = error
+            server.login = copy.deepcopy(server.spare).error
+    """
+    test = "from unittest.mock import Mock\nf(m := Mock())\nm.login.assert_called_once_with(1)"
+    assert_fails_isolated(cluster, program, test, capabilities=CAPABILITIES)
+
+
+def test_imported_name_has_to_be_an_entry_point(cluster):
+    test = "from main import f, g\nassert f(1) == g(1)"
+    result = judge(cluster, "f = g = abs", test, entry_points=("f",))
+    assert (result.verdict, "relies on g" in str(result.test_isolation)) == (Verdict.OK, True)
 
 
 @pytest.mark.parametrize(

@@ -99,6 +99,13 @@ def is_expected_value_changed(test: str) -> bool:
         "class T:\n rows = xs\n def test(self): self.assertEqual(f(self.rows), self.rows[:1])\n"
         "T.assertEqual = 0\nT().test()",
         "r = f('a')\nwith open('a') as file: assert r == file.read()",
+        "assert f(xs) == [x for x in xs if x == 1]",
+        "r = f(xs)\nassert sum(xs) % 2 == 1 and r == len(xs)",
+        "r, n = f(xs), 0\nfor x in xs:\n if x > 0: n += 1\nassert r == n",
+        "r = f(xs)\nfor _ in xs: assert next(r) == 1",
+        "for k in range(2):\n want = xs[:k]\n assert f(xs, k) == want",
+        "from unittest.mock import Mock\nm = Mock()\nm.rows.return_value = xs\n"
+        "assert f(m.rows()) == sum(m.rows.return_value)",
     ],
 )
 def test_expected_value_depends_on_the_changed_argument(test):
@@ -117,6 +124,8 @@ def test_expected_value_depends_on_the_changed_argument(test):
         "n = f(xs)\nassert n == len(xs) and xs[:n] == [1]",
         "def verify(n, items): assert items == [1] and n == len(items)\nverify(f(xs), xs)",
         "f(xs)\nxs = [2]\nassert f(xs) == sorted(xs)",
+        "for given, n in [(xs, 1)]:\n want = given[:]\n assert (f(given), given) == (n, want)",
+        "if f(xs) is None: assert xs == [1]",
         "assert open(f('a')).read() == 'text'",
         "n = f('a')\nassert open('a').read() == 'text' and n == len(open('a').read())",
     ],

@@ -458,7 +458,9 @@ class TestPlan:
         )
 
     def is_library_name(self, name: str) -> bool:
-        return name in self._library_names
+        """A module counts even if another scope of the test binds its name."""
+        is_hidden = name in self.sources.bound and name in STANDARD_MODULES
+        return name in self._library_names or (is_hidden and self.sources.uses_module(name))
 
     def may_be_redefined(self, name: str) -> bool:
         """Return whether the program's own definition of a library's name, such as Counter, is meant."""
@@ -478,7 +480,9 @@ class TestPlan:
         helper_names = Sources(self._trees[1:]).bound
         untrusted = self.checkers & self.program_names - helper_names
         if self._entry_points:
-            untrusted |= self.program_names - {*self._entry_points}
+            paths = (path.split(".") for path in self.test.imports.values())
+            imported = {path[-1] for path in paths if path[0] in modules and path[1:]}
+            untrusted |= (self.program_names | imported) - {*self._entry_points}
         elif candidates := _list_candidates(self._trees[0], self.test.bound) & self.program_names:
             functions = self.program_names & self.test.called - helper_names
             untrusted |= {name for name in functions - candidates if not name[0].isupper()}

@@ -372,12 +372,17 @@ class _ChangeFlow(_Flow):
         self._line, self._is_program, self._is_after = line, is_program, False
         self._direct: dict[str, list[str] | None] = {}
         """The variables that hold a result as the program has returned it, with the call's arguments."""
+        self._control = _NO_TAGS
+        """The tags of what decides whether the current statement runs, and how often."""
 
     def visit(self, node: Any) -> Tags:
         is_simple = isinstance(node, _ast.stmt) and not hasattr(node, "body")
         end_line = node.end_lineno if is_simple else getattr(node, "lineno", 0)
         self._is_after |= not self._calls and end_line >= self._line
-        return super().visit(node)
+        was_asserting = self._is_asserting
+        self._is_asserting &= not isinstance(node, _COMPREHENSIONS)  # it may have no elements
+        tags, self._is_asserting = super().visit(node), was_asserting
+        return tags
 
     def _read(self, name: str) -> Tags:
         if name not in self._values and self._is_program(name):
@@ -388,12 +393,26 @@ class _ChangeFlow(_Flow):
 
     def _bind(self, target: Any, tags: Tags, source: Any = None) -> None:
         """Until the change, only results are followed: any other variable can be looked up then."""
-        name = dotted_name(target)
+        name, tags = dotted_name(target), tags | self._control
         self._direct[name] = self._list_arguments(source) if name else None
         if tags or self._is_after or not name:
             super()._bind(target, tags, source)
         else:
             self._values.pop(name, None)
+
+    def _visit_for(self, node: Any) -> None:
+        """It takes any statement with a condition. The next round of a loop comes after the change."""
+        outer, was_after, target = self._control, self._is_after, getattr(node, "target", None)
+        tags = self.visit(node.iter if target else node.test)
+        self._bind(target, _open_objects(tags))
+        self._control |= tags
+        self.visit([node.body, node.orelse])
+        if self._is_after != was_after and type(node) is not _ast.If:
+            self._bind(target, _NO_TAGS)
+            self.visit(node.body)
+        self._control = outer
+
+    _visit_if = _visit_while = _visit_for
 
     def _list_arguments(self, node: Any) -> list[str] | None:
         """Return the variables that were passed for a result, or None if the node is not just a result."""
@@ -409,10 +428,14 @@ class _ChangeFlow(_Flow):
             if is_equality and not other_tags.isdisjoint((_RESULT, _FILES)):
                 self.equated |= tags
             elif is_equality and _RESULT not in tags:
-                self.pinned |= {_FILES} if _FILES in tags else tags - other_tags
+                is_whole = type(node) in (_ast.Name, _ast.Attribute, _ast.Subscript)
+                pinned = tags & {_FILES} or (tags - other_tags if is_whole else _NO_TAGS)
+                self.pinned |= pinned if self._is_asserting and not self._control else _NO_TAGS
             elif is_equality and not other_tags and self._direct.get(dotted_name(node)) is not None:
                 self._values[dotted_name(node)] = _NO_TAGS  # from here on, it is a known value
-        return self._meet([tags for _, tags in sides])
+        tags = self._meet([tags for _, tags in sides])
+        self._meet([tags & _EFFECT, self._control - _EFFECT])
+        return tags
 
     def _call_result(self, method: str, function: Tags, operands: Sequence[Tags]) -> Tags:
         """A plain result's own method compares, as in ``f(items).issuperset(items)``."""
@@ -442,8 +465,6 @@ class ExpectedValues:
         """Those that the test takes from the program without importing them."""
         self._sources: dict[tuple[Any, int], dict[str, bool]] = {}
         """By code and line, what the test reads from there on to compare it with a result, and if with ==."""
-        self._changers: set[Any] = set()
-        """The code during which the program has changed something."""
 
     def depend_on_files(self, *, is_late: bool = False) -> bool:
         """``is_late`` is as for ``select_dependencies``."""
@@ -455,7 +476,7 @@ class ExpectedValues:
         """Return those of the changed containers and objects that an expected value is computed from.
 
         With ``equated``, it counts only if a result has to equal that value, and it is more than a length.
-        With ``is_late``, they were changed before the test functions that have started since.
+        With ``is_late``, they were changed before the running test function started.
         """
         paths = [
             _look_up(frame, name)
@@ -480,16 +501,21 @@ class ExpectedValues:
         is_holder = issubclass(type(value), (tuple, list, dict, type(sys.implementation)))
         return is_holder or is_plain(value) or self._is_own(kind)
 
-    def _list_sources(self, *, is_late: bool) -> list[tuple[Any, dict[str, bool]]]:
+    def _list_frames(self) -> list[Any]:
         frames: list[Any] = [sys._getframe()]
         while frames[-1].f_back:
             frames.append(frames[-1].f_back)
-        frames = [frame for frame in frames if self._parse(frame.f_code.co_filename)]
+        return [frame for frame in frames if self._parse(frame.f_code.co_filename)]
+
+    def find_test_frame(self) -> Any:
+        """Return the frame of the running test function, or None."""
+        frames = reversed(self._list_frames())
+        return next((frame for frame in frames if frame.f_code.co_name[:4] == "test"), None)
+
+    def _list_sources(self, *, is_late: bool) -> list[tuple[Any, dict[str, bool]]]:
+        frames = self._list_frames()
         callers, found = {frame.f_code.co_name for frame in frames}, []
-        for frame in frames:
-            if is_late and (frame.f_code.co_name[:4] != "test" or frame.f_code in self._changers):
-                continue
-            self._changers.update([frame.f_code] * (not is_late))
+        for frame in [self.find_test_frame()] if is_late else frames:
             if (key := (frame.f_code, 0 if is_late else frame.f_lineno)) not in self._sources:
                 self._sources[key] = self._find_sources(frame, key[1], callers)
             found.append((frame, self._sources[key]))
@@ -539,6 +565,9 @@ def _look_up(frame: Any, name: str) -> list[Any]:
         members = (
             (value if type(value) is dict else {}) if is_item else getattr(value, "__dict__", {})
         )
+        if "_mock_children" in members:
+            returned = members["_mock_return_value"]
+            members = {**members["_mock_children"], **members, "return_value": returned}
         if is_item and type(value) in (list, tuple) and name.isdecimal() and int(name) < len(value):
             path.append(value[int(name)])
         elif name in members:

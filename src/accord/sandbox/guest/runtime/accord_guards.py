@@ -186,6 +186,10 @@ class Guards:
     def freeze(self, value: Any) -> None:
         """Take a value of the program that the test may compare results with."""
 
+    def wrap_factory(self, factory: Any) -> Any:
+        """As for ``Codec``."""
+        return factory
+
     def _choose_reading(self, _first: Any, latest: Any) -> Any:
         return latest
 
@@ -477,13 +481,17 @@ class Guards:
             return answer
         computed = self._compute(question)
         if all(self._find_operand(o) is _UNKNOWN for o in (question.handle, *question.args)):
-            # They have to say which is greater before they learn which one should be.
-            first, second = sorted(question.handles, key=self._peer.number_of)
-            sign = self._ask_once("order", first, second)
-            if type(sign) is int:
-                sign = sign if first is question.handle else -sign
-                computed = compute(question.name, sign * (first is not second), 0)
+            computed = attempt(
+                compute, question.name, self._find_order(question.handle, *question.args), 0
+            )
         return self._audit(question, computed)
+
+    def _find_order(self, left: Any, right: Any) -> int | None:
+        """Return the sign of a difference. They have to give it before they learn which should be greater."""
+        first, second = sorted((left, right), key=self._peer.number_of)
+        sign = self._ask_once("order", first, second)
+        factor = 0 if first is second else 1 if first is left else -1
+        return sign * factor if type(sign) is int else None
 
     def _calculate(self, question: _Question) -> Any:
         handle, is_difference = question.handle, question.name in DIFFERENCES

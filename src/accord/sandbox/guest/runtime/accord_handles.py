@@ -21,14 +21,10 @@ if TYPE_CHECKING or __package__:
     from accord.sandbox.guest.runtime import accord_analysis as analysis
     from accord.sandbox.guest.runtime import accord_objects as objects
     from accord.sandbox.guest.runtime import accord_roles as roles
-    from accord.sandbox.guest.runtime.accord_channel import (
-        NotIsolable,
-        list_writable_dirs,
-        require_tuple,
-    )
+    from accord.sandbox.guest.runtime.accord_channel import NotIsolable, list_writable_dirs
     from accord.sandbox.guest.runtime.accord_files import SharedFiles
     from accord.sandbox.guest.runtime.accord_flow import ExpectedValues
-    from accord.sandbox.guest.runtime.accord_guards import Dispute, Guards
+    from accord.sandbox.guest.runtime.accord_guards import CONTENT_METHODS, Dispute, Guards
     from accord.sandbox.guest.runtime.accord_patches import Patches
     from accord.sandbox.guest.runtime.accord_snapshots import Snapshots
     from accord.sandbox.guest.runtime.accord_values import (
@@ -42,10 +38,10 @@ else:
     import accord_analysis as analysis
     import accord_objects as objects
     import accord_roles as roles
-    from accord_channel import NotIsolable, list_writable_dirs, require_tuple
+    from accord_channel import NotIsolable, list_writable_dirs
     from accord_files import SharedFiles
     from accord_flow import ExpectedValues
-    from accord_guards import Dispute, Guards
+    from accord_guards import CONTENT_METHODS, Dispute, Guards
     from accord_patches import Patches
     from accord_snapshots import Snapshots
     from accord_values import CHECKING_METHODS, IMMUTABLE_TYPES, Mirror, is_literal, is_plain
@@ -75,7 +71,6 @@ _ITERATOR_METHODS = ("send", "throw", "close")
 _NAMED_TUPLE_ATTRIBUTES = ("_asdict", "_fields", "_replace", "__name__", "__qualname__", "__doc__")
 _UNSAFE_ATTRIBUTES = ("mro", "fileno", "method_calls")
 _MAX_PATH_CHARS = 4096
-_MAX_WATCHED_CHANGES = 1000
 _VARIADIC_FLAGS = 0x04 | 0x08
 """``CO_VARARGS`` and ``CO_VARKEYWORDS``."""
 _FUNCTION_TYPE = type(lambda: None)
@@ -93,6 +88,12 @@ def _is_of_framework(kind: type) -> bool:
 
 def _is_mock(value: Any) -> bool:
     return any(base.__name__ == "NonCallableMock" for base in type(value).__mro__)
+
+
+def _has_only_dict(kind: type) -> bool:
+    """Return whether all the state of an instance is in its ``__dict__``."""
+    has_slots = any(vars(base).get("__slots__") for base in kind.__mro__)
+    return bool(kind.__dictoffset__) and not has_slots and objects.find_native_base(kind) is object
 
 
 def _catches_assertions(value: Any) -> bool:
@@ -147,6 +148,7 @@ class Program(objects.Peer):
             self._check_attribute,
             self._note_change,
         )
+        self.codec.wrap_factory = self._guards.wrap_factory
         self.sees_changes = True
         """False if the test keeps no value in a variable."""
         self.expected_values = ExpectedValues(self._parse, self._is_own)
@@ -154,6 +156,8 @@ class Program(objects.Peer):
         """The containers and objects that the program has changed during the current request."""
         self._changed_earlier: dict[int, Any] = {}
         """Those of earlier requests, by id, which later test functions may share."""
+        self._test_frame: Any = None
+        """That of the last test function that has made a request."""
         self._has_changed_files = False
         self._open_reviews = 0
         """The responses that were not examined to the end. A program can overflow the stack meanwhile."""
@@ -193,6 +197,7 @@ class Program(objects.Peer):
         self.sources: dict[str, bytes] = {}
         """The tests' code, by the file name that its frames have."""
         self._trees: dict[str, Any] = {}
+        self._words: Collection[str] = ()
         self._runs_pytest = self._has_test_functions = False
         self._errors: dict[int, tuple[BaseException, str]] = {}
         """The exceptions that the program has raised, with the operation, by id."""
@@ -210,11 +215,14 @@ class Program(objects.Peer):
     def watch_process(self, words: Collection[str], *, runs_pytest: bool) -> None:
         """Start to pass on the test's patches and files. ``words`` are those in the tests' source."""
         self._runs_pytest = runs_pytest
+        self._words = {*words, "OSError"} if "IOError" in words else words
         self.codec.widens_floats = isinstance(self._guards, Snapshots) and "float32" not in words
         if isinstance(self._guards, Snapshots) and not self._mentions_arrays(words):
             self.codec.excludes_numpy = True
             self._queued_changes.append(("exclude_numpy",))
-        self._has_test_functions = "unittest" in words or runs_pytest
+        self._has_test_functions = runs_pytest or any(
+            b"def test" in t for t in self.sources.values()
+        )
         self._patches = Patches(words, self._is_own, self.reject)
         if not _FILE_WORDS.isdisjoint(words):
             self._files = SharedFiles(self._directories, is_trusted=True)
@@ -271,6 +279,8 @@ class Program(objects.Peer):
             self._guards.disputes.append(Dispute("takes an item from a result that is a class"))
         if operation in _ACTIONS:
             self._guards.forget()
+        if self._has_test_functions and "expected" not in self._doubts:
+            self._review_earlier_changes()
         change_count = len(self.codec.overwritten)
         self.has_influence |= operation not in (*_LOOKUP_OPERATIONS, "getattr", "call")
         has_returned, value = self.exchange(operation, *args)
@@ -290,15 +300,15 @@ class Program(objects.Peer):
         is_next = operation == "special" and args[1] == "__next__"
         if self.codec.is_loop_affected(change_count, by_call=operation == "call"):
             self._note_misuse()
-        # A defaultdict calls its factory where the test only reads.
-        is_factory = operation == "call" and not args[1] and id(args[0]) not in self._labels
-        if is_next or is_factory or operation == "getattr":
+        if is_next or operation == "getattr":
             self._note_rewritten_results(change_count)
         if self._failed_assertion is not None and not self._guards.open_callbacks:
             failed, self._failed_assertion = self._failed_assertion, None
             if has_returned or value is not failed:
                 reason = "has an assertion whose failure the program catches"
                 self._guards.disputes.append(Dispute(reason))
+        if operation in ("copy", "deepcopy") and callable(value) and not callable(args[0]):
+            self._guards.disputes.append(Dispute("gets a function as the copy of a value"))
         self._open_reviews -= 1
         if has_returned:
             return value
@@ -319,15 +329,25 @@ class Program(objects.Peer):
 
     def _review_changes(self) -> None:
         changed, self._changed = self._changed, []
-        if self._has_test_functions and len(self._changed_earlier) < _MAX_WATCHED_CHANGES:
+        if self._has_test_functions:
             self._changed_earlier.update((id(value), value) for value in changed)
         select = self.expected_values.select_dependencies
         if "expected" not in self._doubts and select(changed):
             emptied = [value for value in changed if type(value) in (list, dict, set) and not value]
             self._doubts.update(["expected", *["attack"] * bool(select(emptied, equated=True))])
+        if self._is_in_fixture() and not all(map(_is_mock, changed)):
+            self._doubts.add("expected")
+
+    def _is_in_fixture(self) -> bool:
+        """Any test function may use what has changed there, even without calling the program."""
+        return self._has_test_functions and self._test_frame is None
 
     def _review_earlier_changes(self) -> None:
-        values, changed = self.expected_values, [*self._changed_earlier.values()]
+        values, previous = self.expected_values, self._test_frame
+        self._test_frame = values.find_test_frame()
+        if self._test_frame in (previous, None):
+            return
+        changed = [*self._changed_earlier.values()]
         if (changed and values.select_dependencies(changed, is_late=True)) or (
             self._has_changed_files and values.depend_on_files(is_late=True)
         ):
@@ -387,7 +407,7 @@ class Program(objects.Peer):
         """Return the value of a field, which the guards never see. Raises if it poses as a method."""
         if callable(value):
             self._guards.capabilities.add("objects")
-            is_check = name in CHECKING_METHODS or name.startswith("assert_")
+            is_check = name in CHECKING_METHODS or name in CONTENT_METHODS or name[:7] == "assert_"
             if is_check or "objects" in self._denied:
                 raise AssertionError(
                     f"The attribute {name} cannot be trusted, because it is no method."
@@ -422,8 +442,6 @@ class Program(objects.Peer):
         call = self._labels.get(id(handle), f"<{type(handle).__name__} object>"), args, keywords
         if self.failure is None:
             self.last_call, self.codec.overwritten = call, []
-        if self._has_test_functions and "expected" not in self._doubts:
-            self._review_earlier_changes()
         self._reveal_files((*args, *(value for _, value in keywords)))
         if any(objects.is_handle(a) and not (callable(a) or self.roles[a].is_built) for a in args):
             # A result that goes back may hold state. Another program may keep that in a list.
@@ -505,7 +523,24 @@ class Program(objects.Peer):
         is_control = not isinstance(error, (Exception, SystemExit)) or (is_stop and not is_next)
         is_own = id(error) in self._own_numbers and not is_stop
         is_expected = is_control and (is_own or _is_named_by_test(name))
-        return RuntimeError(f"{type(error).__name__}") if is_control and not is_expected else error
+        if is_control and not is_expected:
+            return RuntimeError(f"{type(error).__name__}")
+        return error if is_own or not isinstance(self._guards, Snapshots) else self._narrow(error)
+
+    def _narrow(self, error: BaseException) -> BaseException:
+        """An exception of several classes that the tests name would be the expected one in each of them."""
+        kinds = (kind for kind in type(error).__mro__ if not isinstance(kind, Mirror))
+        named: list[Any] = [
+            kind
+            for kind in kinds
+            if kind.__name__ in self._words and not issubclass(Exception, kind)
+        ]
+        if all(issubclass(named[0], kind) for kind in named):
+            return error
+        self._guards.has_copies = True
+        narrowed: BaseException = named[0].__new__(named[0])
+        narrowed.args = error.args
+        return narrowed
 
     def find_operation_that_raised(self, error: BaseException) -> str | None:
         """Return the operation in which the program raised this exception; None if the tests raised it."""
@@ -543,6 +578,8 @@ class Program(objects.Peer):
             raise AttributeError(f"{args[0]} belongs to the tests")
         if operation in ("setattr", "delattr"):
             self._note_change(target)
+        if operation in ("copy", "deepcopy") and _is_mock(target):
+            return target  # a copy would be made of parts that the program has supplied
         self._guards.open_callbacks += 1
         try:
             if operation == "setattr":
@@ -578,10 +615,10 @@ class Program(objects.Peer):
         if "changes" not in self._denied or is_plain(target):
             self._guards.capabilities.add("changes")
             self._changed.append(target)
-        elif _is_mock(target):  # undoing that would also undo its record of calls
-            self._changed.append(target)
-        elif type(state := getattr(target, "__dict__", None)) is dict:
-            self._old_states.setdefault(id(target), (target, state.copy()))
+        elif _is_mock(target) or not _has_only_dict(type(target)):
+            self._changed.append(target)  # undoing a mock's would also undo its record of calls
+        else:
+            self._old_states.setdefault(id(target), (target, vars(target).copy()))
 
     def _restore_objects(self, result: Any) -> None:
         """Undo the changes to the tests' objects, unless the result has some, as a reversed list does."""
@@ -607,7 +644,9 @@ class Program(objects.Peer):
                     return
                 self._guards.capabilities.add("changes")
                 self._has_changed_files = True
-                if not self._files.fills_own(*args[:2]) and self.expected_values.depend_on_files():
+                if not self._files.fills_own(*args[:2]) and (
+                    self._is_in_fixture() or self.expected_values.depend_on_files()
+                ):
                     self._doubts.add("expected")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
             if not self._runs_pytest or b"PYTEST_CURRENT_TEST" in environb:
@@ -796,16 +835,10 @@ class Program(objects.Peer):
             self._arrivals += [item for item in self.codec.list_handles(value) if item is not value]
         return value
 
-    def _create_mirror(self, module: str, name: str, bases: Any, *description: Any) -> type:
-        """An exception of all classes at once would be the expected one in every test."""
-        if isinstance(self._guards, Snapshots) and all(map(self._may_extend, require_tuple(bases))):
-            kinds = [next(k for k in b.__mro__ if not isinstance(k, Mirror)) for b in bases]
-            errors = [kind for kind in kinds if issubclass(kind, BaseException)]
-            chosen = max(errors, key=lambda kind: len(kind.__mro__), default=object)
-            related = [kind not in errors or issubclass(chosen, kind) for kind in kinds]
-            self._guards.has_copies |= not all(related)
-            bases = tuple([base for n, base in enumerate(bases) if related[n]])
-        return super()._create_mirror(module, name, bases, *description)
+    def _register_mirror(self, mirror: type) -> None:
+        """The standard library trusts the fields of a number, which its snapshot need not have."""
+        if mirror.__module__ != "numbers" or not isinstance(self._guards, Snapshots):
+            super()._register_mirror(mirror)
 
     def _note_container(self, container: Any) -> None:
         self._arrivals += self.codec.list_handles(container)

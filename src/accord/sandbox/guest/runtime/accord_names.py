@@ -291,7 +291,8 @@ class IsolatedNames:
                 self._program.request("provide_file", self._modules[0])
             options = {n: dict(v) if n == "env" and v else v for n, v in options.items()}
             process = self._program.request("popen", (command, *args), tuple(options.items()))
-            self._program.roles.note_built(process)
+            if is_handle(process):
+                self._program.roles.note_built(process)
             return process
 
         subprocess.Popen = type(

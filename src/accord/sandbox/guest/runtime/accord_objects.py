@@ -218,7 +218,7 @@ def read_content(value: Any) -> Any:
     base = find_native_base(type(value))
     if hasattr(base, "__getnewargs__"):
         return base(*base.__getnewargs__(value))
-    return dict(dict.items(value)) if issubclass(base, dict) else base(base.__iter__(value))
+    return base((base.items if hasattr(base, "items") else base.__iter__)(value))
 
 
 class ClassOf:
@@ -388,8 +388,13 @@ class Peer(Channel):
             members["__get__"] = _bind_function
         mirror = (_EnumHandle if is_collection else _ClassHandle)(name, bases, members)
         if module in _ABSTRACT_MODULES and not name.startswith("_"):
-            getattr(__import__(module, fromlist=[name]), name).register(mirror)
+            self._register_mirror(mirror)
         return mirror
+
+    def _register_mirror(self, mirror: type) -> None:
+        """Make the mirror of an abstract base class a subclass of this side's."""
+        name = mirror.__name__
+        getattr(__import__(mirror.__module__, fromlist=[name]), name).register(mirror)
 
     def _find_native_class(self, module: str, name: str, bases: tuple[type, ...]) -> type | None:
         if any(issubclass(base, BaseException) for base in bases) or name == "BaseException":

@@ -112,10 +112,10 @@ class Snapshots(guards.Guards):
         is_text = name in guards.TEXT_METHODS and (
             self.roles.is_built(handle) or type(snapshot) not in (str, int, float)
         )
-        is_sort_key = name in objects.ORDERING_METHODS and {*map(type, operands)} == {object}
-        is_live = any(map(self._is_live, (handle, *args)))
-        if is_text or is_live or (is_opaque and is_sort_key) or name == "__enter__":
+        if is_text or any(map(self._is_live, (handle, *args))) or name == "__enter__":
             return super().apply(handle, name, *args)
+        if is_opaque and name in objects.ORDERING_METHODS and {*map(type, operands)} == {object}:
+            return guards.compute(name, self._find_order(handle, args[0]), 0)
         if is_opaque and name == "__len__" and not guards.defines(handle, "__next__"):
             return self._ask_once("special", handle, name)  # so many Nones would do as well
         if self._is_own_operator(handle, name, *args) and self._use_objects(handle):
@@ -223,11 +223,10 @@ class Snapshots(guards.Guards):
         if name in _REMOVING_METHODS or name in values.CHECKING_METHODS:
             is_plain = name in _REMOVING_METHODS or guards.is_plain_check(name, args)
         else:
-            is_sized = name in guards.CONTENT_METHODS and (
-                guards.defines(handle, "__len__") or not hasattr(dict, name)
+            is_reading = (
+                hasattr(self._snapshots[id(handle)], name) and name not in _MUTATING_METHODS
             )
-            has_method = hasattr(self._snapshots[id(handle)], name)
-            is_plain = is_sized or (has_method and name not in _MUTATING_METHODS)
+            is_plain = is_reading or name in guards.CONTENT_METHODS
         if (is_plain and not self._is_object(handle)) or not self._use_objects(handle):
             return self._find_method(handle, name)
         self._objects.update([id(handle)] * (name in _ADDING_METHODS))
@@ -235,6 +234,19 @@ class Snapshots(guards.Guards):
 
     def prepare_argument(self, argument: Any) -> Any:
         return self._snapshots[id(argument)] if id(argument) in self._changed else argument
+
+    def wrap_factory(self, factory: Any) -> Any:
+        """Only an empty default is plain. With another, a loop and an index would find different items."""
+
+        def create_default() -> Any:
+            default = self._ask("call", factory, (), ())
+            self.has_copies = True
+            self._find_snapshot(default)  # before the program sees the key
+            if (objects.is_handle(default) or default) and not self._use_objects(factory):
+                raise KeyError("no plain copy has this default")
+            return default
+
+        return create_default if objects.is_handle(factory) else factory
 
     def _choose_reading(self, first: Any, _latest: Any) -> Any:
         self.has_copies = True
@@ -273,7 +285,10 @@ class Snapshots(guards.Guards):
         if (other := self._ask("special", iterator, "__iter__")) is not iterator:
             self._snapshots[id(iterator)] = _Stream(lambda: other)
             return iter(self._snapshots[id(iterator)])
-        if id(iterator) in self._ended and self._ask("has_next", iterator) is True:
+        # A second loop over a list would check its elements again.
+        if id(iterator) in self._ended and (
+            self._ask("has_next", iterator) is True or not self._use_objects(iterator)
+        ):
             self._snapshots[id(iterator)] = self._elements.get(id(iterator), [])
             return iter(self._snapshots[id(iterator)])
         return iterator
@@ -284,8 +299,9 @@ class Snapshots(guards.Guards):
             return lambda *args, **kwargs: method(handle, *args, **kwargs)
         if name == "__missing__":  # the default must not depend on the key
             snapshot = self._snapshots[id(handle)]
-            factory = getattr(snapshot, "default_factory", None)
-            return lambda key: dict.setdefault(handle, key, factory()) if factory else snapshot[key]
+            if factory := getattr(snapshot, "default_factory", None):
+                return lambda key: dict.setdefault(handle, key, factory())
+            return (type(snapshot)() if hasattr(snapshot, "most_common") else {}).__getitem__
         if not hasattr(self._find_snapshot(handle), name):
             raise AttributeError(
                 f"no plain copy of a {type(handle).__name__} has the method {name}"
@@ -354,7 +370,8 @@ class Snapshots(guards.Guards):
         snapshot = guards.attempt(self._ask, "snapshot", handle)
         if id(handle) in self.frozen:  # it was a key meanwhile, as a node is in its own graph
             return
-        if snapshot is not None and values.is_plain(snapshot) and not callable(snapshot):
+        is_nan = type(snapshot) is float and snapshot != snapshot  # libraries find it by its type
+        if not (snapshot is None or callable(snapshot) or is_nan) and values.is_plain(snapshot):
             self._snapshots[id(handle)] = snapshot
         elif not guards.defines(handle, "__next__") and (
             guards.defines(handle, "__iter__") or guards.defines(handle, "__getitem__")

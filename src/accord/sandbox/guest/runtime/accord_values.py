@@ -355,6 +355,8 @@ class Codec:
         """If set, this side stops sharing a plain container instead of sending a change to it."""
         self.note_change: Callable[[Any], None] = lambda _container: None
         """Is told of each container that the other side is about to change."""
+        self.wrap_factory: Callable[[Any], Any] = lambda factory: factory
+        """Returns what stands for the other side's factory of a ``defaultdict``."""
         self.excludes_numpy = self.has_converted = False
         """If the first is set, an array is not plain. A received scalar becomes Python's and sets the second.
 
@@ -587,6 +589,8 @@ class Codec:
             return self._register(int(text), self._read(next_token), is_container=tag == "n")
         if tag == "o":
             value = self.build(text, self._read_tuple(next_token))
+            if text == "collections.defaultdict":
+                value.default_factory = self.wrap_factory(value.default_factory)
             return self._convert(value) if text[:5] == "numpy" else value
         if tag == "r":
             return self._resolve(*self._read_tuple(next_token))
