@@ -442,7 +442,7 @@ class Guards:
     def _check_discernment(self, handle: Any, other: Any, name: str) -> None:
         """Raise AssertionError if a comparison that has said yes cannot say no.
 
-        The program's side finds that out. Lying gains no more than a class that ignores its arguments.
+        The program's side finds that out, and could lie. This side cannot tell which objects should differ.
         """
         if handle is not other and (type(handle), name) not in self._discerning_classes:
             if self._ask("can_differ", handle, other, name) is not True:

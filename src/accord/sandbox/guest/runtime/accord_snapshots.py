@@ -246,6 +246,7 @@ class Snapshots(guards.Guards):
                 raise KeyError("no plain copy has this default")
             return default
 
+        create_default.__qualname__ = "<lambda>"  # for the feedback
         return create_default if objects.is_handle(factory) else factory
 
     def _choose_reading(self, first: Any, _latest: Any) -> Any:
