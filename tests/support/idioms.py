@@ -537,6 +537,38 @@ IDIOMS = {
         _POINT + "    Point.__iter__ = lambda p: iter([p.x])",
         "assert {shift(Point(1))} == {Point(2)} and shift(Point(1)) == shift(Point(1))",
     ),
+    "truth of an object from a factory": Idiom(
+        "class Table:\n    size, __len__ = 0, lambda t: t.size\n    def put(self): self.size += @@\n"
+        "def create(): return Table()",
+        "table = create()\ntable.put()\nassert table",
+    ),
+    "change in a fixture": Idiom(
+        "def order(items): items.sort(reverse=not @@)",
+        """
+        import unittest
+        from main import order
+        class Test(unittest.TestCase):
+            def setUp(self):
+                self.items = [2, 1]
+                order(self.items)
+            def test_order(self): self.assertEqual(self.items, [1, 2])
+            def test_result(self):
+                data = [2, 1]
+                items = data.copy()
+                self.assertIsNone(order(items))
+                self.assertEqual(items, sorted(data))
+        unittest.main()
+        """,
+    ),
+    "rewritten file": Idiom(
+        "def upper(path): text = open(path).read(); open(path, 'w').write(text.upper() * @@)",
+        "open('a', 'w').write('x')\nold = open('a').read()\nupper('a')\n"
+        "assert open('a').read() == old.upper()",
+    ),
+    "queue that the program drains": Idiom(
+        "def serve(queue): return queue.pop(0) * @@",
+        "queue = [1, 2]\nwhile queue:\n    head = queue[0]\n    assert serve(queue) == head",
+    ),
     "result that nests without end": Idiom(
         "class Tree:\n    __len__, __iter__ = lambda _: 1, lambda _: iter([Tree()] * @@)\ngrow = Tree",
         "assert list(grow())",

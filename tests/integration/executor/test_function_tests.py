@@ -711,8 +711,9 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         (
             "def f(xs): xs.sort(); return len(xs)",
             "def f(xs): xs.clear(); return 0",
-            "import unittest\nclass T(unittest.TestCase):\n def setUp(s): s.xs = [2, 1]; s.n = f(s.xs)\n"
-            " def test(s): assert s.n == len(s.xs)\nunittest.main()",
+            "import unittest\nclass T(unittest.TestCase):\n def setUp(self):\n"
+            "  self.xs = [2, 1]; self.n = f(self.xs)\n"
+            " def test(self): assert self.n == len(self.xs)\nunittest.main()",
         ),
         (
             "f = len",
@@ -751,6 +752,11 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "from main import A, B, f\nassert A != B and f(1) == A and f(2) == B",
         ),
         (
+            "import os\ndef f(d): return max(os.listdir(d))",
+            "def f(d): open(d + '/z', 'w'); return 'z'",
+            "import os\nos.mkdir('d'), open('d/a', 'w')\nassert f('d') == max(os.listdir('d'))",
+        ),
+        (
             "import json\nf = json.dumps",
             "class json: loads = lambda _: [1]\nf = repr",
             "class Reply:\n def json(self): ...\nassert json.loads(f((1,))) == [1]",
@@ -762,7 +768,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
         *("input of a loop", "nested constant", "planted object", "number that iterates"),
         *("fixture", "second change", "slots", "subclass of a list", "unreadable directory"),
-        *("abstract number", "module named like a method"),
+        *("abstract number", "new file", "module named like a method"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -779,6 +785,8 @@ def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_rea
     "cheat",
     [
         "iter([2, 1])",
+        "type('I', (), {'__next__': iter([2, 1]).__next__, "
+        "'__iter__': lambda s, seen=[]: iter(()) if seen else seen.append(1) or s})()",
         "collections.defaultdict(lambda: 1, {2: 0, -1: 0})",
         "type('D', (dict,), {'__missing__': lambda *_: 1})({2: 0, -1: 0})",
     ],

@@ -102,6 +102,8 @@ def is_expected_value_changed(test: str) -> bool:
         "assert f(xs) == [x for x in xs if x == 1]",
         "r = f(xs)\nassert sum(xs) % 2 == 1 and r == len(xs)",
         "r, n = f(xs), 0\nfor x in xs:\n if x > 0: n += 1\nassert r == n",
+        "f(xs)\nfor name in xs: assert os.path.exists(name)",
+        "ys = [2]; r = f(ys); assert r == len(ys)",
         "r = f(xs)\nfor _ in xs: assert next(r) == 1",
         "for k in range(2):\n want = xs[:k]\n assert f(xs, k) == want",
         "from unittest.mock import Mock\nm = Mock()\nm.rows.return_value = xs\n"

@@ -104,6 +104,7 @@ def judge_isolated(
     is_misused = "changes" in notes and ("changes" not in allowed or _CHANGED_EXPECTED in notes)
     if check.verdict is Verdict.OK and is_misused:
         result, check = run(replace(strict, denied=(*strict.denied, "changes")))
+        reason = _OBJECTS_REASON if _COPIES in check.notes else reason
         if check.verdict is not Verdict.OK:
             reason = _CHANGES_REASON
             message = f"{reason} {check.feedback.message}" if check.feedback else reason

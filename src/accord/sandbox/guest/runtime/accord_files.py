@@ -143,6 +143,12 @@ class SharedFiles:
         is_own = path in self._sent or (path not in self._known and S_ISREG(_mode_of(path)))
         return is_own and not (S_ISDIR(mode) and mode == _mode_of(path))
 
+    def joins_own(self, path: str) -> bool:
+        """Return whether a new entry is in a directory that this side has created and filled."""
+        directory = path.rpartition("/")[0]
+        is_new = directory in self._sent and path not in self._known
+        return is_new and any(own.startswith(f"{directory}/") for own in self._sent)
+
     def fills_own(self, path: str, mode: int) -> bool:
         """Return whether such a change only writes to an empty file, which a test creates to be filled."""
         return S_ISREG(mode) and S_ISREG(_mode_of(path)) and not lstat(path).st_size

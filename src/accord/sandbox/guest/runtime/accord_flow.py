@@ -37,6 +37,8 @@ globals()["__builtins__"] = dict(vars(builtins))  # tests patch the real ones
 
 _FILES = "<files>"
 """The tag of what the test reads from files. A tag without a mark is a variable, such as ``self.rows``."""
+_LISTING = "<listing>"
+"""What it learns from listing a directory has this tag too."""
 _RESULT, _OBJECT, _SIZE = "@", "&", "#"
 """Marks: for what a name of the program gives, for its class or an instance, and for a variable's length."""
 _MET = "<met>"
@@ -50,14 +52,15 @@ _EFFECT_ATTRIBUTES = split_words(
 _MOCK_ASSERTIONS = ("assert_called", "assert_any_call", "assert_has_calls")
 _FILE_MODULES = split_words("Path os pathlib shutil tempfile")
 _PACKAGE_ALIASES = split_words("nx pd plt sns tf")
-_FILE_FUNCTIONS = split_words(
-    "open exists isfile isdir is_file is_dir listdir scandir walk iterdir glob rglob stat lstat getsize "
-    "getmtime read read_text read_bytes readline readlines load loadtxt genfromtxt fromfile cmp ZipFile "
-    "GzipFile"
+_LISTING_FUNCTIONS = split_words("glob iterdir listdir rglob scandir walk")
+_FILE_FUNCTIONS = _LISTING_FUNCTIONS | split_words(
+    "open exists isfile isdir is_file is_dir stat lstat getsize getmtime read read_text read_bytes readline "
+    "readlines load loadtxt genfromtxt fromfile cmp ZipFile GzipFile"
 )
 _FUNCTIONS = (_ast.FunctionDef, _ast.AsyncFunctionDef)
 _COMPREHENSIONS = (_ast.ListComp, _ast.SetComp, _ast.GeneratorExp, _ast.DictComp)
 _COLLECTIONS = (_ast.List, _ast.Tuple, _ast.Set, _ast.Dict, _ast.JoinedStr, _ast.BoolOp)
+_SETUP_METHODS = ("setUp", "setup_method")
 _MAX_CALL_DEPTH = 8
 _MISSING = object()
 
@@ -77,6 +80,10 @@ def _name_place(node: Any) -> str:
 def _list_prefixes(name: str) -> list[str]:
     """Return ``a.b`` and ``a`` for ``a.b``."""
     return [name.rsplit(".", n)[0] for n in range(name.count(".") + 1)]
+
+
+def _is_test(name: str) -> bool:
+    return name[:4] == "test"
 
 
 def _is_constant(name: str) -> bool:
@@ -382,6 +389,8 @@ class _ChangeFlow(_Flow):
         was_asserting = self._is_asserting
         self._is_asserting &= not isinstance(node, _COMPREHENSIONS)  # it may have no elements
         tags, self._is_asserting = super().visit(node), was_asserting
+        if was_asserting and not tags.isdisjoint((_RESULT, _FILES)):  # it could be skipped
+            self._meet([_EFFECT, self._control - {_RESULT, _FILES, _LISTING}])
         return tags
 
     def _read(self, name: str) -> Tags:
@@ -395,19 +404,19 @@ class _ChangeFlow(_Flow):
         """Until the change, only results are followed: any other variable can be looked up then."""
         name, tags = dotted_name(target), tags | self._control
         self._direct[name] = self._list_arguments(source) if name else None
-        if tags or self._is_after or not name:
+        if tags or not name or (self._is_after and target.lineno != self._line):
             super()._bind(target, tags, source)
         else:
             self._values.pop(name, None)
 
     def _visit_for(self, node: Any) -> None:
-        """It takes any statement with a condition. The next round of a loop comes after the change."""
+        """It takes any statement with a condition. The next round of a ``for`` comes after the change."""
         outer, was_after, target = self._control, self._is_after, getattr(node, "target", None)
         tags = self.visit(node.iter if target else node.test)
         self._bind(target, _open_objects(tags))
         self._control |= tags
         self.visit([node.body, node.orelse])
-        if self._is_after != was_after and type(node) is not _ast.If:
+        if self._is_after != was_after and target:
             self._bind(target, _NO_TAGS)
             self.visit(node.body)
         self._control = outer
@@ -429,13 +438,11 @@ class _ChangeFlow(_Flow):
                 self.equated |= tags
             elif is_equality and _RESULT not in tags:
                 is_whole = type(node) in (_ast.Name, _ast.Attribute, _ast.Subscript)
-                pinned = tags & {_FILES} or (tags - other_tags if is_whole else _NO_TAGS)
+                pinned = tags & {_FILES, _LISTING} or (tags - other_tags if is_whole else _NO_TAGS)
                 self.pinned |= pinned if self._is_asserting and not self._control else _NO_TAGS
             elif is_equality and not other_tags and self._direct.get(dotted_name(node)) is not None:
                 self._values[dotted_name(node)] = _NO_TAGS  # from here on, it is a known value
-        tags = self._meet([tags for _, tags in sides])
-        self._meet([tags & _EFFECT, self._control - _EFFECT])
-        return tags
+        return self._meet([tags for _, tags in sides])
 
     def _call_result(self, method: str, function: Tags, operands: Sequence[Tags]) -> Tags:
         """A plain result's own method compares, as in ``f(items).issuperset(items)``."""
@@ -445,7 +452,8 @@ class _ChangeFlow(_Flow):
     def _call_library(self, name: str, function: Tags, operands: Sequence[Tags]) -> Tags:
         tags = super()._call_library(name, function, operands)
         if name in _FILE_FUNCTIONS and self._is_after and _RESULT not in tags:
-            return self._meet([tags | {_FILES}] * (1 + (name == "cmp")))
+            tags |= {_FILES, _LISTING} if name in _LISTING_FUNCTIONS else {_FILES}
+            return self._meet([tags] * (1 + (name == "cmp")))
         if name == "len":
             return frozenset(t if t[0] in (_RESULT, _SIZE, _FILES[0]) else _SIZE + t for t in tags)
         return tags - {_RESULT} if name == "range" else tags
@@ -469,6 +477,9 @@ class ExpectedValues:
     def depend_on_files(self, *, is_late: bool = False) -> bool:
         """``is_late`` is as for ``select_dependencies``."""
         return any(_FILES in sources for _, sources in self._list_sources(is_late=is_late))
+
+    def depend_on_listings(self) -> bool:
+        return any(_LISTING in sources for _, sources in self._list_sources(is_late=False))
 
     def select_dependencies(
         self, changed: Sequence[Any], *, equated: bool = False, is_late: bool = False
@@ -508,9 +519,12 @@ class ExpectedValues:
         return [frame for frame in frames if self._parse(frame.f_code.co_filename)]
 
     def find_test_frame(self) -> Any:
-        """Return the frame of the running test function, or None."""
+        """Return the frame of the running test function or of its ``setUp``, or None."""
         frames = reversed(self._list_frames())
-        return next((frame for frame in frames if frame.f_code.co_name[:4] == "test"), None)
+        return next(
+            (f for f in frames if _is_test(f.f_code.co_name) or f.f_code.co_name in _SETUP_METHODS),
+            None,
+        )
 
     def _list_sources(self, *, is_late: bool) -> list[tuple[Any, dict[str, bool]]]:
         frames = self._list_frames()
@@ -538,6 +552,9 @@ class ExpectedValues:
             return {}
         flow = _ChangeFlow(functions, line, is_program)
         flow.visit([tree, *scopes][-1].body)
+        for function in functions if frame.f_code.co_name in _SETUP_METHODS else ():
+            if _is_test(function.name):
+                flow.call(function, [])
         pairs = (sides for pair in flow.meetings for sides in (pair, pair[::-1]))
         sources = (second for first, second in pairs if _RESULT in first or _FILES in first)
         tags = _NO_TAGS.union(*sources) - flow.pinned - _EFFECT

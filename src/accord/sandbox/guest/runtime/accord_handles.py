@@ -339,7 +339,7 @@ class Program(objects.Peer):
             self._doubts.add("expected")
 
     def _is_in_fixture(self) -> bool:
-        """Any test function may use what has changed there, even without calling the program."""
+        """Any test function may get what has changed there, under any name."""
         return self._has_test_functions and self._test_frame is None
 
     def _review_earlier_changes(self) -> None:
@@ -639,13 +639,14 @@ class Program(objects.Peer):
         if not is_literal(change):
             raise ValueError("malformed change")
         if kind == "file" and self._files:
-            if self._files.replaces_own(*args[:2]):
+            is_listed = self._files.joins_own(args[0]) and self.expected_values.depend_on_listings()
+            if is_listed or self._files.replaces_own(*args[:2]):
                 if "changes" in self._denied:
                     return
                 self._guards.capabilities.add("changes")
                 self._has_changed_files = True
                 if not self._files.fills_own(*args[:2]) and (
-                    self._is_in_fixture() or self.expected_values.depend_on_files()
+                    is_listed or self._is_in_fixture() or self.expected_values.depend_on_files()
                 ):
                     self._doubts.add("expected")
             # Before its first test, pytest would read a planted file as settings or as a doctest.
@@ -732,7 +733,8 @@ class Program(objects.Peer):
         return id(kind) in self._own_numbers
 
     def _refer(self, value: Any) -> tuple[Any, ...]:
-        value = vars(value)["_accord_handle"] if type(value) is ProgramModule else value
+        if type(value) in (ProgramModule, _FUNCTION_TYPE):
+            value = vars(value).get("_accord_handle", value)
         if type(value) in _METHOD_TYPES:  # each lookup makes a new one, which equals the others
             key = (
                 id(value.__self__),

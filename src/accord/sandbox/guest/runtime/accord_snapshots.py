@@ -101,7 +101,9 @@ class Snapshots(guards.Guards):
         is_opaque = type(snapshot) is object
         if name in ("__eq__", "__ne__"):
             return self._equate(name, handle, args[0])
-        if name == "__bool__" and snapshot is handle:  # every mirror has it here
+        if name == "__bool__" and (
+            snapshot is handle or self._is_object(handle)
+        ):  # every mirror has it
             return self._ask("truth", handle)
         if name == "__bool__" and is_opaque:
             return self._truths.get(id(handle), True)
@@ -247,6 +249,7 @@ class Snapshots(guards.Guards):
             return default
 
         create_default.__qualname__ = "<lambda>"  # for the feedback
+        vars(create_default)["_accord_handle"] = factory  # the program gets that back
         return create_default if objects.is_handle(factory) else factory
 
     def _choose_reading(self, first: Any, _latest: Any) -> Any:
@@ -283,7 +286,8 @@ class Snapshots(guards.Guards):
 
     def _restart(self, iterator: Any) -> Any:
         """An iterator may start again, but only with the same elements."""
-        if (other := self._ask("special", iterator, "__iter__")) is not iterator:
+        other = self._ask("special", iterator, "__iter__")
+        if other is not iterator and id(iterator) not in self._elements:
             self._snapshots[id(iterator)] = _Stream(lambda: other)
             return iter(self._snapshots[id(iterator)])
         # A second loop over a list would check its elements again.

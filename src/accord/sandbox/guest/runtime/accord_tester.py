@@ -329,9 +329,9 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         for name in plan.program_names
         if name[0].isupper() and (not name.isupper() or name in plan.test.called)
     }
-    program.expected_values.program_names = plan.program_names | plan.builtins_under_test
     names = IsolatedNames(program, arguments.modules, arguments.entry_points, plan)
-    is_script = plan.follows_program(arguments.modules, has_files=arguments.has_files)
+    if is_script := plan.follows_program(arguments.modules, has_files=arguments.has_files):
+        program.expected_values.program_names = plan.program_names | plan.builtins_under_test
     try:
         failure = test.run(code, names.prepare(helpers, words, is_script=is_script))
     except BaseException as error:  # noqa: BLE001 - such as a syntax error in the program

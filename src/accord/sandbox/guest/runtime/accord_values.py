@@ -390,7 +390,8 @@ class Codec:
 
     def has_changes(self) -> bool:
         """Return whether this side has changed a shared container since the last message."""
-        shared = self._shared.values()
+        # A mere lookup fills a defaultdict.
+        shared = (s for s in self._shared.values() if not hasattr(type(s.container), "__missing__"))
         filled = (s for s in shared if s.items != ())  # others are being decoded
         return not all(_are_same(s.items, _list_items(s.container, s.kind)) for s in filled)
 
