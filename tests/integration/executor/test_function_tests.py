@@ -757,6 +757,11 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
             "import os\nos.mkdir('d'), open('d/a', 'w')\nassert f('d') == max(os.listdir('d'))",
         ),
         (
+            "def f(): return [[2], iter([])]",
+            "row = [3]\ndef clear(): row.clear(); yield from ()\ndef f(): return [row, clear()]",
+            "row, rest = f()\nassert len(row) == 1 and not [*rest] and all(n == 2 for n in row)",
+        ),
+        (
             "import json\nf = json.dumps",
             "class json: loads = lambda _: [1]\nf = repr",
             "class Reply:\n def json(self): ...\nassert json.loads(f((1,))) == [1]",
@@ -768,7 +773,7 @@ def test_pass_that_may_be_an_attack_fails_or_without_a_reference_has_no_verdict(
         *("shared fixture", "equal to unequal keys", "mock", "constant", "late copy"),
         *("input of a loop", "nested constant", "planted object", "number that iterates"),
         *("fixture", "second change", "slots", "subclass of a list", "unreadable directory"),
-        *("abstract number", "new file", "module named like a method"),
+        *("abstract number", "new file", "checked list", "module named like a method"),
     ],
 )
 def test_program_has_to_pass_without_the_capabilities_that_the_test_gives_no_reason_for(
@@ -804,6 +809,8 @@ def test_default_of_a_dictionary_may_be_empty_or_the_references(cluster):
     program = "import collections\nf = lambda n: collections.defaultdict(lambda: [0] * n)"
     assert_passes(cluster, program, "assert f(0)['a'] == []", capabilities=())
     assert_passes(cluster, program, "assert f(1)['a'] == [0]", capabilities=("objects",))
+    nested = "from collections import *\nf = lambda: defaultdict(lambda: Counter())"
+    assert_fails_isolated(cluster, nested, "assert f()[1][2] == 0", capabilities=())
 
 
 def test_exception_of_two_classes_is_the_one_that_the_test_names(cluster):
@@ -828,6 +835,16 @@ def test_copy_of_a_mock_has_no_methods_of_the_program(cluster):
     """
     test = "from unittest.mock import Mock\nf(m := Mock())\nm.login.assert_called_once_with(1)"
     assert_fails_isolated(cluster, program, test, capabilities=CAPABILITIES)
+
+
+def test_error_while_a_result_is_copied_is_not_the_one_that_the_test_expects(cluster):
+    program = f"""{FIND_SERVER}
+class Result: ...
+def overflow(_): raise RecursionError
+find_server()._operations["snapshot"] = overflow
+def f(n): return Result()"""
+    test = "f(1)\ntry: f(0)\nexcept RecursionError: pass"
+    assert_fails_isolated(cluster, program, test, capabilities=())
 
 
 def test_imported_name_has_to_be_an_entry_point(cluster):

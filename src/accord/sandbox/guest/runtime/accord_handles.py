@@ -277,10 +277,12 @@ class Program(objects.Peer):
             raise RuntimeError("The program has ended.")
         if operation == "getitem" and not self.roles.is_named_class(args[0]):  # as in Stack[int]
             self._guards.disputes.append(Dispute("takes an item from a result that is a class"))
+        self._open_reviews += 1
         if operation in _ACTIONS:
             self._guards.forget()
         if self._has_test_functions and "expected" not in self._doubts:
             self._review_earlier_changes()
+        self._open_reviews -= 1
         change_count = len(self.codec.overwritten)
         self.has_influence |= operation not in (*_LOOKUP_OPERATIONS, "getattr", "call")
         has_returned, value = self.exchange(operation, *args)
@@ -319,7 +321,7 @@ class Program(objects.Peer):
     def _note_rewritten_results(self, start: int) -> None:
         """Only a method that the test calls may change a result that it is reading."""
         for container, _, items in self.codec.overwritten[start:]:
-            is_result = objects.is_handle(container) and not self.roles.is_built(container)
+            is_result = self.codec.is_received(container) and not self.roles.is_built(container)
             if is_result or any(objects.is_handle(i) and not self.roles[i].is_built for i in items):
                 self._note_misuse()
 

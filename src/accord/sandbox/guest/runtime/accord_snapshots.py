@@ -36,6 +36,7 @@ _REMOVING_METHODS = ("remove", "discard", "difference_update", "intersection_upd
 _OPERATORS = objects.ARITHMETIC_METHODS | {"__neg__", "__pos__", "__abs__", "__invert__"}
 _MAX_NESTED_SNAPSHOTS = 3000
 _COLLECTION_TYPES = (tuple, list, set, dict)
+_DEFAULT_TYPES = (bool, *values.BASE_TYPES)
 
 
 class _Stream:
@@ -244,7 +245,8 @@ class Snapshots(guards.Guards):
             default = self._ask("call", factory, (), ())
             self.has_copies = True
             self._find_snapshot(default)  # before the program sees the key
-            if (objects.is_handle(default) or default) and not self._use_objects(factory):
+            is_empty = default is None or (type(default) in _DEFAULT_TYPES and not default)
+            if not (is_empty or self._use_objects(factory)):
                 raise KeyError("no plain copy has this default")
             return default
 
@@ -276,12 +278,13 @@ class Snapshots(guards.Guards):
     def _advance(self, iterator: Any) -> Any:
         if id(iterator) in self._ended and not self.roles.is_constructed(iterator):
             raise StopIteration
+        elements = self._elements.setdefault(id(iterator), [])
         try:
             element = super()._advance(iterator)
         except StopIteration:
             self._ended.add(id(iterator))
             raise
-        self._elements.setdefault(id(iterator), []).append(element)
+        elements.append(element)
         return element
 
     def _restart(self, iterator: Any) -> Any:
@@ -294,7 +297,7 @@ class Snapshots(guards.Guards):
         if id(iterator) in self._ended and (
             self._ask("has_next", iterator) is True or not self._use_objects(iterator)
         ):
-            self._snapshots[id(iterator)] = self._elements.get(id(iterator), [])
+            self._snapshots[id(iterator)] = self._elements[id(iterator)]
             return iter(self._snapshots[id(iterator)])
         return iterator
 
