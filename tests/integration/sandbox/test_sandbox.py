@@ -34,6 +34,7 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
 from accord.syscalls import pidfd_open
 from tests.support.leaks import open_descriptors
+from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
     EXHAUSTS_ITS_UID,
     LIMITS,
@@ -286,6 +287,31 @@ argv = ("bash", "-c", "setsid sleep 1000 & echo; sleep 1000")
 command = Command(argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits())
 box.run(command, lambda data: os.write(1, b"up"), print, threading.Event())
 """
+
+
+STARTING_EXECUTOR = """
+import os, sys
+from accord.sandbox.launch.bwrap import Spawner, find_bwrap
+# Bubblewrap describes its child or an error on standard output, and does not release the child.
+pause = "--unshare-user", "--info-fd", "@1", "--userns-block-fd", "@2"
+argv = find_bwrap(""), "--die-with-parent", *pause, "--bind", "/", "/", "true"
+spawner = Spawner()
+spawner.spawn(os.getuid(), os.getgid(), argv, [1, 1, 0])
+sys.stdin.read()
+"""
+
+
+def test_executor_that_is_killed_while_a_sandbox_starts_leaves_no_process():
+    argv = [sys.executable, "-c", STARTING_EXECUTOR]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as executor:
+        assert executor.stdout is not None
+        if executor.stdout.readline() != b"{\n":
+            skip_missing_dependency("Bubblewrap cannot create a user namespace here.")
+        pidfd = pidfd_open(int(executor.stdout.readline().split()[-1].rstrip(b",")))
+        executor.kill()
+        has_exited = wait_for_exit(pidfd, 10.0)
+    os.close(pidfd)
+    assert has_exited
 
 
 def test_killed_executor_leaves_no_process_or_cgroup():

@@ -203,6 +203,19 @@ def detach_from_parent(fd: int) -> None:
     os.closerange(fd + 1, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
+def _kill_starting_sandboxes() -> None:
+    """Until bubblewrap releases its child, that does not die with it, and would wait forever."""
+    with open(f"/proc/self/task/{os.getpid()}/children", "rb") as children:  # noqa: PTH123
+        pids = [*map(int, children.read().split())]
+    for pid in pids:
+        try:
+            with open(f"/proc/{pid}/cmdline", "rb") as command:  # noqa: PTH123
+                if b"--die-with-parent" in command.read().split(b"\0"):
+                    os.killpg(pid, _signal.SIGKILL)
+        except (FileNotFoundError, ProcessLookupError):  # it has exited
+            continue
+
+
 def main(fd: int) -> None:
     """Serve until the executor disconnects. The kernel then kills every sandbox."""
     os.set_inheritable(fd, False)
@@ -212,4 +225,5 @@ def main(fd: int) -> None:
     try:
         _SpawnServer(FrameSocket(_socket.socket(fileno=fd))).serve()
     except ConnectionBroken:
+        _kill_starting_sandboxes()
         os._exit(0)
