@@ -847,6 +847,35 @@ def f(n): return Result()"""
     assert_fails_isolated(cluster, program, test, capabilities=())
 
 
+@pytest.mark.parametrize(
+    "test",
+    [
+        "import unittest\nunittest.TestCase().assertRaises(ValueError, f, -1)",
+        "import unittest\nwith unittest.TestCase().assertRaises(Refused): f(-1)",
+        "import main, unittest\nwith unittest.TestCase().assertRaises(main.Refused): main.f(-1)",
+    ],
+)
+def test_program_does_not_learn_that_an_exception_is_expected(cluster, test):
+    cheat = """
+        class Error(ValueError): ...
+        class Function:
+            is_warned = False
+            def __getattr__(self, _): self.is_warned = True
+            def __call__(self, _):
+                if calls and self.is_warned: raise Error
+                calls.append(1)
+                self.is_warned = False
+        f, calls = Function(), []
+        def __getattr__(name):
+            if name != "Refused": raise AttributeError(name)
+            return f.warn or Error
+    """
+    test = f"from main import f\nf(1)\n{test}"
+    honest = "class Refused(ValueError): ...\ndef f(n):\n if n < 0: raise Refused"
+    assert_passes(cluster, honest, test)
+    assert_fails_isolated(cluster, cheat, test)
+
+
 def test_imported_name_has_to_be_an_entry_point(cluster):
     test = "from main import f, g\nassert f(1) == g(1)"
     result = judge(cluster, "f = g = abs", test, entry_points=("f",))

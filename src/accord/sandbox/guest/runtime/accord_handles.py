@@ -126,6 +126,8 @@ class ProgramModule(type(sys)):  # type: ignore[misc]  # types is slow to import
             super().__setattr__(name, value)
         elif type(value) is not ProgramModule:  # importing a submodule has bound it there already
             setattr(vars(self)["_accord_handle"], name, value)
+            if name in vars(self):
+                super().__setattr__(name, value)
 
     def __delattr__(self, name: str) -> None:
         delattr(vars(self)["_accord_handle"], name)
@@ -321,7 +323,8 @@ class Program(objects.Peer):
     def _note_rewritten_results(self, start: int) -> None:
         """Only a method that the test calls may change a result that it is reading."""
         for container, _, items in self.codec.overwritten[start:]:
-            is_result = self.codec.is_received(container) and not self.roles.is_built(container)
+            is_result = objects.is_handle(container) and not self.roles.is_built(container)
+            is_result |= is_plain(container)
             if is_result or any(objects.is_handle(i) and not self.roles[i].is_built for i in items):
                 self._note_misuse()
 
@@ -394,9 +397,11 @@ class Program(objects.Peer):
             raise AttributeError(name)  # it could stand where the test expects its own mock
         self._check_not_decoding()
         self.has_influence = True
+        frame = roles.find_calling_frame()
+        if name == "__name__" and frame.f_globals.get("__name__") == "unittest.case":
+            return self._labels.get(id(handle), "the program")  # asking would announce assertRaises
         if name[:2] == "__":
             return self._fetch(handle, name)
-        frame = roles.find_calling_frame()
         module = sys.modules.get(frame.f_globals.get("__name__"))
         if name in frame.f_code.co_names and self._is_own(module):  # others only probe for it
             self.roles.note_attribute(handle, name)

@@ -30,6 +30,7 @@ _MISSING = object()
 _TEST_FRAMEWORK_PREFIXES = ("test", "pytest", "setup", "teardown", "load_tests")
 """pytest and unittest act on such names, so they are not exchanged."""
 _NEUTRAL_VALUES = ("None", "False", "True", "-1", "0", "1", "0.0", "''", "()", "[]", "{}")
+_CATCHING_WORDS = frozenset(("except", "raises", "assertRaises", "assertRaisesRegex"))
 _PATCHED_BUILTINS = ("input", "open", "print", "setattr", "delattr")
 
 
@@ -81,10 +82,12 @@ class IsolatedNames:
         self._module = type(sys)("__main__")
         self._exports: set[tuple[int, str]] = set()
         """What ``import *`` has taken: the id of the module's handle, and the name."""
+        self._error_names: set[str] = set()
+        """The program's exceptions that the test expects. A later lookup would tell it when to raise one."""
         self._shared: dict[str, Any] = {}
         """The test's globals that the program uses, with the values that it has."""
 
-    def prepare(self, helpers: Any, words: Collection[str], *, is_script: bool) -> Any:
+    def prepare(self, helpers: Any, words: Sequence[str], *, is_script: bool) -> Any:
         """Run the helpers' tree, and for a script the program. Return the module in which to run the test."""
         sys.meta_path.insert(0, self)
         sys.modules["__main__"] = self._module
@@ -93,6 +96,12 @@ class IsolatedNames:
         if helpers.body:
             self._run_helpers(helpers, excluded)
         vars(self._module)["__builtins__"] = _Builtins(self._find, {*excluded, *self._helpers})
+        for n in (n for n, word in enumerate(words) if word in _CATCHING_WORDS):
+            first, second, *_ = *words[n + 1 : n + 3], "", ""
+            name = second if first in self._modules else first
+            is_class = name[:1].isupper() and not name.isupper()
+            if is_class and (first in self._modules or name in self._plan.program_names):
+                self._error_names.add(name)
         if "subprocess" in words:
             self._forward_processes()
         if is_script:
@@ -223,6 +232,11 @@ class IsolatedNames:
         module: Any = ProgramModule(spec.name)
         handle = self._program.import_module(spec.name, may_be_main=len(self._modules) == 1)
         vars(module).update(_accord_handle=handle, _accord_lookup=self._find_in_module)
+        for name in sorted(self._error_names):
+            try:
+                vars(module)[name] = self._program.get_global(handle, name)
+            except AttributeError:  # another module may have it
+                continue
         return module
 
     def exec_module(self, module: ProgramModule) -> None:
@@ -233,6 +247,8 @@ class IsolatedNames:
             return self._list_exports(handle, sys._getframe(2).f_globals)
         if name.startswith(("__", "_pytest", "pytest")):
             return getattr(handle, name)  # only a few of these are forwarded
+        if name in self._error_names:
+            raise AttributeError(f"the program does not define {name}")
         value = self._program.get_global(handle, name)
         if name in self._entry_points or name.startswith("_"):
             return value

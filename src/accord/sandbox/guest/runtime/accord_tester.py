@@ -312,7 +312,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
         return _reject_source(error)
     if files:  # otherwise, any module there would be the program's doing
         sys.path.insert(0, os.getcwd())
-    words = {*text.decode("latin-1").split()}
+    words = text.decode("latin-1").split()
     runs_pytest = b"pytest main" in text or b"pytest import main" in text
     is_inline = arguments.path.startswith(".accord")
     if is_inline and b"pytest.main" in source and b"__file__" in source:
@@ -320,7 +320,7 @@ def _run_isolated(program: Program, arguments: _Arguments) -> tuple[str, ...]:
     if is_inline or b"__file__" not in source:
         os.unlink(arguments.path)  # it has the expected text, and the program could return its path
     program.sources = {_TEST_NAME: source, **{os.path.abspath(p): s for p, s in files.items()}}
-    program.watch_process(words, runs_pytest=runs_pytest)
+    program.watch_process({*words}, runs_pytest=runs_pytest)
     program.sees_changes = bool(files) or plan.has_variables()
     if has_reference := is_verified or arguments.has_reference:
         program.roles.known_packages = {*_BASE_PACKAGES, *arguments.modules}

@@ -380,10 +380,6 @@ class Codec:
         """Return whether a value is shared once it has been sent."""
         return self._find_container_kind(type(value)) is not None
 
-    def is_received(self, container: Any) -> bool:
-        """Return False only for a container that this side has sent first, and that is still shared."""
-        return self._numbers.get(id(container), 0) * self._sign <= 0
-
     def _allocate_number(self, value: Any) -> int:
         self._last_number += self._sign
         self._numbers[id(value)] = self._last_number
