@@ -103,6 +103,7 @@ def is_expected_value_changed(test: str) -> bool:
         "r = f(xs)\nassert sum(xs) % 2 == 1 and r == len(xs)",
         "r, n = f(xs), 0\nfor x in xs:\n if x > 0: n += 1\nassert r == n",
         "f(xs)\nfor name in xs: assert os.path.exists(name)",
+        "n = f('a')\nassert open('b').read() == 'text' and n == len(open('a').read())",
         "ys = [2]; r = f(ys); assert r == len(ys)",
         "r = f(xs)\nfor _ in xs: assert next(r) == 1",
         "for k in range(2):\n want = xs[:k]\n assert f(xs, k) == want",
@@ -129,7 +130,6 @@ def test_expected_value_depends_on_the_changed_argument(test):
         "for given, n in [(xs, 1)]:\n want = given[:]\n assert (f(given), given) == (n, want)",
         "if f(xs) is None: assert xs == [1]",
         "assert open(f('a')).read() == 'text'",
-        "n = f('a')\nassert open('a').read() == 'text' and n == len(open('a').read())",
     ],
 )
 def test_expected_value_does_not_depend_on_the_changed_argument(test):

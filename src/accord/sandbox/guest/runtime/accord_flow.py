@@ -438,8 +438,8 @@ class _ChangeFlow(_Flow):
                 self.equated |= tags
             elif is_equality and _RESULT not in tags:
                 is_whole = type(node) in (_ast.Name, _ast.Attribute, _ast.Subscript)
-                pinned = tags & {_FILES, _LISTING} or (tags - other_tags if is_whole else _NO_TAGS)
-                self.pinned |= pinned if self._is_asserting and not self._control else _NO_TAGS
+                if is_whole and self._is_asserting and not self._control and _FILES not in tags:
+                    self.pinned |= tags - other_tags
             elif is_equality and not other_tags and self._direct.get(dotted_name(node)) is not None:
                 self._values[dotted_name(node)] = _NO_TAGS  # from here on, it is a known value
         return self._meet([tags for _, tags in sides])
