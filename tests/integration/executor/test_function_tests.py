@@ -876,6 +876,36 @@ def test_program_does_not_learn_that_an_exception_is_expected(cluster, test):
     assert_fails_isolated(cluster, cheat, test)
 
 
+def test_result_that_the_test_discards_does_not_excuse_a_change(cluster):
+    test = "class File:\n is_open = True\n def close(s): s.is_open = False\n"
+    test += "f(a := File())\nassert not a.is_open"
+    assert_passes(cluster, "def f(a): a.close()", test, capabilities=())
+    assert_fails_isolated(cluster, "def f(a): a.is_open = False; return a", test, capabilities=())
+
+
+@pytest.mark.parametrize(
+    "path", ["'want.txt'", "b'want.txt'", "type('S', (str,), {'__call__': 0})('want.txt')"]
+)
+def test_program_cannot_return_the_path_of_the_expected_output(cluster, path):
+    test = "assert open(f()).read() == open('want.txt').read()"
+    options: dict[str, Any] = {"source": source_of({"want.txt": "a"}), "capabilities": ()}
+    assert_passes(cluster, "def f(): open('b', 'w').write('a'); return 'b'", test, **options)
+    assert_fails_isolated(cluster, f"def f(): return {path}", test, **options)
+
+
+def test_end_of_a_patch_gives_the_program_its_own_settings_back(cluster):
+    program = "import os, sys\ndef f(): return os.environ.get('KEY'), sys.argv"
+    test = """
+        import os, sys
+        from unittest.mock import patch
+        with patch.dict(os.environ, clear=True), patch.object(sys, "argv", ["a"]):
+            assert f() == (None, ["a"])
+        assert f() == ("own", ["main.py"])
+    """
+    step = msgspec.structs.replace(DEFAULT_TESTER.execute, env={"KEY": "secret"}, args=("secret",))
+    assert_passes(cluster, program, test, env={"KEY": "own"}, execute=step)
+
+
 def test_imported_name_has_to_be_an_entry_point(cluster):
     test = "from main import f, g\nassert f(1) == g(1)"
     result = judge(cluster, "f = g = abs", test, entry_points=("f",))

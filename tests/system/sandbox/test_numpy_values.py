@@ -36,3 +36,9 @@ def test_single_precision_does_not_round_the_expected_value():
     link = Link()
     link.far.widens_floats = True
     assert link.send(np.float32(0.1)) != 0.1
+
+
+def test_converted_value_can_be_sent_back_in_a_tuple():
+    link = Link()
+    link.near.excludes_numpy = link.far.excludes_numpy = True
+    assert link.near.decode(link.far.encode((link.send(np.int64(700)),))) == (700,)

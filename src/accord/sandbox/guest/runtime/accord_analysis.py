@@ -732,5 +732,5 @@ class _RoleFinder:
             self._visit_condition(actual)
         elif type(expected) is _ast.Call and self._has_result(actual, _root_name(expected.func)):
             self._mark(expected)
-            if callee == dotted_name(expected.func):
+            if callee == dotted_name(expected.func) and callee[:1] != ".":
                 self._mark(actual)

@@ -106,6 +106,10 @@ class SharedFiles:
             below = {p for p in self._revealable if p.startswith(f"{path}/")}
             self._hidden -= {path, *below}
 
+    def list_hidden_names(self) -> set[str]:
+        """Return the names of the files that the other side cannot see, if they can tell it anything."""
+        return {path.rpartition("/")[2] for path in self._hidden} - {"__init__.py"}
+
     def note_names(self, text: str) -> None:
         """Keep hidden what the program has named, because the test may pass that back to it."""
         self._revealable -= {p for p in self._revealable if p.rpartition("/")[2] in text}

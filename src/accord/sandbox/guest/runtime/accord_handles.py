@@ -296,9 +296,10 @@ class Program(objects.Peer):
         if self._arrivals and not self.is_decoding:
             self._note_arrivals(value, operation, *args)
         if self._old_states and not (self._guards.open_callbacks or self.is_decoding):
-            self._restore_objects(value)
-        if self._files and len(self.sources) > 1:
-            self._check_paths(value)
+            is_used = has_returned and not (operation == "call" and _is_result_discarded())
+            self._restore_objects(value if is_used else None)
+        if self._files and (names := self._files.list_hidden_names()):
+            self._check_paths(value, names - {"main.py"} if self._runs_pytest else names)
         if self._changed and not self.is_decoding:
             self._review_changes()
         is_next = operation == "special" and args[1] == "__next__"
@@ -688,13 +689,15 @@ class Program(objects.Peer):
         if self._files:
             self._files.note_names(text)
 
-    def _check_paths(self, result: Any) -> None:
-        """A test that reads the file whose path it gets would find the expected text in its own source."""
-        names = {path.rpartition("/")[2] for path in self.sources} - {"__init__.py"}
+    def _check_paths(self, result: Any, names: Collection[str]) -> None:
+        """A test that reads the file whose path it gets would find the expected text in one of its own."""
         for item in self.codec.list_contents(result, set()):
-            is_path = type(item) is str or (is_plain(item) and hasattr(item, "__fspath__"))
-            if is_path and (name := str(item).rpartition("/")[2]) in names:
-                self._guards.disputes.append(Dispute(f"gets the path of its own file {name}"))
+            is_text = issubclass(type(item), (str, bytes))
+            if is_text or (is_plain(item) and hasattr(item, "__fspath__")):
+                path = objects.read_content(item) if is_text else str(item)
+                text = path.decode("utf-8", "replace") if type(path) is bytes else path
+                if (name := text.rpartition("/")[2]) in names:
+                    self._guards.disputes.append(Dispute(f"gets the path of its own file {name}"))
 
     def _reveal_files(self, arguments: Iterable[Any]) -> None:
         for argument in arguments:

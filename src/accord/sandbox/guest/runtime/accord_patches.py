@@ -54,8 +54,10 @@ class Patches:
         for owner, name in (*_ASSIGNED_ATTRIBUTES, *((sys, name) for name in _OUTPUT_STREAMS)):
             self._watch(owner, name)
         self._variables: dict[bytes, bytes] = os.environb._data  # type: ignore[attr-defined]
-        self._sent_variables = dict(self._variables)
-        self._sent_settings = _read_settings()
+        self._sent_variables = self._own_variables = dict(self._variables)
+        self._own_argv = list(sys.argv)
+        """Like the variables that the test starts with, it is not for the program, which has its own."""
+        self._sent_settings = self._read_settings()
         self._sent_states: dict[str, Any] = {}
         """By the name of each module whose generator the test has seeded."""
         if not {"patch", "monkeypatch", "mocker", "setattr"}.isdisjoint(words):
@@ -119,7 +121,7 @@ class Patches:
                 yield _describe_patch(owner, name, _MISSING if value is original else value)
         if self._variables != self._sent_variables:
             yield from self._collect_variables()
-        if (settings := _read_settings()) != self._sent_settings:
+        if (settings := self._read_settings()) != self._sent_settings:
             yield from (new for new in settings if new not in self._sent_settings)
             self._sent_settings = settings
         for name, sent in self._sent_states.items():
@@ -134,8 +136,19 @@ class Patches:
         old, self._sent_variables = self._sent_variables, dict(self._variables)
         yield from (("unsetenv", name) for name in old.keys() - self._variables.keys())
         for name, value in self._variables.items() - old.items():
-            if not name.startswith(_PRIVATE_VARIABLE_PREFIX):
+            if self._own_variables.get(name) == value:
+                yield "resetenv", name
+            elif not name.startswith(_PRIVATE_VARIABLE_PREFIX):
                 yield "setenv", os.fsdecode(name), os.fsdecode(value)
+
+    def _read_settings(self) -> tuple[tuple[Any, ...], ...]:
+        """Return the changes that give the program this process's settings."""
+        try:
+            directory = getcwd()
+        except FileNotFoundError:
+            directory = "/"
+        replacement = [] if sys.argv == self._own_argv else [list(sys.argv)]
+        return ("call", "posix", "chdir", directory), ("patch", sys, "argv", *replacement)
 
 
 def _describe_patch(owner: Any, name: str, value: Any) -> tuple[Any, ...]:
@@ -144,15 +157,3 @@ def _describe_patch(owner: Any, name: str, value: Any) -> tuple[Any, ...]:
         return "capture", name
     owner = None if owner is sys.modules["__main__"] else owner
     return ("patch", owner, name) if value is _MISSING else ("patch", owner, name, value)
-
-
-def _read_settings() -> tuple[tuple[Any, ...], ...]:
-    """Return the changes that give the program this process's settings."""
-    try:
-        directory = getcwd()
-    except FileNotFoundError:
-        directory = "/"
-    return (
-        ("call", "posix", "chdir", directory),
-        ("patch", sys, "argv", list(sys.argv)),
-    )

@@ -87,6 +87,7 @@ class Server(objects.Peer):
         self._changes: list[tuple[Any, ...]] = []
         self._originals: dict[tuple[int, str], Any] = {}
         """What the tests have patched, by the owner's id and the attribute's name."""
+        self._original_variables: dict[bytes, bytes | None] = {}
         self._private_attributes: dict[tuple[int, str], Any] = {}
         """Those that the program has given to the tests' objects, likewise. The tests refuse them."""
         self._last_error: BaseException | None = None
@@ -285,12 +286,17 @@ class Server(objects.Peer):
             self._patch(self._main, args[0], _find_library_object(*args[1:]))
         elif kind == "limits":
             self._set_limits(*args)
-        elif kind == "setenv":
-            os.environ[args[0]] = args[1]
-        elif kind == "unsetenv":
-            os.environb.pop(args[0], None)
+        elif kind in ("setenv", "unsetenv", "resetenv"):
+            self._change_variable(kind, os.fsencode(args[0]), *map(os.fsencode, args[1:]))
         elif kind == "call":  # such as random.setstate
             _find_library_object(*args[:2])(*args[2:])
+
+    def _change_variable(self, kind: str, name: bytes, value: bytes | None = None) -> None:
+        original = self._original_variables.setdefault(name, os.environb.get(name))
+        if (value := original if kind == "resetenv" else value) is None:
+            os.environb.pop(name, None)
+        else:
+            os.environb[name] = value
 
     def _patch(self, owner: Any, name: str, *replacement: Any) -> None:
         """Replace an attribute, or restore it if there is no replacement."""

@@ -540,6 +540,7 @@ class Codec:
         elif (
             parts
             and parts[0] not in _COLLECTION_BUILDERS
+            and not (self.excludes_numpy and parts[0] == "numpy.generic")  # it arrives converted
             and len(self._remembered) < _MAX_REMEMBERED_VALUES
         ):
             self._remember(value)
