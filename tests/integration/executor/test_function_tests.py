@@ -810,6 +810,7 @@ def test_default_of_a_dictionary_may_be_empty_or_the_references(cluster):
     assert_passes(cluster, program, "assert f(0)['a'] == []", capabilities=())
     assert_passes(cluster, program, "assert f(1)['a'] == [0]", capabilities=("objects",))
     nested = "from collections import *\nf = lambda: defaultdict(lambda: Counter())"
+    assert_passes(cluster, nested, "assert f()[1] == {}", capabilities=())
     assert_fails_isolated(cluster, nested, "assert f()[1][2] == 0", capabilities=())
 
 

@@ -36,7 +36,6 @@ _REMOVING_METHODS = ("remove", "discard", "difference_update", "intersection_upd
 _OPERATORS = objects.ARITHMETIC_METHODS | {"__neg__", "__pos__", "__abs__", "__invert__"}
 _MAX_NESTED_SNAPSHOTS = 3000
 _COLLECTION_TYPES = (tuple, list, set, dict)
-_DEFAULT_TYPES = (bool, *values.BASE_TYPES)
 
 
 class _Stream:
@@ -245,10 +244,12 @@ class Snapshots(guards.Guards):
             default = self._ask("call", factory, (), ())
             self.has_copies = True
             self._find_snapshot(default)  # before the program sees the key
-            is_empty = default is None or (type(default) in _DEFAULT_TYPES and not default)
-            if not (is_empty or self._use_objects(factory)):
+            is_empty = not objects.is_handle(default) and guards.attempt(bool, default) is False
+            if (is_empty and not hasattr(default, "__missing__")) or self._use_objects(factory):
+                return default
+            if not is_empty:
                 raise KeyError("no plain copy has this default")
-            return default
+            return {}
 
         create_default.__qualname__ = "<lambda>"  # for the feedback
         vars(create_default)["_accord_handle"] = factory  # the program gets that back
