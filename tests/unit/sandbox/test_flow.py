@@ -104,6 +104,7 @@ def is_expected_value_changed(test: str) -> bool:
         "r, n = f(xs), 0\nfor x in xs:\n if x > 0: n += 1\nassert r == n",
         "f(xs)\nfor name in xs: assert os.path.exists(name)",
         "n = f('a')\nassert open('b').read() == 'text' and n == len(open('a').read())",
+        "from unittest import mock\nm = mock.NonCallableMock(rows=xs)\nassert f(m.rows) == sum(m.rows)",
         "ys = [2]; r = f(ys); assert r == len(ys)",
         "r = f(xs)\nfor _ in xs: assert next(r) == 1",
         "for k in range(2):\n want = xs[:k]\n assert f(xs, k) == want",

@@ -410,7 +410,7 @@ class _ChangeFlow(_Flow):
             self._values.pop(name, None)
 
     def _visit_for(self, node: Any) -> None:
-        """It takes any statement with a condition. The next round of a ``for`` comes after the change."""
+        """Visit a ``for``, ``if`` or ``while``. The next round of a ``for`` comes after the change."""
         outer, was_after, target = self._control, self._is_after, getattr(node, "target", None)
         tags = self.visit(node.iter if target else node.test)
         self._bind(target, _open_objects(tags))
@@ -582,8 +582,8 @@ def _look_up(frame: Any, name: str) -> list[Any]:
         members = (
             (value if type(value) is dict else {}) if is_item else getattr(value, "__dict__", {})
         )
-        if "_mock_children" in members:
-            returned = members["_mock_return_value"]
+        if not is_item and "_mock_children" in members:
+            returned = members.get("_mock_return_value")  # only a callable mock has one
             members = {**members["_mock_children"], **members, "return_value": returned}
         if is_item and type(value) in (list, tuple) and name.isdecimal() and int(name) < len(value):
             path.append(value[int(name)])

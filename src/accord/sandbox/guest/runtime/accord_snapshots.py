@@ -1,7 +1,7 @@
 """Keeps the program's objects from deciding a test. Every isolated pass has to hold under these rules.
 
 Each result is copied into a plain value, its *snapshot*, before the test looks at any of them. From then on
-the snapshot answers, and the program is not asked. So it never sees an expected value, and whatever passes
+the snapshot answers, and the program is not asked. So it sees no plain expected value, and whatever passes
 here would pass with plain values. It may choose any snapshot, because a live run checks the real results.
 
 Only objects that the test has constructed answer for themselves. With the capability ``objects``, so do those
@@ -101,9 +101,8 @@ class Snapshots(guards.Guards):
         is_opaque = type(snapshot) is object
         if name in ("__eq__", "__ne__"):
             return self._equate(name, handle, args[0])
-        if name == "__bool__" and (
-            snapshot is handle or self._is_object(handle)
-        ):  # every mirror has it
+        # Every mirror has this method, even if the real class lacks it.
+        if name == "__bool__" and (snapshot is handle or self._is_object(handle)):
             return self._ask("truth", handle)
         if name == "__bool__" and is_opaque:
             return self._truths.get(id(handle), True)
