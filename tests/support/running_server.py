@@ -61,6 +61,7 @@ class GatewayClient:
 
         def fetch_if_done() -> Any:
             status, document = self.get(f"/api/v1/tasks/{task_id}?wait=30")
+            assert status != 409, document["detail"]  # no executor can run it
             return document if status == 200 and document["done"] else None
 
         return poll_until(fetch_if_done, 90, description=f"task {task_id} ends")

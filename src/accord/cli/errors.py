@@ -81,7 +81,13 @@ def _discard_stdout() -> None:
 def report_error(error: Exception) -> int:
     """Print the error as one line on stderr and return the exit code."""
     from accord.boot.errors import BootError
-    from accord.client import AccordClientError, Unauthenticated, Unavailable, Unreachable
+    from accord.client import (
+        AccordClientError,
+        Unauthenticated,
+        Unavailable,
+        Unreachable,
+        Unschedulable,
+    )
     from accord.core.model.errors import AccordError
 
     if isinstance(error, Unauthenticated):
@@ -90,6 +96,12 @@ def report_error(error: Exception) -> int:
             "With single sign-on, run: accord login"
         )
         return EXIT_FAILURE
+    if isinstance(error, Unschedulable):
+        print_error(
+            f"{error.message} It stays queued in case such an executor joins. "
+            f"To cancel it: accord cancel {error.document['id']}"
+        )
+        return EXIT_UNAVAILABLE
     if isinstance(error, AccordClientError):
         print_error(error.message)
         return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE

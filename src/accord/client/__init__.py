@@ -26,6 +26,7 @@ from accord.client.errors import (
     Unauthenticated,
     Unavailable,
     Unreachable,
+    Unschedulable,
 )
 from accord.client.model import (
     Assignment,
@@ -76,6 +77,7 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Unreachable",
+    "Unschedulable",
     "load_cases",
     "new_idempotency_key",
     "spec",

@@ -19,6 +19,7 @@ from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
 from accord.client.transport import (
     LONG_POLL_SECONDS,
     Transport,
+    check_schedulable,
     new_idempotency_key,
     paginate,
     wait_until_done,
@@ -177,21 +178,30 @@ class Client(CourseMethods):
     ) -> Task:
         """Submit a task and wait until it is done. Takes the arguments of ``submit``.
 
-        Raises TimeoutError after ``timeout`` seconds.
+        Raises Unschedulable if no known executor or pool can run it, and TimeoutError after
+        ``timeout`` seconds.
         """
         first_wait = LONG_POLL_SECONDS if timeout is None else min(timeout, LONG_POLL_SECONDS)
         task = self.submit(source, wait=first_wait, **options)
         if task.done:
             return task
+        check_schedulable(task)
         return self.wait(task.id, None if timeout is None else timeout - first_wait)
 
     def get(self, task_id: str, wait: float = 0.0) -> Task:
-        """Return a task. With ``wait``, block until it is done, for at most that many seconds."""
+        """Return a task. With ``wait``, block until it is done, for at most that many seconds.
+
+        Raises Unschedulable only with ``wait``.
+        """
         path = _task_path(task_id) + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("GET", path, idempotent=True, extra_time=wait))
 
     def wait(self, task_id: str, timeout: float | None = None) -> Task:
-        """Wait until a task is done and return it. Raises TimeoutError after ``timeout`` seconds."""
+        """Wait until a task is done and return it.
+
+        Raises Unschedulable if no known executor or pool can run it, and TimeoutError after
+        ``timeout`` seconds.
+        """
         return wait_until_done(self._http, self.get, task_id, timeout)
 
     def cancel(self, task_id: str) -> Task:
@@ -267,7 +277,7 @@ class Client(CourseMethods):
             raise
 
     def events(self, task_id: str, after: str = "") -> Iterator[Event]:
-        """Yield status changes and live output until the task is done.
+        """Yield status changes and live output until the task is done. Raises Unschedulable.
 
         A broken stream resumes after the last event received. ``after`` is an event ID to start from.
         """
@@ -279,6 +289,8 @@ class Client(CourseMethods):
             for event in self._stream_events(task_id, last_event_id):
                 last_event_id = event.id or last_event_id
                 yield event
+                if event.task:
+                    check_schedulable(event.task)
 
         yield from self._http.resume_stream(resume, lambda event: event.kind == "done")
 

@@ -59,7 +59,7 @@ class BatchWatcher:
     def wait(self, max_seconds: float, *, had_results: bool) -> None:
         """Wait until the oldest unfinished task is done or the next poll is due, at most ``max_seconds``.
 
-        ``had_results`` says whether the last poll found newly finished tasks.
+        ``had_results`` says whether the last poll found newly finished tasks. Raises Unschedulable.
         """
         self._wait_seconds = _MIN_WAIT_SECONDS if had_results else 2 * self._wait_seconds
         if self._oldest_unfinished_id and max_seconds > 0:

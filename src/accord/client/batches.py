@@ -14,6 +14,7 @@ from accord.client.specs import to_json_value
 from accord.client.transport import (
     MAX_REQUEST_BYTES,
     Transport,
+    check_schedulable,
     new_idempotency_key,
     paginate,
     wait_until_done,
@@ -160,12 +161,15 @@ class BatchMethods:
         return self._request_batch("POST", _batch_path(batch_id) + "/close")
 
     def batch(self, batch_id: str, wait: float = 0.0) -> Batch:
-        """Return a batch. With ``wait``, block until it is done, for at most that many seconds."""
+        """Return a batch. With ``wait``, block until it is done, for at most that many seconds.
+
+        Raises Unschedulable only with ``wait``.
+        """
         path = _batch_path(batch_id) + (f"?wait={wait:g}" if wait > 0 else "")
         return self._request_batch("GET", path, extra_time=wait)
 
     def wait_batch(self, batch_id: str, timeout: float | None = None) -> Batch:
-        """Wait until a batch is done or cancelled, and return it. Raises TimeoutError."""
+        """Wait until a batch is done or cancelled, and return it. Raises Unschedulable or TimeoutError."""
         return wait_until_done(self._http, self.batch, batch_id, timeout)
 
     def batches(self, *, limit: int | None = None, **filters: Any) -> Iterator[Batch]:
@@ -238,7 +242,10 @@ class BatchMethods:
         return pd.DataFrame(map(flatten_result, self.batch_results(batch_id)))
 
     def batch_events(self, batch_id: str) -> Iterator[Batch]:
-        """Yield the batch now, then after each change (at most twice a second), until it is done."""
+        """Yield the batch now, then after each change (at most twice a second), until it is done.
+
+        Raises Unschedulable.
+        """
 
         def resume() -> Iterator[Batch]:
             headers = {"Accept": "text/event-stream"}
@@ -246,7 +253,9 @@ class BatchMethods:
                 self._http.lines(_batch_path(batch_id) + "/events", headers=headers)
             ):
                 if frame.kind == "state":
-                    yield Batch.from_json(frame.document)
+                    batch = Batch.from_json(frame.document)
+                    yield batch
+                    check_schedulable(batch)
 
         yield from self._http.resume_stream(resume, lambda batch: batch.done)
 

@@ -78,6 +78,13 @@ class Conflict(AccordClientError):
     """The task's state does not allow the operation, or the idempotency key is already in use."""
 
 
+class Unschedulable(AccordClientError):
+    """No known executor or pool can run the task. The message says what is missing.
+
+    ``document["id"]`` is the task or batch. It stays queued: start a suitable executor and wait again.
+    """
+
+
 class Unauthenticated(AccordClientError):
     """A valid token is needed."""
 
@@ -95,6 +102,7 @@ _ERROR_BY_CODE: dict[str, type[AccordClientError]] = {
     "not_done": Conflict,
     "no_result": Conflict,
     "key_reused": Conflict,
+    "unschedulable": Unschedulable,
     "unauthenticated": Unauthenticated,
     "forbidden": Forbidden,
     "unavailable": Unavailable,

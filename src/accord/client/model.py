@@ -143,6 +143,8 @@ class Task(_ApiModel):
     verdict: str | None = None
     reason: str | None = None
     """The reason, if the status is ``failed``."""
+    unschedulable: str = ""
+    """Why no known executor or pool can run it, or empty. Not set in lists."""
     exit_code: int | None = None
     signal: int | None = None
     limit: str | None = None
@@ -261,6 +263,8 @@ class Batch(_ApiModel):
     """True if the status is final."""
     explanation: str = ""
     """An explanation of its status and of what happens next."""
+    unschedulable: str = ""
+    """Why no known executor or pool can run its next task, or empty. Not set in lists."""
     total: int = 0
     """The number of tasks known so far."""
     counts: Mapping[str, int] = dataclasses.field(default_factory=dict)

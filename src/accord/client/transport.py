@@ -24,6 +24,7 @@ from accord.client.errors import (
     AccordClientError,
     Unavailable,
     Unreachable,
+    Unschedulable,
     hide_password,
     parse_error,
 )
@@ -302,10 +303,19 @@ def wait_until_done(
         current = read(resource_id, wait_seconds)
         if current.done:
             return current
+        check_schedulable(current)
         resource_id = current.id  # "last" could refer to a newer one by the next poll
         remaining -= wait_seconds
         if remaining <= 0:
             raise TimeoutError(f"{type(current).__name__} {resource_id} is still {current.status}.")
+
+
+def check_schedulable(current: Task | Batch) -> None:
+    """Raise Unschedulable if no known executor or pool can run the task, or the batch's next task."""
+    if current.unschedulable:
+        subject = "Task" if isinstance(current, Task) else "A task of batch"
+        message = f"{subject} {current.id} cannot run. {current.unschedulable}"
+        raise Unschedulable(message, code="unschedulable", document={"id": current.id})
 
 
 def new_idempotency_key() -> str:

@@ -34,6 +34,7 @@ from accord.judicator.handlers.cluster import ClusterHandler, NullCertificateAut
 from accord.judicator.handlers.environments import EnvironmentHandler, environment_bytes
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.live_input import LiveInputHandler
+from accord.judicator.handlers.schedulability import Schedulability
 from accord.judicator.handlers.statistics import StatisticsHandler
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.handlers.tasks import TaskFactory, TaskHandler
@@ -183,7 +184,8 @@ class JudicatorService(JudicatorStub):
             dependencies,
         )
         executor_admin = ExecutorAdminHandler(context)
-        batches = BatchHandler(context, ids, task_factory)
+        schedulability = Schedulability(context, lambda classes: self.extensions.forecast(classes))
+        batches = BatchHandler(context, ids, task_factory, schedulability)
         accounts = AccountHandler(store, lambda token: self.extensions.check_token(token))
         kernel = Kernel(
             context=context,
@@ -248,7 +250,7 @@ class JudicatorService(JudicatorStub):
             self.leader.kick,
         )
 
-        task_reader = TaskReader(context, signer)
+        task_reader = TaskReader(context, signer, schedulability)
         claimer = ReplicaClaimer(context, evaluator, ids.jitter)
         volunteer_claimer = ReplicaClaimer(context, volunteer_evaluator, ids.jitter)
         intake = ReportIntake(context, drop_output.schedule, max_limits.output)

@@ -104,6 +104,8 @@ class TaskView(msgspec.Struct, frozen=True, kw_only=True):
     task: Task
     status: Status
     phases: dict[int, Phase] = {}
+    unschedulable: str = ""
+    """Why no known executor or pool can run the task, or empty."""
 
 
 class TaskUpdates(msgspec.Struct, frozen=True, kw_only=True):
@@ -215,8 +217,8 @@ class TaskReadCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def get(self, task_id: TaskId, wait: float = 0.0) -> TaskView:
-        """Return the task, after waiting up to ``wait`` seconds (at most 60) until it is done. Raises
-        NotFound.
+        """Return the task, after waiting up to ``wait`` seconds (at most 60) until it is done or
+        unschedulable. Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
@@ -287,8 +289,8 @@ class BatchCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def batch(self, batch_id: BatchId, wait: float = 0.0) -> BatchView:
-        """Return the batch, after waiting up to ``wait`` seconds (at most 60) until it is done. Raises
-        NotFound.
+        """Return the batch, after waiting up to ``wait`` seconds (at most 60) until it is done or
+        unschedulable. Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

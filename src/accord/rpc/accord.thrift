@@ -417,6 +417,8 @@ struct TaskView {
   2: required Status status
   /** The phases of its replicas in progress, by replica number. */
   3: optional map<i32, Phase> phases
+  /** Why no known executor or pool can run the task, or empty. */
+  4: optional string unschedulable
 }
 
 /** Changes to a task since a cursor. */

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import io
 import operator
 import os
 import pickle
@@ -19,7 +18,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from accord.client import Client, Invalid
+from accord.client import Client, Invalid, Unschedulable
 from accord.futures import Executor, RemoteError, RemoteFuture, TaskFailed
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
@@ -180,15 +179,11 @@ def test_server_rejection_is_raised_by_the_future(server: RunningServer) -> None
             refused.result(TIMEOUT_SECONDS)
 
 
-def test_caller_is_warned_why_calls_stay_pending(
-    server: RunningServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("accord.client.batch_watcher._EXPLAIN_AFTER_SECONDS", 0.0)
-    monkeypatch.setattr(sys, "stderr", stderr := io.StringIO())
+def test_call_that_no_executor_can_run_raises_the_reason(server: RunningServer) -> None:
     executor = open_executor(server, requires={"tags": ["quantum"]})
     try:
-        executor.submit(halve, 2)
-        poll_until(lambda: "quantum" in stderr.getvalue(), description="the reason is printed")
+        with pytest.raises(Unschedulable, match="tag quantum"):
+            executor.submit(halve, 2).result(TIMEOUT_SECONDS)
     finally:
         executor.abort()
 

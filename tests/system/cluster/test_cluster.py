@@ -298,7 +298,8 @@ def test_node_joins_with_a_token_and_is_rejected_once_revoked(
     ):
         try:
             task = client.submit("echo in", language="bash", requires={"tags": ["new"]})
-            assert client.wait(task.id, timeout=120).status == "success"
+            poll_until(lambda: client.get(task.id).done, 120, "the new node runs the task")
+            assert client.get(task.id).status == "success"
             assert "newcomer" in accord("node", "list", "--data", judicator)
             identity = Credentials(tmp_path / "n" / "node")
             with connect_as(cluster, identity) as connected:

@@ -33,7 +33,12 @@ previous = pytest.fixture(scope="module")(install_previous_release)
 def check_upgraded(previous, url, subjects, before):
     assert find_changes(before, previous.describe(url, subjects)) == []
     with Client(url) as admin, Client(url, token=subjects["tokens"]["linus"]) as student:
-        assert admin.wait(subjects["pending"]).stdout == "resumed\n"
+        poll_until(
+            lambda: admin.get(subjects["pending"]).done,
+            RECOVERY_TIMEOUT_SECONDS,
+            "an executor with the tag runs the task",
+        )
+        assert admin.get(subjects["pending"]).stdout == "resumed\n"
         source = "import answer; print(answer.VALUE)"
         assert admin.run(source, language="python", environment="packages").stdout == "42\n"
         solution = student.submit_to("double", SOLUTION, language="bash")

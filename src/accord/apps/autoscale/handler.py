@@ -8,6 +8,7 @@ import msgspec
 
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools, forecast
+from accord.config import PoolSettings
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Decoder, encode
 from accord.core.scheduling.matching import RequirementClass
@@ -41,10 +42,15 @@ class PoolHandler(PoolCalls):
         return Pools(items=tuple(records[name] for name in self._names if name in records))
 
     def forecast(
-        self, classes: Collection[RequirementClass], min_isolation: str
+        self,
+        classes: Collection[RequirementClass],
+        pools: Sequence[PoolSettings],
+        min_isolation: str,
     ) -> dict[RequirementClass, str]:
         """Describe which pool would start an executor for each requirement class."""
-        return forecast(self.list_pools().items, classes, min_isolation)
+        stored = self.list_pools()  # a new pool has no record until the leader's first pass
+        records = [stored.get(pool.name) or PoolRecord(pool=pool) for pool in pools]
+        return forecast(records, classes, min_isolation)
 
     def replace_if_unchanged(self, record: PoolRecord, expected: PoolRecord | None) -> bool:
         """Store ``record`` if the pool's stored record equals ``expected``. Return whether it was stored."""

@@ -48,7 +48,9 @@ def extend_with_scalers(
     return JudicatorExtension(
         handlers=[records],
         leader_jobs=[job] if pools else [],
-        forecast=partial(records.forecast, min_isolation=context.settings.min_isolation),
+        forecast=partial(
+            records.forecast, pools=pools, min_isolation=context.settings.min_isolation
+        ),
         close=close,
     )
 

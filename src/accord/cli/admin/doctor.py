@@ -20,6 +20,7 @@ from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
 from accord.core.model.errors import SandboxError, Unavailable
+from accord.core.model.languages import install_hint
 from accord.core.model.units import format_size
 from accord.programs.locate import (
     ETCD,
@@ -197,8 +198,6 @@ def _check_languages(settings: Settings) -> Iterator[MachineCheck]:
         if name in versions:
             yield MachineCheck(name, "ok", versions[name])
         else:
-            remedy = (
-                f"On Debian: apt-get install {PRESETS[name].package}" if name in PRESETS else ""
-            )
+            remedy = install_hint(name)
             reason = absent.get(name, "its probe returned no result")
             yield MachineCheck(name, "warning", reason, remedy)

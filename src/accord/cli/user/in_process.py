@@ -197,10 +197,12 @@ def _describe_machine(
     unmet = unmet_requirement(Executor(info=info), requirement_class(task), min_isolation)
     if not unmet:
         return info
+    from accord.core.lifecycle.explain import suggest_remedies
     from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 
     details = [
         *(f"{reason.rstrip('.')}." for reason in toolchains.probe_failures.values()),
+        suggest_remedies(unmet),
         "To see what this machine has, run: accord doctor",
     ]
     if f"isolation {min_isolation}" in unmet:

@@ -11,7 +11,7 @@ import stat
 import sys
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 from urllib.parse import urlsplit
@@ -45,6 +45,7 @@ from accord.client import (
     Task,
     Unavailable,
     Unreachable,
+    Unschedulable,
 )
 from accord.client.links import check_link
 from accord.core.lifecycle.admission import normalize_path
@@ -150,6 +151,10 @@ def run(
             if patterns and exit_code != EXIT_INTERRUPTED:
                 task = client.get(task.id)
             raise finish(task, client, exit_code)
+        except Unschedulable as error:
+            with suppress(Conflict):  # it has just ended
+                client.cancel(task.id)
+            raise CliError(f"{error.message} The task was cancelled.", EXIT_UNAVAILABLE) from error
         except (Unreachable, Unavailable) as error:
             message = (
                 f"{error.message} Task {task.id} is not lost. See it later: accord show {task.id}"

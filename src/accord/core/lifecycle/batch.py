@@ -218,6 +218,8 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     """Some of the tasks that depend on the batch. Not set in lists."""
     explanation: str = ""
     """A short explanation of the status and of what happens next."""
+    unschedulable: str = ""
+    """Why no known executor or pool can run its next task, or empty. Not set in lists."""
 
 
 class BatchPage(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ from accord.core.model.failures import (
     count_failed_attempts,
 )
 from accord.core.model.ids import ExecutorName
+from accord.core.model.languages import install_hint
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
     ComparisonState,
@@ -109,6 +110,50 @@ def is_stuck(needs: RequirementClass, cluster: ClusterSnapshot) -> bool:
 def explain_stuck_queue(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:
     """Explain why no executor serves the queue headed by this task."""
     return _explain_scheduling(task, needs, cluster)
+
+
+def explain_unschedulable(
+    needs: RequirementClass, executors: Sequence[Executor], min_isolation: str
+) -> str:
+    """Say what the executors lack and how to get it. Empty if one of them fits, or if there are none.
+
+    The text names no executor, so everyone who may see the task may read it.
+    """
+    if not executors or any(satisfies(executor, needs, min_isolation) for executor in executors):
+        return ""
+    if not needs.public:
+        executors = own_executors(executors) or executors
+    unmet = [unmet_requirement(executor, needs, min_isolation) for executor in executors]
+    closest = min(unmet, key=len)
+    if not closest:
+        return (
+            "It needs another independent executor to confirm its result, and there is none."
+            " Start another executor, or submit it with redundancy.distinct none."
+        )
+    is_common = all(set(closest) <= set(requirements) for requirements in unmet)
+    qualifier = "" if is_common else " together with the other requirements"
+    return f"No executor has {', '.join(closest)}{qualifier}. {suggest_remedies(closest)}"
+
+
+def suggest_remedies(unmet: Sequence[str]) -> str:
+    """Say how to provide the requirements that ``unmet_requirement`` has returned."""
+    return " ".join(dict.fromkeys(map(_suggest_remedy, unmet)))
+
+
+def _suggest_remedy(requirement: str) -> str:
+    match requirement.split(" "):
+        case ["language", language]:
+            return f"{install_hint(language) or 'Add it to executor.languages'}."
+        case ["language", *_]:
+            return "Add that version to executor.languages, or ask for another."
+        case ["tag", *_]:
+            return "Start an executor with the tag in executor.tags."
+        case ["network"]:
+            return "Start an executor with sandbox.network or sandbox.allowed_hosts set."
+        case ["isolation" | "support", *_]:
+            return "Run accord doctor on an executor to see what it supports."
+        case _:
+            return "Start such an executor, or require less."
 
 
 def explain_for_student(task: Task, status: Status) -> str:
@@ -349,7 +394,8 @@ def _explain_unmet_requirements(
             f"{name} lacks {', '.join(requirement)}" for name, requirement in unmet.items()
         )
         return f"No executor has everything that it requires: {per_executor}."
-    return f"No executor has {', '.join(common)}.{_alternatives_note(common[0], executors)}"
+    alternatives = _alternatives_note(common[0], executors)
+    return f"No executor has {', '.join(common)}.{alternatives} {suggest_remedies(common)}"
 
 
 def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:

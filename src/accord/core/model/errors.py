@@ -57,6 +57,12 @@ class NoResult(AccordError):
     code = "no_result"
 
 
+class Unschedulable(AccordError):
+    """No known executor or pool can run the task. It stays queued, so start an executor that can."""
+
+    code = "unschedulable"
+
+
 class KeyReused(AccordError):
     """This idempotency key was used for another request. Use a new key for a new task or batch."""
 

@@ -427,3 +427,13 @@ def get_preset(language: str) -> Preset:
         message = f"There is no language {language[:80]!r}. There are: {available}."
         raise Invalid(message, field="language")
     return match
+
+
+def install_hint(language: str) -> str:
+    """Return how to install a language, or an empty string if it has no preset.
+
+    >>> install_hint("ruby")
+    'On Debian: apt-get install ruby'
+    """
+    preset = PRESETS.get(language)
+    return f"On Debian: apt-get install {preset.package}" if preset else ""

@@ -17,10 +17,11 @@ import msgspec
 
 from accord.core.model import failures
 from accord.core.model.comparison import base_spec
+from accord.core.model.dependencies import is_blocked
 from accord.core.model.failures import FAILED_OUTCOMES, HANDBACKS_BEFORE_BACKOFF
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, MIB
-from accord.core.model.replica import Outcome, Replica, ReplicaState
+from accord.core.model.replica import ComparisonState, Outcome, Replica, ReplicaState
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, Spec
 from accord.core.model.task import Task
@@ -110,6 +111,14 @@ def next_sendable_class(task: Task) -> RequirementClass | None:
     if any(r.sendable for r in task.replicas):
         return requirement_class(task)
     return None
+
+
+def awaited_class(task: Task) -> RequirementClass | None:
+    """Return the class of executor without which the task cannot go on, or None if it needs none now."""
+    is_comparing = task.comparison and task.comparison.state is ComparisonState.IN_PROGRESS
+    if is_comparing or any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas):
+        return None  # that run may make the unsent replicas unnecessary
+    return requirement_class(task) if is_blocked(task) else next_sendable_class(task)
 
 
 def pending_since(task: Task) -> float:

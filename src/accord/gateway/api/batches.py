@@ -30,6 +30,7 @@ from accord.core.model.errors import (
     StorageFull,
     TooLarge,
     Unavailable,
+    Unschedulable,
 )
 from accord.core.model.ids import BatchId, next_attempt_id, parse_task_id
 from accord.core.model.task import NewTask
@@ -450,7 +451,11 @@ def _batch_response(view: BatchView, status: int = 200) -> Response:
 @api.get("/<batch_id>", responses={200: BatchOut}, operation_id="get_batch")
 def get(path: BatchPath, query: BatchReadQuery) -> Response:
     """Get a batch. With 'wait', respond when it is done or after that many seconds."""
-    return _batch_response(get_batch(path.batch_id, query.wait))
+    view = get_batch(path.batch_id, query.wait)
+    if query.wait and view.unschedulable:
+        message = f"A task of batch {view.batch.id} cannot run. {view.unschedulable}"
+        raise Unschedulable(message, id=view.batch.id)
+    return _batch_response(view)
 
 
 @api.get("/<batch_id>/tasks", responses={200: PageOut}, operation_id="list_batch_tasks")

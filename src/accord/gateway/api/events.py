@@ -116,7 +116,12 @@ def _format_events(updates: TaskUpdates) -> str:
 
 def _state_data(view: TaskView) -> dict[str, object]:
     summary = SummaryOut.from_sources(summary_of(view.task, view.phases)).model_dump()
-    return {**summary, "status": view.status, "done": view.status.done}
+    return {
+        **summary,
+        "status": view.status,
+        "done": view.status.done,
+        "unschedulable": view.unschedulable,
+    }
 
 
 def _output_data(chunk: Chunk) -> dict[str, object]:

@@ -22,7 +22,7 @@ from accord.core.model.user import Role
 from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.intake.uploads import idempotency_key
 from accord.gateway.api.responses import API_PREFIX, read_content
-from accord.gateway.api.tasks import submit_task, task_response, wait_until_done
+from accord.gateway.api.tasks import check_schedulable, submit_task, task_response, wait_until_done
 from accord.gateway.http.auth import (
     current_caller,
     current_services,
@@ -193,6 +193,7 @@ def _execute(fields: ExecuteFields) -> Response:
     task = submit_task(caller, document, idempotency_key(request))
     release_upload_slot()
     view = wait_until_done(TaskView(task=task, status=status_of(task)), fields.wait)
+    check_schedulable(view)
     response = _result_response(view, as_json=_wants_json(fields))
     response.headers["X-Accord-Task"] = task.id
     response.headers["X-Accord-Status"] = view.status

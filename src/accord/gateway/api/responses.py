@@ -293,6 +293,7 @@ class TaskOut(ApiDocument):
             "status",
             "done",
             "reason",
+            "unschedulable",
             "compile_cached",
             "error_class",
             "error_code",
@@ -330,6 +331,9 @@ class TaskOut(ApiDocument):
     id: str
     status: str
     done: bool = Field(description="Whether it has ended, successfully or not.")
+    unschedulable: str = Field(
+        description="Why no known executor or pool can run it, or empty. It stays queued."
+    )
     reason: str | None = Field(description="If the status is failed, why there is no result.")
     verdict: str | None = Field(description="How the program ended. Null if there is no result.")
     exit_code: int | None
@@ -717,6 +721,9 @@ class BatchOut(ApiDocument):
     explanation: str = Field(
         description="A short explanation of the status and of what happens next."
     )
+    unschedulable: str = Field(
+        description="Why no known executor or pool can run its next task, or empty. Not set in lists."
+    )
     created: Time
     closed: OptionalTime = Field(description="When it stopped accepting tasks.")
     done_time: OptionalTime
@@ -816,6 +823,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         status=view.status,
         done=view.status.done,
         reason=reason_of(task),
+        unschedulable=view.unschedulable,
         compile_cached=bool(result and result.compile and result.compile.cached),
         error_class=failure.failure_class if failure else None,
         error_code=failure.code if failure else None,

@@ -16,7 +16,7 @@ from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import Status, TaskQuery, status_of
-from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable
+from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
 from accord.core.model.ids import BatchId, TaskId, UserName, parse_task_id
 from accord.core.model.serialization import encode
 from accord.core.model.spec import secrets_of
@@ -242,8 +242,8 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
 def wait_until_done(view: TaskView, wait: float) -> TaskView:
     """Wait up to ``wait`` seconds for a newly submitted task to finish, and return its latest state.
 
-    Returns early if the user has no free request slot or no judicator is reachable. The task is already
-    stored, so the caller must get its URL in any case.
+    Returns early if the task is unschedulable, the user has no free request slot or no judicator is
+    reachable. The task is already stored, so the caller must get its URL in any case.
     """
     services = current_services()
     try:
@@ -252,13 +252,20 @@ def wait_until_done(view: TaskView, wait: float) -> TaskView:
         return view
     deadline, remaining = services.clock.monotonic() + wait, wait
     with slot:
-        while remaining > 0 and not view.status.done:
+        while remaining > 0 and not view.status.done and not view.unschedulable:
             try:
                 view = services.judicator.get(view.task.id, min(remaining, MAX_WAIT_SECONDS))
             except Unavailable:
                 break
             remaining = deadline - services.clock.monotonic()
     return view
+
+
+def check_schedulable(view: TaskView) -> None:
+    """Raise Unschedulable if no known executor or pool can run the task."""
+    if view.unschedulable:
+        task_id = view.task.id
+        raise Unschedulable(f"Task {task_id} cannot run. {view.unschedulable}", id=task_id)
 
 
 def task_response(view: TaskView, status: int = 200, *, short: bool = False) -> Response:
@@ -390,7 +397,10 @@ def get_task_for_update(reference: str) -> TaskView:
 @api.get("/<task_id>", responses={200: TaskOut}, operation_id="get_task")
 def get(path: TaskPath, query: ReadQuery) -> Response:
     """Get a task. With 'wait', respond when it is done or after that many seconds."""
-    return task_response(get_task(path.task_id, query.wait), short=query.short)
+    view = get_task(path.task_id, query.wait)
+    if query.wait:
+        check_schedulable(view)
+    return task_response(view, short=query.short)
 
 
 @api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut}, operation_id="cancel_task")
@@ -538,5 +548,5 @@ def explain(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
 def explain_task(view: TaskView) -> str:
     """Explain a task's state. With hidden test cases, only administrators get details about machines."""
     if has_hidden_cases(view.task) and not current_caller().admin:
-        return explain_for_student(view.task, view.status)
+        return view.unschedulable or explain_for_student(view.task, view.status)
     return current_services().judicator.explain(view.task.id)

@@ -34,6 +34,7 @@ STATUS_BY_CODE = {
     "already_done": 409,
     "not_done": 409,
     "no_result": 409,
+    "unschedulable": 409,
     "key_reused": 409,
     "name_taken": 409,
     "too_large": 413,

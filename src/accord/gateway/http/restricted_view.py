@@ -62,7 +62,7 @@ def _follow(judicator: Judicator, task_id: TaskId, cursor: str, wait: float) -> 
 
 def _explain(judicator: Judicator, task_id: TaskId) -> str:
     view = judicator.get(task_id)
-    return explain_for_student(view.task, view.status)
+    return view.unschedulable or explain_for_student(view.task, view.status)
 
 
 def _search(judicator: Judicator, query: TaskQuery) -> TaskPage:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 import msgspec
 
@@ -43,6 +44,7 @@ from accord.core.model.serialization import encode, finite_or_zero
 from accord.core.model.task import NewTask, Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.result_export import encode_record, result_record
+from accord.judicator.handlers.schedulability import Schedulability, wait_while_schedulable
 from accord.judicator.handlers.task_reader import MAX_WAIT_SECONDS
 from accord.judicator.handlers.tasks import TaskFactory, is_same_submission
 from accord.judicator.state.submissions import Change, problems_of
@@ -65,8 +67,13 @@ class BatchHandler(BatchCalls):
     """Handles the remote calls for batches."""
 
     def __init__(
-        self, context: JudicatorContext, ids: IdGenerator, task_factory: TaskFactory
+        self,
+        context: JudicatorContext,
+        ids: IdGenerator,
+        task_factory: TaskFactory,
+        schedulability: Schedulability,
     ) -> None:
+        self._schedulability = schedulability
         self._store = context.store
         self._task_updater = context.task_updater
         self._blobs = context.blobs
@@ -238,10 +245,13 @@ class BatchHandler(BatchCalls):
         if finite_or_zero(wait) <= 0:
             return self._build_view(*self._get_batch(batch_id))
         with self._watchers.watch(batch_id, min(wait, MAX_WAIT_SECONDS)) as watch:
-            while True:
+            batch, counters = self._get_batch(batch_id)
+            is_waiting = True
+            while is_waiting and batch.done is None:
+                explain = partial(self._schedulability.explain_batch, batch)
+                is_waiting = wait_while_schedulable(watch, explain)
                 batch, counters = self._get_batch(batch_id)
-                if batch.done is not None or not watch.wait():
-                    return self._build_view(batch, counters)
+            return self._build_view(batch, counters)
 
     def _get_batch(self, batch_id: BatchId) -> tuple[Batch, BatchCounters]:
         entry = self._store.batches([batch_id]).get(batch_id)
@@ -257,10 +267,13 @@ class BatchHandler(BatchCalls):
                 dependency_holder(batch.id), MAX_LISTED_DEPENDENTS
             )
             view = _replace(view, dependents=tuple(task.id for task in dependents))
+        view = _replace(view, unschedulable=self._schedulability.explain_batch(batch))
         return self._add_explanation(view)
 
     def _add_explanation(self, view: BatchView) -> BatchView:
         batch, explanation = view.batch, explain_batch(view)
+        if view.unschedulable:
+            explanation += f" A task cannot run. {view.unschedulable}"
         has_tasks_to_generate = batch.done is None and batch.generated < batch.total
         if has_tasks_to_generate and not self._storage.has_capacity(batch.user):
             explanation += " No more tasks are created until storage is available: accord storage"

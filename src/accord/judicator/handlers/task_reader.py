@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+from functools import partial
 
 import msgspec
 
@@ -18,6 +19,7 @@ from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
 from accord.core.model.volunteers import withhold_unconfirmed
 from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.schedulability import Schedulability, wait_while_schedulable
 from accord.judicator.signing import public_key_to_pem
 from accord.judicator.state.task_updater import output_streams
 from accord.ports.judicator import TaskReadCalls, TaskUpdates, TaskView
@@ -38,7 +40,7 @@ class FollowCursor(msgspec.Struct, frozen=True, kw_only=True):
     version: int = 0
     """The task's version in the last view sent."""
     progress: str = ""
-    """The phases of its replicas in the last view sent."""
+    """The phases of its replicas in the last view sent, or "unschedulable"."""
     number: int = -1
     """The replica whose output was sent."""
     offsets: dict[str, int] = {}
@@ -73,7 +75,10 @@ _cursor_decoder = msgspec.json.Decoder(FollowCursor)
 class TaskReader(TaskReadCalls):
     """Handles the remote calls that read one task."""
 
-    def __init__(self, context: JudicatorContext, signer: Signer) -> None:
+    def __init__(
+        self, context: JudicatorContext, signer: Signer, schedulability: Schedulability
+    ) -> None:
+        self._schedulability = schedulability
         self._reports_here = context.sessions.reports_here
         """Returns whether an executor reports to this judicator, which then receives its live output."""
         self._store = context.store
@@ -91,7 +96,10 @@ class TaskReader(TaskReadCalls):
     def build_view(self, task: Task) -> TaskView:
         phases = self._replica_phases(task)
         return TaskView(
-            task=withhold_unconfirmed(task), status=status_of(task, phases), phases=phases
+            task=withhold_unconfirmed(task),
+            status=status_of(task, phases),
+            phases=phases,
+            unschedulable=self._schedulability.explain_task(task),
         )
 
     def _replica_phases(self, task: Task) -> dict[int, Phase]:
@@ -113,7 +121,8 @@ class TaskReader(TaskReadCalls):
         with self._watchers.watch(task_id, min(wait, MAX_WAIT_SECONDS), until_done=True) as watch:
             task, is_waiting = self.load_task(task_id), True
             while is_waiting and not status_of(task).done:
-                is_waiting = watch.wait()
+                explain = partial(self._schedulability.explain_task, task)
+                is_waiting = wait_while_schedulable(watch, explain)
                 task = self.load_task(task_id)
             return self.build_view(task)
 
@@ -150,6 +159,8 @@ class TaskReader(TaskReadCalls):
         chunks = self._next_chunks(task, replica, offsets) if replica else []
         is_final = view.status.done and not chunks
         progress = " ".join(f"{index}:{phase}" for index, phase in view.phases.items())
+        if view.unschedulable:
+            progress = "unschedulable"
         has_changed = (task.version, progress) != (cursor.version, cursor.progress)
         # Send the final view only after all output, so that a client that stops there misses none.
         send_view = has_changed and (is_final or not view.status.done)

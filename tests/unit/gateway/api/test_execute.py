@@ -253,3 +253,10 @@ def test_a_bad_call_is_refused_and_runs_nothing(
     assert response.status_code == status, response.text
     assert response.content_type == "application/problem+json"
     assert (shared_site.get("/api/v1/tasks").json or {})["total"] == 0
+
+
+def test_missing_language_ends_the_wait(site: Site) -> None:
+    site.executor.register()
+    response = site.post("/execute", data={"code": "1", "language": "ruby"})
+    assert response.status_code == 409
+    assert "apt-get install ruby" in response.text

@@ -506,9 +506,9 @@ class HookedStore(MemoryStore):
 
     meanwhile: Any = None
 
-    def batch_tasks(self, batch: Any, *args: Any) -> list[Task]:
+    def batch_tasks(self, batch: Any, *args: Any, **options: Any) -> list[Task]:
         happens, self.meanwhile = self.meanwhile, None
-        page = super().batch_tasks(batch, *args)
+        page = super().batch_tasks(batch, *args, **options)
         if happens:
             happens()
         return page

@@ -107,6 +107,8 @@ def show(batch_id: str) -> str:
 
 def _explain_wait(view: BatchView) -> str:
     """Return why the first pending task has not started, if all unfinished tasks are pending."""
+    if view.unschedulable:  # the batch's own explanation has the reason
+        return ""
     if not 0 < view.counters.counts.get(Status.PENDING, 0) == view.counters.open:
         return ""
     judicator = current_services().judicator

@@ -1,0 +1,96 @@
+"""A task is unschedulable only if no known executor or pool can run it, and it stays queued."""
+
+import pytest
+
+from accord.config import PoolSettings
+from accord.core.model.spec import Redundancy, Requirements
+from accord.judicator.handlers.schedulability import CONFIRM_SECONDS, RECHECK_SECONDS
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import BackgroundCall
+
+RUBY = {"ruby": "ruby 3.1"}
+
+
+@pytest.fixture
+def world(tmp_path):
+    return JudicatorHarness(tmp_path)
+
+
+def read_reason(world, task):
+    return world.judicator.get(task.id).unschedulable
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"language": "ruby"}, "language ruby. On Debian: apt-get install ruby."),
+        ({"language": "c", "requires": Requirements(language_version="9")}, "language c 9. Add"),
+        ({"requires": Requirements(tags=("gpu",))}, "tag gpu. Start an executor with the tag"),
+        ({"requires": Requirements(cpus=64)}, "64 cores. Start such an executor"),
+    ],
+)
+def test_the_reason_says_what_is_missing_and_how_to_get_it(world, fields, expected):
+    world.machine()
+    assert f"No executor has {expected}" in read_reason(world, world.add(**fields))
+
+
+def test_the_task_runs_once_a_suitable_executor_joins(world):
+    world.machine()
+    task = world.add(language="ruby")
+    assert read_reason(world, task)
+    machine = world.machine("e2", languages=RUBY)
+    assert not read_reason(world, task)
+    assert machine.take()[0].task.id == task.id
+
+
+def test_waiting_clients_are_told_only_after_the_first_executor_has_registered(world):
+    task = world.add(language="ruby")
+    before = world.judicator.follow(task.id, "", 0)
+    assert not before.view.unschedulable
+    call = BackgroundCall(lambda: world.judicator.get(task.id, 60))
+    world.clock.wait_for_wait(RECHECK_SECONDS)
+    world.machine()
+    world.clock.advance(RECHECK_SECONDS)
+    world.clock.wait_for_wait(CONFIRM_SECONDS)
+    world.clock.advance(CONFIRM_SECONDS)
+    assert call.result().unschedulable
+    assert world.judicator.follow(task.id, before.cursor, 0).view.unschedulable
+
+
+def test_records_from_before_a_restart_prove_nothing(world):
+    world.machine()
+    task = world.add(language="ruby")
+    world.clock.advance(1)
+    world.new_judicator()
+    assert not read_reason(world, task)
+    world.machine(registration="s2")
+    assert read_reason(world, task)
+
+
+def test_a_drained_or_lost_executor_counts_until_it_has_been_away_for_long(world):
+    other = world.machine()
+    world.machine("e2", languages=RUBY)
+    task = world.add(language="ruby")
+    world.judicator.drain_executor("e2")
+    assert not read_reason(world, task)
+    world.pass_time(60, other)
+    assert not read_reason(world, task)
+    world.clock.advance(world.policy.unsendable_after)
+    other.report(poll=False)
+    assert read_reason(world, task)
+
+
+def test_a_pool_counts_before_it_has_started_an_executor(world):
+    world.pools = [PoolSettings(name="lab", maximum=1)]
+    world.new_judicator()
+    world.machine()
+    assert not read_reason(world, world.add(language="ruby"))
+
+
+def test_a_quorum_is_unreachable_once_every_executor_has_given_its_result(world):
+    machine = world.machine()
+    task = world.add(redundancy=Redundancy(min_quorum=2, target_replicas=2))
+    (replica,) = machine.take()
+    assert not read_reason(world, task)
+    machine.finish(replica)
+    assert "another independent executor" in read_reason(world, task)
