@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
@@ -12,7 +12,7 @@ from flask import g, request
 from werkzeug.exceptions import GatewayTimeout
 
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
-from accord.core.model.errors import Invalid, TooLarge
+from accord.core.model.errors import AlreadyDone, TooLarge, Unschedulable
 from accord.core.model.images import languages_in
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import MIB, MIN_LIMITS
@@ -28,7 +28,11 @@ from accord.core.scheduling.executor import (
 )
 from accord.gateway.api.intake.uploads import idempotency_key, new_pending_blobs
 from accord.gateway.api.responses import read_content
-from accord.gateway.api.tasks import explain_task, submit_deduplicated, submit_task
+from accord.gateway.api.tasks import (
+    explain_task,
+    submit_deduplicated,
+    submit_task,
+)
 from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
@@ -105,10 +109,22 @@ def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
 
 
 def wait_for_result(task: Task) -> Task:
-    """Return the finished task, however long it takes. It is retried after infrastructure failures.
+    """Return the finished task. Raises Unschedulable, and the errors of ``wait_with_retries``.
 
-    Raises Invalid if there are executors but none has its language, and GatewayTimeout once the client has
-    disconnected.
+    An unschedulable task is cancelled, because the client has no way to fetch its result later.
+    """
+    view = wait_with_retries(task)
+    if view.unschedulable:
+        with suppress(AlreadyDone):
+            current_services().judicator.cancel(view.task.id, current_caller().user)
+        raise Unschedulable(view.unschedulable)
+    return view.task
+
+
+def wait_with_retries(task: Task) -> TaskView:
+    """Wait until the task is done or unschedulable. It is retried after infrastructure failures.
+
+    Raises GatewayTimeout once the client has disconnected.
     """
     judicator = current_services().judicator
     is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
@@ -117,10 +133,8 @@ def wait_for_result(task: Task) -> Task:
             view = judicator.get(task.id, _POLL_SECONDS)
             if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
                 task = _retry(view.task)
-            elif view.status.done:
-                return view.task
-            elif view.status is Status.PENDING:
-                _cancel_if_language_is_missing(task)
+            elif view.status.done or view.unschedulable:
+                return view
             if is_disconnected():
                 raise GatewayTimeout("The client disconnected before the program was done.")
 
@@ -144,22 +158,6 @@ def _retry(task: Task) -> Task:
     if task.replayed_by is not None:
         return judicator.get(task.replayed_by).task
     return judicator.retry_task(task.id)
-
-
-def _cancel_if_language_is_missing(task: Task) -> None:
-    if not task.spec.environment and (reason := explain_missing_language(task.spec.language)):
-        current_services().judicator.cancel(task.id, current_caller().user)
-        raise Invalid(reason, field="language")
-
-
-def explain_missing_language(language: str | None) -> str:
-    """Return what to install if there are executors but none has the language; otherwise ""."""
-    executors = own_executors(current_services().overview("").executors)
-    installed = {toolchain_language(name) for e in executors for name in e.info.languages}
-    if language is None or not executors or language in installed:
-        return ""
-    preset = PRESETS[language]
-    return f"No executor has {preset.title}. On Debian: apt-get install {preset.package}"
 
 
 def executor_infos() -> list[ExecutorInfo]:

@@ -217,7 +217,7 @@ def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
         return _text_result(message or "The tool call failed.", failed=True)
     return (
         _task_handle(view)
-        if _supports_tasks(params) and not view.status.done
+        if _supports_tasks(params) and not view.status.done and not view.unschedulable
         else _tool_result(view)
     )
 
@@ -261,6 +261,8 @@ def _text_result(text: str, *, failed: bool = False, **extra: Any) -> dict[str, 
 def _tool_result(view: TaskView) -> dict[str, Any]:
     """Return a task's outcome as text for the model and as structured content."""
     task = view.task
+    if view.unschedulable:
+        return _text_result(f"Task {task.id} cannot run. {view.unschedulable}", failed=True)
     if not view.status.done:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
     body = task_out(current_caller().redact(view), current_services().judicator)
@@ -348,7 +350,7 @@ def _get_task(params: Mapping[str, Any]) -> dict[str, Any]:
     view = get_task(_require_string(params, "taskId"))
     if view.status is Status.CANCELLED:
         return _task_state(view.task, "cancelled")
-    if not view.status.done:
+    if not view.status.done and not view.unschedulable:
         return _task_state(view.task, "working")
     return {
         **_task_state(view.task, "completed"),

@@ -26,7 +26,7 @@ from accord.apps.compat.common import (
 )
 from accord.apps.compat.runner import CSHARP_PROJECT, NODE_ENV, Runner
 from accord.core.lifecycle.status import result_of
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.languages import PRESETS
 from accord.core.model.result import Result, StepResult
 from accord.gateway.api.responses import plain_json_response
@@ -98,7 +98,8 @@ _LANGUAGE_BY_NAME = {
 
 
 @blueprint.errorhandler(Invalid)
-def _handle_invalid(error: Invalid) -> Response:
+@blueprint.errorhandler(Unschedulable)
+def _handle_invalid(error: Invalid | Unschedulable) -> Response:
     return plain_json_response({"message": error.message}, 400)
 
 

@@ -81,12 +81,36 @@ def test_retry_with_the_same_key_joins_the_task(opened: Site, impatient: dict[st
     assert len((opened.get("/api/v1/tasks", token=token).json or {})["items"]) == 2
 
 
-def test_language_that_no_executor_has_is_an_error(opened: Site, impatient: dict[str, Any]) -> None:
+def test_language_that_no_executor_has_is_a_sandbox_error(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
-    opened.submit(token)
-    opened.executor.finish(opened.executor.take(), make_result())
-    response = opened.post("/run_code", json={**CODE, "language": "ruby"}, token=token, **impatient)
-    assert "apt-get install ruby" in (response.json or {})["detail"][0]["msg"]
+    opened.executor.register()
+    body = opened.post("/run_code", json={**CODE, "language": "ruby"}, token=token).get_json()
+    assert body["status"] == "SandboxError"
+    assert "apt-get install ruby" in body["message"]
+
+
+def test_missing_language_gives_no_reward_even_if_the_request_is_repeated(opened: Site) -> None:
+    opened.executor.register()
+    tests = {"type": "stdin_stdout", "input": ["1"], "output": ["1"]}
+    config = {"language": "ruby", "provided_data": {"test_cases": tests}}
+    options = {
+        "json": {"completion": "```ruby\nputs 1\n```", "config": config},
+        "token": opened.token("ann", Role.SUBMITTER),
+        "headers": {"Idempotency-Key": "a"},
+    }
+    response = opened.post("/common_evaluate_batch", **options)
+    assert response.status_code == 422
+    assert "apt-get install ruby" in response.text
+    assert opened.post("/common_evaluate_batch", **options).status_code == 409
+
+
+def test_missing_language_is_an_mcp_tool_error(opened: Site) -> None:
+    opened.executor.register()
+    params = {"name": "run_code", "arguments": {**CODE, "language": "ruby"}}
+    call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}
+    response = opened.post("/mcp", json=call, token=opened.token("ann", Role.SUBMITTER))
+    assert response.get_json()["result"]["isError"]
+    assert "apt-get install ruby" in response.text
 
 
 def test_missing_test_framework_is_not_the_programs_fault(opened: Site) -> None:
@@ -318,15 +342,18 @@ def test_judge0_reports_errors_for_each_item_of_a_batch(opened: Site) -> None:
     assert opened.get(f"{path}color", token=token).json == {"error": "invalid fields: [color]"}
 
 
-def test_judge0_rejects_a_language_that_no_executor_has(opened: Site) -> None:
+def test_judge0_reports_a_missing_language_as_an_internal_error(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     opened.submit(token)
     opened.executor.finish(opened.executor.take(), make_result())
     response = opened.post(
         "/submissions", json={"language_id": 73, "source_code": "1"}, token=token
     )
-    assert response.status_code == 422
-    assert "apt-get install rustc" in response.get_json()["language_id"][0]
+    path = f"/submissions/{response.get_json()['token']}"
+    submission = opened.get(path, token=token).get_json()
+    assert submission["status"]["description"] == "Internal Error"
+    assert "apt-get install rustc" in submission["message"]
+    assert opened.call("DELETE", path, token=token).status_code == 200
 
 
 def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:

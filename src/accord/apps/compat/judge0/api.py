@@ -12,7 +12,7 @@ from typing import Any
 
 from flask import Blueprint, Response, abort, request
 
-from accord.apps.compat.common import installed_versions, require_authentication, wait_for_result
+from accord.apps.compat.common import installed_versions, require_authentication, wait_with_retries
 from accord.apps.compat.judge0 import submissions
 from accord.apps.compat.judge0.languages import (
     ABSENT_SHARED_LANGUAGES,
@@ -32,10 +32,10 @@ from accord.apps.compat.judge0.results import (
 from accord.apps.compat.judge0.submissions import API_NAME, KIB, SubmissionInvalid
 from accord.core.model.errors import NotFound
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
-from accord.core.model.task import Task
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.api.tasks import get_task, get_task_for_update
 from accord.gateway.http.auth import current_caller, current_services
+from accord.ports.judicator import TaskView
 
 _VERSION = "1.14.0"
 _EXTRA_PREFIX, _COMBINED_PREFIX = "/extra", "/judge0"
@@ -175,12 +175,12 @@ def submit() -> Response:
         return plain_json_response(error.errors, 422)
     if request.args.get("wait") != "true":
         return plain_json_response({"token": task.id}, 201)
-    task = wait_for_result(task)
+    view = wait_with_retries(task)
     try:
-        return plain_json_response(_render(task, fields), 201)
+        return plain_json_response(_render(view, fields), 201)
     except UnicodeDecodeError:
         message = _NOT_UTF8_MESSAGE.format("this submission")
-        return plain_json_response({"error": message, "token": task.id}, 201)
+        return plain_json_response({"error": message, "token": view.task.id}, 201)
 
 
 def _read_body() -> object:
@@ -228,7 +228,7 @@ def get_batch() -> Response:
     try:
         for index, token in enumerate(tokens):
             with contextlib.suppress(NotFound):
-                results[index] = _render(get_task(token).task, fields)
+                results[index] = _render(get_task(token), fields)
     except UnicodeDecodeError:
         return _error(_NOT_UTF8_MESSAGE.format("one or more submissions"))
     return plain_json_response({"submissions": results})
@@ -238,7 +238,7 @@ def get_batch() -> Response:
 def get(token: str) -> Response:
     """Return a submission."""
     try:
-        return plain_json_response(_render(get_task(token).task, _requested_fields()))
+        return plain_json_response(_render(get_task(token), _requested_fields()))
     except UnicodeDecodeError:
         return _error(_NOT_UTF8_MESSAGE.format("this submission"))
 
@@ -247,12 +247,14 @@ def get(token: str) -> Response:
 def delete(token: str) -> Response:
     """Delete a finished submission, and return it in base64."""
     view = get_task_for_update(token)
-    if not view.status.done:
-        status = _render(view.task, ("status",))["status"]
+    if not view.status.done and not view.unschedulable:
+        status = _render(view, ("status",))["status"]
         return _error(
             f"submission cannot be deleted because its status is {status['id']} ({status['description']})"
         )
-    body = render_submission(view.task, _requested_fields(), in_base64=True)
+    body = render_submission(view, _requested_fields(), in_base64=True)
+    if view.unschedulable:
+        current_services().judicator.cancel(view.task.id, current_caller().user)
     current_services().judicator.purge(view.task.id, current_caller().user)
     return plain_json_response(body)
 
@@ -264,8 +266,8 @@ def _requested_fields() -> tuple[str, ...]:
     return ALL_FIELDS if "*" in fields else fields or DEFAULT_FIELDS
 
 
-def _render(task: Task, fields: tuple[str, ...]) -> dict[str, Any]:
-    return render_submission(task, fields, in_base64=request.args.get("base64_encoded") == "true")
+def _render(view: TaskView, fields: tuple[str, ...]) -> dict[str, Any]:
+    return render_submission(view, fields, in_base64=request.args.get("base64_encoded") == "true")
 
 
 blueprint = Blueprint(API_NAME, __name__)

@@ -23,6 +23,7 @@ from accord.core.model.result import (
 )
 from accord.core.model.task import Task
 from accord.gateway.api.responses import format_timestamp
+from accord.ports.judicator import TaskView
 
 STATUS_DESCRIPTIONS = (
     "In Queue",
@@ -77,9 +78,13 @@ def status_object(status_id: int) -> dict[str, Any]:
     return {"id": status_id, "description": STATUS_DESCRIPTIONS[status_id - 1]}
 
 
-def render_submission(task: Task, fields: tuple[str, ...], *, in_base64: bool) -> dict[str, Any]:
+def render_submission(
+    view: TaskView, fields: tuple[str, ...], *, in_base64: bool
+) -> dict[str, Any]:
     """Return the given fields. Raises UnicodeDecodeError for binary data without base64."""
-    values = _request_fields(task) | _result_fields(task)
+    values = _request_fields(view.task) | _result_fields(view.task)
+    if view.unschedulable:  # clients poll until the status is final
+        values |= {"status_id": 13, "status": status_object(13), "message": view.unschedulable}
     if "language" in fields:
         name = language_name(LANGUAGE_BY_ID[values["language_id"]], installed_versions(API_NAME))
         values["language"] = {"id": values["language_id"], "name": name}

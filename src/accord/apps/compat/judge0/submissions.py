@@ -13,7 +13,7 @@ from flask import request
 from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 
-from accord.apps.compat.common import build_limits, explain_missing_language, submit_compat_task
+from accord.apps.compat.common import build_limits, submit_compat_task
 from accord.apps.compat.judge0.languages import LANGUAGE_BY_ID, MULTI_FILE_ID
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import HELPER_DIR, strip_top_directory
@@ -117,10 +117,6 @@ def _find_errors(submission: Submission) -> dict[str, str]:
     language = LANGUAGE_BY_ID.get(submission.language_id)
     if language is None:
         errors["language_id"] = f"language with id {submission.language_id} doesn't exist"
-    elif not settings.gateway.compat_environment(API_NAME) and (
-        reason := explain_missing_language(language.runner.language)
-    ):
-        errors["language_id"] = reason  # its client would poll forever
     elif submission.compiler_options.strip() and not (
         language.runner.compile and language.runner.file
     ):

@@ -31,7 +31,7 @@ from accord.apps.compat.sandboxfusion.responses import (
 )
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
 from accord.core.lifecycle.status import result_of
-from accord.core.model.errors import Invalid, NotSupported
+from accord.core.model.errors import Invalid, NotSupported, Unschedulable
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.gateway.api.responses import plain_json_response
@@ -127,7 +127,10 @@ def run_code() -> Response:
         _copy_script(files, body.fetch_files),
     )
     outputs = [glob.escape(_task_path(path)) for path in body.fetch_files]
-    task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
+    try:
+        task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
+    except Unschedulable as error:
+        return plain_json_response(error_response(error.message))
     if (result := result_of(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))
     fetched = {

@@ -19,7 +19,7 @@ from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
 from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
 from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
 from accord.core.lifecycle.status import result_of
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.result import Verdict
 from accord.core.model.spec import MAX_CASES, YEAR_SECONDS
 from accord.gateway.api.responses import plain_json_response
@@ -112,6 +112,8 @@ def evaluate() -> Response:
     body = EvaluateRequest.model_validate(request.get_json(force=True))
     try:
         return _evaluate(body)
+    except Unschedulable as error:  # any response with "accepted" would become a reward
+        raise Invalid(error.message, field="config") from error
     except Invalid as error:
         if error.fields.get("field") != "language":  # a task's field, which is nested here
             raise

@@ -18,7 +18,8 @@ from accord.apps.compat.sandboxfusion.responses import (
 )
 from accord.apps.compat.sandboxfusion.runners import Program
 from accord.core.grading.function_tests import ASSERTION_CHECK
-from accord.core.lifecycle.status import result_of
+from accord.core.lifecycle.status import Status, result_of, status_of
+from accord.core.model.errors import NoResult
 from accord.core.model.limits import MIB
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
 from accord.core.model.spec import YEAR_SECONDS
@@ -92,6 +93,8 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
     now, rest = 0.0, error_response("Total Timeout")
     while done < count and now <= schedule.total_seconds:
         task = run_compat_task(API_NAME, _task_document(suite, schedule, done))
+        if status_of(task) is Status.CANCELLED:  # a failed test would count against the program
+            raise NoResult(f"Task {task.id} was cancelled. Send a new request.")
         result = result_of(task)
         if result is None:
             rest = error_response(explain_missing_result(task))
