@@ -37,6 +37,7 @@ from accord.core.model.spec import (
     Source,
     Spec,
     contents_in,
+    languages_of,
 )
 
 _MAGIC = b"ACCORD-TESTS-1\n"
@@ -106,6 +107,7 @@ def make_pack_ref(
         limits=fieldwise_max(case_limits) if case_limits else None,
         check_seconds=max_check_seconds(checks, tests.interactor) + _grader_seconds_per_case(tests),
         interactor_memory=tests.interactor.execute.limits.memory if tests.interactor else 0,
+        checker_languages=languages_of(*checks, tests.interactor, tests.grader),
         problem=problem,
         version=version,
     )

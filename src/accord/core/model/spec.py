@@ -366,6 +366,8 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum seconds that the pack's checks may take for one run."""
     interactor_memory: int = 0
     """The memory limit in bytes of the pack's interactor, which runs alongside the program."""
+    checker_languages: tuple[str, ...] = ()
+    """The languages of the pack's checkers, interactor and grader."""
     problem: str = ""
     """The problem that the test cases belong to, which makes them hidden. Empty for the submitter's own."""
     version: int = 0
@@ -634,6 +636,12 @@ class Submission(Spec, frozen=True, kw_only=True):
     """Key-value pairs to search by."""
     priority: Priority = 0
     """Tasks of a higher priority go first. Only administrators can ask for more than 0."""
+
+
+def languages_of(*checks: object) -> tuple[str, ...]:
+    """Return the sorted languages of those checks that are programs."""
+    programs = [check for check in checks if isinstance(check, Runnable)]
+    return tuple(sorted({program.language for program in programs if program.language}))
 
 
 def env_of(step: Step) -> dict[str, str]:

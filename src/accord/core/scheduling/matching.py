@@ -23,7 +23,7 @@ from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, MIB
 from accord.core.model.replica import ComparisonState, Outcome, Replica, ReplicaState
 from accord.core.model.result import Content
-from accord.core.model.spec import ISOLATION_LEVELS, Spec
+from accord.core.model.spec import ISOLATION_LEVELS, Spec, languages_of
 from accord.core.model.task import Task
 from accord.core.model.volunteers import barred_owners
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, toolchain_for
@@ -38,6 +38,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     language: str = ""
     version: str = ""
     """The toolchain version constraint (see ``matches_version``)."""
+    checker_languages: tuple[str, ...] = ()
+    """The other languages that its checkers and interactor need. They run outside its image."""
     tags: tuple[str, ...] = ()
     cpus: int = 1
     memory: int = 0
@@ -72,7 +74,14 @@ _class_decoder = msgspec.json.Decoder(RequirementClass)
 @functools.lru_cache(maxsize=4096)
 def _class_key(needs: RequirementClass) -> str:
     """Cached, because few classes exist and every write of a task needs its key."""
-    return json.dumps(msgspec.to_builtins(needs), sort_keys=True, separators=(",", ":"))
+    return json.dumps(_key_fields(needs), sort_keys=True, separators=(",", ":"))
+
+
+def _key_fields(needs: RequirementClass) -> dict[str, object]:
+    fields: dict[str, object] = msgspec.to_builtins(needs)
+    if not needs.checker_languages:
+        del fields["checker_languages"]  # the stored keys of earlier versions lack it
+    return fields
 
 
 Forecast = Callable[[Collection[RequirementClass]], Mapping[RequirementClass, str]]
@@ -161,8 +170,13 @@ def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
     while memory < required_memory:
         memory *= 2
     image = spec.image
+    language = "" if image else spec.language or ""
+    checker_languages = set(languages_of(*spec.check, spec.expected, spec.interactor))
+    if spec.case_pack:
+        checker_languages.update(spec.case_pack.checker_languages)
     return RequirementClass(
-        language="" if image else spec.language or "",
+        language=language,
+        checker_languages=tuple(sorted(checker_languages - {language})),
         version="" if image else spec.requires.language_version,
         image_architecture=image.architecture if image else "",
         tags=tuple(sorted(set(spec.requires.tags))),
@@ -200,7 +214,9 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
     """Describe each requirement that the executor does not meet. The list is empty if it meets all."""
     info = executor.info
     unmet = []
-    unmet += _unmet_language(info.languages, needs)
+    unmet += _unmet_language(info.languages, needs.language, needs.version)
+    for language in needs.checker_languages:
+        unmet += _unmet_language(info.languages, language, "")
     unmet += [f"tag {tag}" for tag in needs.tags if tag not in info.tags]
     if needs.cpus > info.cores:
         unmet.append(f"{needs.cpus} cores")
@@ -220,12 +236,11 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
     return unmet
 
 
-def _unmet_language(languages: Mapping[str, str], needs: RequirementClass) -> list[str]:
-    language = needs.language
-    if not language or toolchain_for(languages, language, needs.version):
+def _unmet_language(languages: Mapping[str, str], language: str, version: str) -> list[str]:
+    if not language or toolchain_for(languages, language, version):
         return []
     has_other_version = toolchain_for(languages, language, "") is not None
-    return [f"language {language} {needs.version}" if has_other_version else f"language {language}"]
+    return [f"language {language} {version}" if has_other_version else f"language {language}"]
 
 
 def satisfies(executor: Executor, needs: RequirementClass, min_isolation: str) -> bool:
@@ -467,7 +482,7 @@ class _QueueKeyFields(msgspec.Struct, frozen=True):
 @functools.lru_cache(maxsize=16384)
 def queue_key(needs: RequirementClass, user: UserName, priority: int) -> str:
     """Return the queue's key. It can also be parsed as a ``RequirementClass``."""
-    fields = msgspec.to_builtins(needs) | {"user": user, "priority": priority}
+    fields = _key_fields(needs) | {"user": user, "priority": priority}
     return json.dumps(fields, sort_keys=True, separators=(",", ":"))
 
 

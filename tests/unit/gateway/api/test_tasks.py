@@ -710,3 +710,14 @@ def test_a_limit_above_the_cap_is_refused_with_the_name_of_the_setting(shared_si
     response = shared_site.post("/api/v1/tasks", json=VALID_TASK | {"limits": {"cpu": 3601}})
     assert "limits.cpu must" in response.text
     assert "caps.cpu" in response.text
+
+
+@pytest.mark.parametrize("field", ["expected", "check", "interactor"])
+def test_a_task_requires_the_language_of_its_checker(site: Site, field: str) -> None:
+    site.executor.register()
+    checker = {"language": "ruby", "source": "1"}
+    if field != "interactor":
+        checker["type"] = "program"
+    fields: dict[str, Any] = {field: checker, "cases": [{"stdin": "1"}]}
+    task = site.submit(language="python", source="1", **fields)
+    assert "language ruby" in site.get(f"/api/v1/tasks/{task['id']}").get_json()["unschedulable"]
