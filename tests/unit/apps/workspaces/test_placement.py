@@ -2,11 +2,12 @@
 
 import pytest
 
+from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator.handler import ABSENCE_SECONDS, WorkspaceHandler
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.model import Setup, Workspace
 from accord.apps.workspaces.protocol import Host
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import UserName
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.extension import JudicatorExtension
@@ -82,3 +83,15 @@ def test_a_successor_is_noticed_at_once_even_while_the_registry_is_down(cluster)
     cluster.is_registry_down = True
     cluster.poll("next")
     assert cluster.count_restarts(after_seconds=1) == 1
+
+
+def test_a_new_workspace_is_refused_if_no_known_executor_runs_images(tmp_path):
+    world = JudicatorHarness(tmp_path)
+    call = world.judicator.channel.call
+    workspace = Workspace(id="w", user=UserName("ann"), secret="", template="", setup=Setup())
+    call(WorkspaceCalls.create_workspace, workspace)
+    world.machine()
+    with pytest.raises(Invalid, match="No executor can run workspaces"):
+        call(WorkspaceCalls.place_workspace, "w")
+    world.machine("starting", image_architecture="amd64")
+    assert not call(WorkspaceCalls.place_workspace, "w").executor

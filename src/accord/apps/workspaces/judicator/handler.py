@@ -33,7 +33,7 @@ from accord.core.model.errors import Invalid, NotDone, NotFound
 from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
-from accord.core.scheduling.executor import ExecutorState
+from accord.core.scheduling.executor import ExecutorState, own_executors
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import cas_attempts, scan_all, update_value
 from accord.ports.blobs import BlobUser
@@ -191,6 +191,16 @@ class WorkspaceHandler(WorkspaceCalls):
         record = self._context.executors.get(ExecutorName(executor))
         return record.state if record else None
 
+    def _check_image_support(self) -> None:
+        """Raise Invalid if executors are online, but no known one can run images, as workspaces need."""
+        executors = own_executors(self._context.executors.all())
+        is_any_online = any(executor.state is ExecutorState.ONLINE for executor in executors)
+        if is_any_online and not any(executor.info.image_architecture for executor in executors):
+            raise Invalid(
+                "No executor can run workspaces, which need support for images. "
+                "Run accord doctor on an executor to see what it lacks."
+            )
+
     def _choose_host(self, workspace: Workspace) -> Host | None:
         """Return the executor with the most free memory. Raises Invalid if those present are all unfit."""
         setup, hosts = workspace.setup, self._relay.find_all_hosts().values()
@@ -202,6 +212,8 @@ class WorkspaceHandler(WorkspaceCalls):
             and setup.cpus <= host.cores
             and (image is None or image.architecture == host.architecture)
         ]
+        if not hosts and not workspace.generation:
+            self._check_image_support()
         if hosts and not suitable and not workspace.generation:
             raise Invalid(
                 f"No executor can run a workspace with {format_size(setup.memory)} of memory, "
