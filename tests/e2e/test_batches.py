@@ -448,7 +448,7 @@ def test_map_limits_tasks_in_flight(server, client):
     ("argv", "message"),
     [
         (("/does/not/exist.py", "a"), b"accord: /does/not/exist.py: No such file or directory\n"),
-        (("echo", "a", "--url", "http://127.0.0.1:1"), b"No server responds"),
+        (("echo", "a", "--url", "http://127.0.0.1:1"), b"No Accord server responds"),
         (("echo", "a", "--label", "x"), b"KEY:VALUE"),
         (("", "a"), b"accord: The command is empty. Write a command.\n"),
     ],

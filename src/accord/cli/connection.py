@@ -45,7 +45,7 @@ def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) 
 
 def _no_server_error(client: Client, url: str | None) -> CliError:
     hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
-    message = f"No server responds at {hide_password(client.url)}. {hint} with --url or ACCORD_URL."
+    message = f"No Accord server responds at {hide_password(client.url)}. {hint} with --url or ACCORD_URL."
     return CliError(message, EXIT_UNAVAILABLE)
 
 
@@ -106,14 +106,13 @@ def find_task_or_batch(client: Client, reference: str) -> Task | Batch:
 
 
 def is_reachable(client: Client) -> bool:
-    """Return whether a server responds. Does not retry."""
+    """Return whether an Accord server responds. Does not retry."""
     try:
-        client.health()
+        return client.health().get("status") in ("ok", "busy", "degraded")
     except Unreachable:
         return False
-    except AccordClientError:  # an error response is still a response
-        return True
-    return True
+    except AccordClientError as error:  # the command's own request will report an error status
+        return error.status != 200
 
 
 def default_data_dir() -> Path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import signal
 import sys
 import traceback
@@ -21,6 +22,9 @@ EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 141
 """128 + SIGPIPE, which Windows does not define."""
 
+_DOUBLED_FULL_STOP_PATTERN = re.compile(r"(?<=[A-Za-z)])\.\.(?= |$)")
+"""Arises when a sentence ends by quoting another error's message."""
+
 
 class CliError(Exception):
     """A command failed. The message tells the user what to do next."""
@@ -32,7 +36,8 @@ class CliError(Exception):
 
 def print_error(message: str) -> None:
     """Print one line to stderr. The message may quote untrusted names."""
-    print(f"accord: {escape_unprintable(' '.join(message.split()))}", file=sys.stderr)
+    line = _DOUBLED_FULL_STOP_PATTERN.sub(".", " ".join(message.split()))
+    print(f"accord: {escape_unprintable(line)}", file=sys.stderr)
 
 
 def run_with_error_handling(command: Callable[[], int]) -> int:
@@ -108,22 +113,35 @@ def report_error(error: Exception) -> int:
     if isinstance(error, AccordError | BootError | CliError):
         print_error(error.message if isinstance(error, AccordError) else str(error))
         return error.exit_code if isinstance(error, CliError) else EXIT_FAILURE
-    if isinstance(error, PermissionError) and error.filename:
+    if isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
+        excerpt = error.object[error.start : error.end]  # the text around it may be secret
         print_error(
-            f"{error.filename}: {error.strerror}. Run this as the user who owns it, or as root."
+            f"{excerpt!r} is not valid {error.encoding}. Use UTF-8 for arguments and text files."
         )
         return EXIT_FAILURE
-    if isinstance(error, OSError) and error.strerror:
-        print_error(f"{error.filename}: {error.strerror}" if error.filename else error.strerror)
+    if isinstance(error, OSError):
+        print_error(_describe_os_error(error))
         try:
             sys.stdout.flush()
         except OSError:  # it was the output that failed
             _discard_stdout()
         return EXIT_FAILURE
     print_error(
-        f"Unexpected {type(error).__name__}: {error}. The details are in {_save_traceback(error)}"
+        f"Unexpected {type(error).__name__}: {str(error).rstrip('.')}. "
+        f"The details are in {_save_traceback(error)}"
     )
     return EXIT_FAILURE
+
+
+def _describe_os_error(error: OSError) -> str:
+    reason = error.strerror or str(error)
+    if isinstance(error, TimeoutError) and not reason:
+        return "The operation timed out. Try again."
+    if not error.filename:
+        return reason or type(error).__name__
+    if isinstance(error, PermissionError):
+        return f"{error.filename}: {reason}. Run this as the user who owns it, or as root."
+    return f"{error.filename}: {reason}"
 
 
 def _save_traceback(error: Exception) -> Path:

@@ -85,7 +85,7 @@ def parse_typed_object(option: str, text: str, types: Sequence[str]) -> dict[str
         raise CliError(f"{option} does not allow {text!r}. {hint}", EXIT_USAGE)
     try:
         parsed = json.loads(Path(text).read_bytes() if text.endswith(".json") else text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise CliError(f"{option} is not valid JSON: {error}. {hint}", EXIT_USAGE) from error
     if not isinstance(parsed, dict):
         raise CliError(f"{option} must be a JSON object. {hint}", EXIT_USAGE)

@@ -368,7 +368,7 @@ def _load_cases(path: Path, *, allow_missing_expected: bool) -> list[dict[str, A
             raise CliError(str(error), EXIT_USAGE) from error
     try:
         parsed = json.loads(path.read_bytes())
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise CliError(f"{path} is not valid JSON: {error}.", EXIT_USAGE) from error
     if not isinstance(parsed, list):
         raise CliError(f"{path} must hold a list of cases.", EXIT_USAGE)

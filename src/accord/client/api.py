@@ -12,7 +12,7 @@ from urllib.parse import quote
 from accord.client.batches import encode_changes
 from accord.client.courses import CourseMethods
 from accord.client.credentials import read_saved_tokens
-from accord.client.errors import AccordClientError
+from accord.client.errors import AccordClientError, hide_password
 from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
@@ -376,7 +376,7 @@ class Client(CourseMethods):
 
     def executors(self) -> Sequence[Executor]:
         """Return all known executors."""
-        page = self._http.json("GET", "/api/v1/executors", idempotent=True)
+        page = self._get_listing("/api/v1/executors", idempotent=True)
         return [Executor.from_json(item) for item in page["items"]]
 
     def languages(self) -> Sequence[str]:
@@ -408,7 +408,12 @@ class Client(CourseMethods):
 
         The request is not retried. Raises Unavailable, with the cause, if nothing can be listed.
         """
-        page: Mapping[str, Any] = self._http.json("GET", "/api/v1/judicators")
+        return self._get_listing("/api/v1/judicators", idempotent=False)
+
+    def _get_listing(self, path: str, *, idempotent: bool) -> Mapping[str, Any]:
+        page = self._http.json("GET", path, idempotent=idempotent)
+        if not isinstance(page, Mapping) or "items" not in page:
+            raise AccordClientError(f"{hide_password(self.url)} is not an Accord server.")
         return page
 
     def servers(self) -> Sequence[StoreMember]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json as json_module
+import os
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
@@ -98,7 +99,8 @@ def eval_(
     if 0 in (timeout, memory):
         raise CliError("--timeout and --memory must be more than 0.", EXIT_USAGE)
     output = output or samples.with_name(f"{samples.name}_results.jsonl")
-    if output.is_dir() or output.resolve() in (problems.resolve(), samples.resolve()):
+    paths = map(os.path.realpath, (problems, samples))  # Path.resolve raises for a symlink loop
+    if output.is_dir() or os.path.realpath(output) in paths:
         raise CliError(f"The results cannot replace {output}. Choose another --output.", EXIT_USAGE)
     all_problems = read_problems(problems)
     all_samples = read_samples(samples, all_problems)

@@ -159,7 +159,10 @@ def submit(
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))
         task_template = batch_params.build_template(template, options)
-        header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
+        try:
+            header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
+        except tables.Error as error:
+            raise CliError(f"{csv} is not valid CSV: {error}.") from error
         batch_params.check_parameters_used(task_template, [*(parameters or {}), *header])
         sweep["template"] = task_template
     with connect(url, token) as client:
@@ -204,9 +207,9 @@ def _create_batch(
         return client.create_batch(**batch_fields, **sweep)
     default = {"name": default_batch_name(file)}
     if not _is_ndjson(file):
-        from_file = batch_params.read_json_object(file)
+        from_file = _read_batch_file(file)
         if "parameters" in sweep:
-            merged_parameters = {**from_file.get("parameters", {}), **sweep["parameters"]}
+            merged_parameters = {**(from_file.get("parameters") or {}), **sweep["parameters"]}
             sweep = {**sweep, "parameters": merged_parameters}
         return client.create_batch(**{**default, **from_file, **batch_fields, **sweep})
     if sweep:
@@ -264,6 +267,16 @@ def _resume_hint_on_error(key: str) -> Iterator[None]:
         if "batch" not in error.document:
             raise
         raise CliError(f"{error.message} Its key is set by --idempotency-key {key}.") from error
+
+
+def _read_batch_file(file: str) -> dict[str, Any]:
+    """Read a .json batch. Only the fields that the client processes are checked before the server's turn."""
+    document = batch_params.read_json_object(file)
+    if not isinstance(document.get("tasks", []), list | None):
+        raise CliError(f"In {file}, tasks must be a list.")
+    if not isinstance(document.get("parameters", {}), dict | None):
+        raise CliError(f"In {file}, parameters must be an object.")
+    return document
 
 
 def wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:

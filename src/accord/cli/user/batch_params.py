@@ -134,7 +134,7 @@ def read_json_object(file: str) -> dict[str, Any]:
     """Read a JSON object from a file. Raises CliError if the file holds anything else."""
     try:
         parsed = json.loads(Path(file).read_bytes())
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise CliError(f"{file} is not valid JSON: {error}.") from error
     if not isinstance(parsed, dict):
         raise CliError(f"{file} must hold a JSON object, {{…}}.")
